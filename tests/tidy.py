@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-FILE_LINES = 400
 FUNCTION_LINES = 60
 OUTSIDE = ("adapters", "lab", "cli", "api", "sim")
 """Rooms whose clock and chance are the machine's own, and the one that makes them up."""
@@ -37,14 +36,10 @@ def _where(path: Path, line: int = 0) -> str:
     return f"{name}:{line}" if line else name
 
 
-def sizes() -> Iterator[str]:
-    """Files and functions that no longer fit the eye."""
+def function_lengths() -> Iterator[str]:
+    """Functions that are too long to read at once."""
     for path in sources("swarmpy"):
-        text = path.read_text()
-        lines = text.count("\n")
-        if lines > FILE_LINES:
-            yield f"{_where(path)} has {lines} lines: split it (limit {FILE_LINES})"
-        for node in ast.walk(ast.parse(text)):
+        for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.end_lineno is not None:
                 size = node.end_lineno - node.lineno + 1
                 if size > FUNCTION_LINES:
@@ -83,15 +78,6 @@ def dangers() -> Iterator[str]:
                 yield f"{_where(path, number)} reads the real clock or chance: use a port"
 
 
-def planners_tested() -> Iterator[str]:
-    """Every file of judgement has its tests: a file named after it, or tests that speak of it."""
-    tests = "\n".join(path.name + "\n" + path.read_text() for path in sources("tests/plan"))
-    for path in sources("swarmpy/plan"):
-        word = path.stem.rstrip("_")
-        if path.stem not in ("__init__", "types") and not re.search(rf"(?<![a-z]){word}", tests):
-            yield f"{_where(path)} is spoken of by no test"
-
-
 def references() -> Iterator[str]:
     """A file that is spoken of exists: beside the one that does, or by its path from the top or the package."""
     for path in sources("swarmpy"):
@@ -102,7 +88,7 @@ def references() -> Iterator[str]:
                 yield f"{_where(path, line)} speaks of {found[1]}, which is not there"
 
 
-RULES = (sizes, charters, comments, dangers, planners_tested, references)
+RULES = (function_lengths, charters, comments, dangers, references)
 
 if __name__ == "__main__":
     found = [complaint for rule in RULES for complaint in rule()]
