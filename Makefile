@@ -1,17 +1,34 @@
-# The few words a person or a build machine needs. Each is safe to repeat.
-#   make setup   what is missing: system packages, .venv, locked dependencies, swarmpy itself
-#   make test    setup, the checks of `make lint`, then every test; the real clusters come last
-#   make lint    formatting, lint, types, import layers
-#   make demo    a real cluster on this machine, before your eyes (needs root)
-#   make clean   what the above made in this folder
+# Each target installs what it needs and is safe to repeat.
+#   make setup        system packages, .venv, locked dependencies, swarmpy itself
+#   make lint         formatting, lint, types, import layers
+#   make test-quick   lint and the fast tests; needs neither root nor a Docker Engine
+#   make test         what CI runs: adds the kernel, the simulator and a real cluster
+#   make test-full    every test
+#   make demo         a real cluster on this machine (needs root)
+#   make clean        removes what these made in this folder
 
 SHELL := /bin/bash
 BIN := .venv/bin
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test demo clean
+.PHONY: help setup lint test-quick test test-full demo clean
+
+# Decides the order of the tests and Python's string hashing.
+SEED ?= 1
+# One more than there are cores, because many tests wait for a timer or a child process.
+WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
+PYTEST = PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest --randomly-seed=$(SEED) $(TESTFLAGS)
+PARALLEL = --numprocesses=$(WORKERS) --dist=loadgroup
+
+# $(call suite,MARKERS): lint, then the selected tests. Those with real Engines run last and alone, because their
+# nodes count as down when they get no CPU. A step that fails does not keep the others from running.
+suite = status=0; \
+	$(MAKE) --no-print-directory lint || status=1; \
+	$(PYTEST) $(PARALLEL) -m "not lab$(1)" || status=1; \
+	$(PYTEST) -m "lab$(1)" || status=1; \
+	exit $$status
 
 help:
-	@sed -n '2,6s/^# *//p' Makefile
+	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
 
 setup:
 	@PYTHON="$(PYTHON)" tools/setup.sh
@@ -22,11 +39,14 @@ lint: setup
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
-# Lab tests are never left out here: where they cannot run, the run fails and says what is missing. A fault of
-# form fails the run too, but does not keep the tests from telling what they know.
+test-quick: lint
+	@$(PYTEST) $(PARALLEL) -m "not (root or lab or uml or slow or full)"
+
 test: setup
-	@status=0; $(MAKE) --no-print-directory lint || status=1; \
-	$(BIN)/python -m pytest $(TESTFLAGS) || status=1; exit $$status
+	@$(call suite, and not full)
+
+test-full: setup
+	@$(call suite,)
 
 demo: setup
 	@$(BIN)/python -m swarmpy.lab.demo

@@ -85,6 +85,7 @@ ALIKE = ("unshare", "--fork", "-m", "--propagation", "shared")
         ((*ALIKE, "unshare", "-m", "--propagation", "slave"), "True"),
     ],
 )
+@pytest.mark.root
 def test_the_daemon_knows_whether_its_mounts_end_with_it(before: tuple[str, ...], said: str) -> None:
     done = subprocess.run(
         [*before, sys.executable, "-c", ASK], capture_output=True, text=True, check=True, cwd=ROOT

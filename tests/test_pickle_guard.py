@@ -8,7 +8,7 @@ import pickle
 import pysyncobj.pickle
 import pytest
 
-from tests.conftest import PickleGuard
+from tests.plugins.pickle_guard import PickleGuard
 
 DATA = pickle.dumps([1])
 

@@ -951,6 +951,7 @@ async def step(rig: Rig, what: str, key: str, image: str, number: int) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.tuples(STEPS, st.floats(0, 3)), max_size=14))
+@pytest.mark.slow
 def test_whatever_happens_containers_become_what_is_wanted(
     steps: list[tuple[tuple[str, str, str], float]],
 ) -> None:

@@ -8,13 +8,13 @@ import gzip
 import json
 import logging
 import resource
-import time
 import tracemalloc
 from urllib.parse import quote
 
 import pytest
 
 from tests.api.conftest import SPEC, Rig
+from tests.plugins.event_loops import virtual_now
 
 JSON = b"application/json"
 
@@ -181,6 +181,7 @@ async def test_a_hundred_mebibytes(rig: Rig, declared: bool) -> None:
     assert (await rig.call("GET", "/services"))[0] == 200
 
 
+@pytest.mark.virtual_time
 async def test_slow_heads_do_not_keep_others_out(rig: Rig) -> None:
     """Hundreds of connections that never finish their request; an honest one is answered at once."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -189,9 +190,9 @@ async def test_slow_heads_do_not_keep_others_out(rig: Rig) -> None:
     try:
         for _, writer in slow:
             writer.write(b"GET /services HTTP/1.1\r\nX-Slow: ")
-        began = time.monotonic()
+        began = virtual_now()
         assert (await rig.call("GET", "/services"))[0] == 200
-        assert time.monotonic() - began < 1
+        assert virtual_now() - began < 1
     finally:
         for _, writer in slow:
             writer.transport.abort()

@@ -8,12 +8,16 @@ import os
 import re
 import shutil
 
+import pytest
+
 from swarmpy.ports import TaskLogFrame
 from tests.api.conftest import Rig
 
+pytestmark = pytest.mark.docker_cli
+
 
 async def docker(rig: Rig, *words: str, code: int = 0) -> str:
-    """Run the CLI; its output, both streams. A missing CLI fails the test: it is part of what is promised."""
+    """Run the CLI; its output, both streams."""
     program = shutil.which("docker")
     assert program, "the docker CLI is not installed: install docker.io"
     environment = {

@@ -12,6 +12,7 @@ import pytest
 
 from swarmpy.cli.main import main
 from tests.cli.fake_swarm_daemon import FakeDaemon
+from tests.plugins.prerequisites import require
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -63,6 +64,7 @@ def swarmpy(env: dict[str, str], capfd: pytest.CaptureFixture[str]) -> Run:
 @pytest.fixture
 def docker(env: dict[str, str]) -> Run:
     """Run the real docker client, the judge of what a command should send and print."""
+    require("docker_cli")
 
     def run(*words: str) -> Done:
         done = subprocess.run(

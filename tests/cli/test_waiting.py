@@ -339,6 +339,7 @@ def test_since() -> None:
     assert since_seconds("1700000000.5") == "1700000000"
     assert since_seconds("2026-01-02T03:04:05Z") == "1767323045"
     assert since_seconds("2026-01-02T04:04:05.9+01:00") == "1767323045"
-    assert abs(int(since_seconds("42m")) - (time.time() - 42 * 60)) < 5
+    before = int(time.time())
+    assert before <= int(since_seconds("42m")) + 42 * 60 <= time.time()
     with pytest.raises(CommandError, match="failed to parse value"):
         since_seconds("yesterday")

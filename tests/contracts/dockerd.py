@@ -86,8 +86,12 @@ class PrivateEngine:
         deadline = time.monotonic() + seconds
         while not condition():
             if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError((self.root / "log").read_text(errors="replace")[-3000:])
+                raise RuntimeError(self.log()[-3000:])
             time.sleep(0.05)
+
+    def log(self) -> str:
+        """What dockerd and containerd have logged so far."""
+        return (self.root / "log").read_text(errors="replace")
 
     def _answers(self) -> bool:
         with socket.socket(socket.AF_UNIX) as probe:

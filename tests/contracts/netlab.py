@@ -17,8 +17,9 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import google_crc32c
 
@@ -186,6 +187,19 @@ def call(space: str, address: str, port: int, **more) -> tuple[str, str]:
     made, who, seen = connect(space, address, port, **more)
     made.close()
     return who, seen
+
+
+@contextmanager
+def without_syn_retransmits(space: str) -> Iterator[None]:
+    """Fails if a client in the namespace had to send a SYN again, which costs it a second or more."""
+
+    def retransmits() -> int:
+        names, values = inside(space, Path("/proc/thread-self/net/netstat").read_text).splitlines()[:2]
+        return int(dict(zip(names.split(), values.split(), strict=True))["TCPSynRetrans"])
+
+    before = retransmits()
+    yield
+    assert retransmits() == before, "a SYN was dropped instead of answered"
 
 
 def hammer(space: str, address: str, port: int, count: int) -> Counter[str]:

@@ -11,7 +11,6 @@ import re
 import socket
 import subprocess
 import threading
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack
@@ -23,7 +22,20 @@ from swarmpy.adapters.ipvs import IpvsBalancer
 from swarmpy.adapters.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, library
 from swarmpy.ports import Balancer, FabricError, SandboxTable, VirtualService
-from tests.contracts.netlab import Lab, call, connect, datagrams, hammer, ip, raw_sctp, say, sctp_init
+from tests.contracts.netlab import (
+    Lab,
+    call,
+    connect,
+    datagrams,
+    hammer,
+    ip,
+    raw_sctp,
+    say,
+    sctp_init,
+    without_syn_retransmits,
+)
+
+pytestmark = pytest.mark.root
 
 VIP, VIP6 = "10.50.0.2", "fd50::2"
 BACKENDS = ("10.50.0.11", "10.50.0.12", "10.50.0.13")
@@ -196,15 +208,13 @@ async def test_without_backends_connections_are_refused_at_once(
     balancer: Balancer, lab: Lab, vip: str
 ) -> None:
     await balancer.apply(lab.client, table(vip=vip), None)
-    began = time.monotonic()
-    with pytest.raises(ConnectionRefusedError):
+    with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
         call(lab.client, vip, 80)
     with datagrams(lab.client, vip, 80) as made:
         with pytest.raises((ConnectionRefusedError, PermissionError)):
             made.send(b"x")
         with pytest.raises(ConnectionRefusedError):
             made.recv(100)
-    assert time.monotonic() - began < 1
 
 
 async def test_version_6(balancer: Balancer, lab: Lab) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -245,9 +244,9 @@ async def test_a_container_outlives_the_engine(client, engine, driver, plumber, 
     await asyncio.to_thread(engine.kill_dockerd)
     if away:
         await driver.stop()
-    began = time.monotonic()
+    logged = len(engine.log())
     await asyncio.to_thread(engine.start_dockerd)
-    assert time.monotonic() - began < 15  # it does not wait for the driver
+    assert "retrying in" not in engine.log()[logged:], "the Engine waited for the driver"
     if away:
         await driver.start(plumber)
     assert int(client.inspect_container(container)["State"]["Pid"]) == pid

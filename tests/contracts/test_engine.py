@@ -222,11 +222,14 @@ def test_a_container_that_never_ran_is_stopped_already(house: House) -> None:
 def test_after_the_grace_comes_the_kill(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         loop = asyncio.get_running_loop()
-        key = await launch(engine, house, "stubborn")
+        # If the grace period that is asked for were ignored, the container's own would outlast the test.
+        key = await launch(engine, house, "stubborn", StopTimeout=3600)
         await asyncio.sleep(0.3)
         began = loop.time()
         await engine.stop(key, 1)
-        assert 0.9 < loop.time() - began < 10
+        assert loop.time() - began > 0.9
+        if isinstance(house, Simulated):  # in virtual time
+            assert loop.time() - began < 10
         ended = await engine.inspect(key)
         assert (ended.state, ended.exit_code, ended.oom_killed) == ("exited", 137, False)
 

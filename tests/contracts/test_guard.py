@@ -21,6 +21,8 @@ from swarmpy.ports import FabricError, GuardTable
 from tests.contracts.forger import NOBODY, process, send
 from tests.contracts.netlab import Lab, ip
 
+pytestmark = pytest.mark.root
+
 VNI, PORT, SEALED = 4097, 4789, 4790
 ONE, TWO, STRANGER = ("10.99.0.1", "fd99::1"), ("10.99.0.2", "fd99::2"), ("10.99.0.66", "fd99::66")
 INSIDE = "172.31.7.2"

@@ -113,7 +113,7 @@ class Real:
         self.lab.close()
 
 
-@pytest.fixture(params=[Simulated, Real])
+@pytest.fixture(params=[Simulated, pytest.param(Real, marks=pytest.mark.root)])
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     made = request.param()
     try:

@@ -12,6 +12,8 @@ import pytest
 from swarmpy.adapters import heap as module
 from swarmpy.adapters.heap import Heap, memory
 
+pytestmark = pytest.mark.slow
+
 
 class Thing:
     """One that only the collector frees."""

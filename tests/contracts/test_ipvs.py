@@ -7,7 +7,6 @@ import asyncio
 import re
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -23,7 +22,9 @@ from swarmpy.adapters.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, library, routes
 from swarmpy.daemon import BALANCERS, parser
 from swarmpy.ports import FabricError, Return, SandboxTable, VirtualService
-from tests.contracts.netlab import Lab, call, datagrams
+from tests.contracts.netlab import Lab, call, datagrams, without_syn_retransmits
+
+pytestmark = pytest.mark.root
 
 VIPS = ("10.50.0.2", "10.50.0.3", "fd50::2")
 vips = st.dictionaries(st.sampled_from(VIPS), st.sets(st.integers(1, 4)), max_size=3).map(
@@ -200,15 +201,13 @@ def test_what_nobody_serves_is_refused_at_once_and_pings_are_answered(lab: Lab) 
     wanted = SandboxTable(services=(*table().services, *table(vip=VIPS[2]).services))
     write(lab.client, wanted, {VIPS[0]: 1 | EMPTY, VIPS[2]: 2 | EMPTY})
     for vip in (VIPS[0], VIPS[2]):
-        began = time.monotonic()
-        with pytest.raises(ConnectionRefusedError):
+        with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
             call(lab.client, vip, 80)
         with datagrams(lab.client, vip, 80) as made:
             with pytest.raises((ConnectionRefusedError, PermissionError)):
                 made.send(b"x")
             with pytest.raises(ConnectionRefusedError):
                 made.recv(100)
-        assert time.monotonic() - began < 0.9
     write(lab.client, table("10.50.0.11", vip="10.50.0.3"), {"10.50.0.3": 1})
     ping = ["busybox", "ping", "-c1", "-W3", "10.50.0.3"]
     done = inside(lab.client, lambda: subprocess.run(ping, capture_output=True, text=True, check=False))

@@ -22,6 +22,8 @@ from swarmpy.adapters.nftables.meshrender import INNER
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, raw_sctp, say, sctp_init
 
+pytestmark = pytest.mark.root
+
 OUTSIDE = "10.99.0.200"
 BACKENDS = ("10.60.0.11", "10.60.0.12")
 PORT, SNAT, ONE, NOBODY = 8080, 8081, 8082, 8083

@@ -20,6 +20,8 @@ from tests.contracts.deaths import die_everywhere
 from tests.contracts.netlab import Lab, call, datagrams, ip
 from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, forwarding, mend, run_in, whole
 
+pytestmark = pytest.mark.root
+
 HOST, FORMER_OWN = "10.99.0.1", "10.60.0.99"
 FORMER_PORT = 8090
 
@@ -67,6 +69,7 @@ def leftovers(lab: Lab, node: Node) -> list[str]:
         ("clear", 8, "clear"),
     ],
 )
+@pytest.mark.full
 async def test_death_at_every_step(lab: Lab, what: str, steps: int, then: str) -> None:
     node, client = lab.nodes[0], lab.outside
     former = MeshTable(

@@ -22,6 +22,8 @@ from swarmpy.adapters.nftables import NftBalancer, NftMesh, library
 from swarmpy.ports import MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, say
 
+pytestmark = pytest.mark.root
+
 OUTSIDE, FAR, ROUTER = "2001:db8::200", "2001:db8:f::2", "2001:db8::fe"
 OLD = ("10.60.0.11", "10.60.0.12")
 BACKENDS = ("fd60::11", "fd60::12")

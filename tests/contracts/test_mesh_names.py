@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.root
+
 PROGRAM = """
 import socket, subprocess, sys
 from swarmpy.adapters.nftables.meshrender import Pair, host_whole

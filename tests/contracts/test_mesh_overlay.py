@@ -20,6 +20,8 @@ from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.ports import Link, MeshPort, MeshTable, Neighbour, Plug, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, datagrams, ip
 
+pytestmark = pytest.mark.root
+
 NETWORK = "ingress-over-vxlan"
 OUTSIDE, BACKEND, MAC, MTU = "10.99.0.200", "10.60.0.11", "02:00:00:00:01:11", 1450
 OUTSIDE6, BACKEND6 = "2001:db8::200", "fd60::11"

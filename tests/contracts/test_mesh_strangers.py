@@ -18,6 +18,8 @@ from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.netlab import Lab, call, ip
 from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, forwarding, mend, run_in, whole
 
+pytestmark = pytest.mark.root
+
 HOST, CLIENT, OTHER = "10.99.0.1", "10.99.0.200", "10.99.0.201"
 
 

@@ -18,6 +18,8 @@ from swarmpy.adapters.nftables.news import News
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, ip
 
+pytestmark = pytest.mark.root
+
 TABLE = SandboxTable((VirtualService("10.50.0.2", ("10.50.0.11",)),))
 CHANGES = {
     "rules": lambda _: library.run("add table inet other\n"),

@@ -48,8 +48,6 @@ PEER = Neighbour(mac_of("peer"), ADDRESSES[1], ("10.20.0.9", "fd20::9"))
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[list[RealNode]]:
-    if os.geteuid() != 0:
-        pytest.fail("these tests make network namespaces: run them as root")
     with real_nodes() as nodes:
         yield nodes
 
@@ -63,7 +61,7 @@ def real(lab: list[RealNode]) -> Iterator[RealSite]:
         node.tidy()
 
 
-@pytest.fixture(params=["simulated", "kernel"])
+@pytest.fixture(params=["simulated", pytest.param("kernel", marks=pytest.mark.root)])
 def site(request: pytest.FixtureRequest) -> Site:
     return SimSite() if request.param == "simulated" else request.getfixturevalue("real")
 
@@ -465,6 +463,7 @@ def test_clear_leaves_nothing(site: Site) -> None:
     site.run(scenario())
 
 
+@pytest.mark.root
 def test_a_namespace_that_refuses_keeps_no_others(real: RealSite) -> None:
     """The first one that could not be removed kept all that came after it."""
 
@@ -657,6 +656,7 @@ def counter(node: RealNode, word: str) -> int:
     return int(json.loads(run(f"nsenter --net={path} ip -j -s link show vx0"))[0]["stats64"]["tx"][word])
 
 
+@pytest.mark.root
 def test_tcp_across_and_back(real: RealSite) -> None:
     real.run(joined(real))
     for family, address in ((socket.AF_INET, "10.20.0.11"), (socket.AF_INET6, "fd20::11")):
@@ -682,6 +682,7 @@ def test_tcp_across_and_back(real: RealSite) -> None:
 
 @pytest.mark.parametrize(("family", "address", "most"),
                          [(socket.AF_INET, "10.20.0.11", 1422), (socket.AF_INET6, "fd20::11", 1402)])  # fmt: skip
+@pytest.mark.root
 def test_the_size_of_a_datagram_is_exact(real: RealSite, family: int, address: str, most: int) -> None:
     real.run(joined(real))
     with real.socket(real.nodes[1], "s1", family) as ear, real.socket(real.nodes[0], "s0", family) as mouth:
@@ -696,6 +697,7 @@ def test_the_size_of_a_datagram_is_exact(real: RealSite, family: int, address: s
             mouth.sendto(b"x" * (most + 1), (address, 7002))
 
 
+@pytest.mark.root
 def test_unknown_addresses_raise_no_packet(real: RealSite) -> None:
     real.run(joined(real))
     here = real.nodes[0]
@@ -716,6 +718,7 @@ def test_unknown_addresses_raise_no_packet(real: RealSite) -> None:
     assert counter(here, "packets") > before
 
 
+@pytest.mark.root
 def test_names_are_those_of_ip_netns(real: RealSite) -> None:
     """In the usual folder, where `ip netns` looks."""
     network = f"{os.getpid():012d}" + "z" * 13
@@ -735,6 +738,7 @@ def test_names_are_those_of_ip_netns(real: RealSite) -> None:
     real.run(scenario())
 
 
+@pytest.mark.root
 def test_removal_is_over_when_it_returns(real: RealSite) -> None:
     """The kernel clears a namespace some time after its end; a network that is made again at once must not
     meet the VNI of its former life."""
@@ -749,6 +753,7 @@ def test_removal_is_over_when_it_returns(real: RealSite) -> None:
     real.run(scenario())
 
 
+@pytest.mark.root
 def test_a_port_of_another_program_is_refused_with_a_sentence(real: RealSite) -> None:
     node = real.nodes[0]
 
@@ -779,6 +784,7 @@ def test_without_rights_there_is_a_sentence(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.root
 def test_threads_come_home(real: RealSite) -> None:
     """The loop's thread never leaves; the worker is back after each failure, wherever it was thrown."""
     here = "/proc/thread-self/ns/net"
@@ -816,6 +822,7 @@ def test_threads_come_home(real: RealSite) -> None:
     real.run(scenario())
 
 
+@pytest.mark.root
 def test_bridge_filtering_is_off(real: RealSite) -> None:
     async def scenario() -> None:
         await real.nodes[0].overlay.ensure(LINK)
@@ -830,6 +837,7 @@ def test_bridge_filtering_is_off(real: RealSite) -> None:
         assert inside(path, lambda knob=knob: Path("/proc/sys", knob).read_text().strip()) == "0", knob
 
 
+@pytest.mark.root
 def test_nothing_speaks_for_itself(real: RealSite) -> None:
     """No link-local address, so no router or group messages on anybody's wire."""
 

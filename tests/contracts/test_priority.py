@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.root
+
 TAKE = """
 import os
 from swarmpy.adapters import priority

@@ -73,7 +73,7 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-@pytest.fixture(params=["simulated", "real"])
+@pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.root)])
 def play(request: pytest.FixtureRequest) -> Callable[[Work], None]:
     if request.param == "simulated":
         return virtual
@@ -178,6 +178,7 @@ def test_who_greets_is_answered_by_greetings_and_anybody_else_at_once(play: Call
     play(work)
 
 
+@pytest.mark.root
 def test_an_address_that_the_machine_does_not_have_is_refused_with_a_sentence(lab: Lab) -> None:
     async def work() -> None:
         with pytest.raises(FabricError, match=r"at 10\.66\.0\.9, UDP port 7946: .*what else uses that port"):
@@ -202,6 +203,7 @@ async def ready(key: bytes = KEY) -> tuple[UdpProber, list[tuple[str, int, int]]
     return prober, heard, port
 
 
+@pytest.mark.root
 async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
     prober, heard, port = await ready()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
@@ -240,6 +242,7 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
     await prober.stop()
 
 
+@pytest.mark.root
 async def test_forged_greetings_vouch_for_nobody() -> None:
     prober, _, port = await ready()
     friend = UdpProber()
@@ -275,6 +278,7 @@ class Flooded:
         """Nothing is held."""
 
 
+@pytest.mark.root
 async def test_a_flood_of_forged_greetings_leaves_the_loop_to_others() -> None:
     """The loop read until nothing was left: for as long as somebody sent faster than that, it did nothing else."""
     prober, _, port = await ready()
@@ -308,6 +312,7 @@ async def test_a_flood_of_forged_greetings_leaves_the_loop_to_others() -> None:
     assert flood.reads == reads, "nobody listens any more"
 
 
+@pytest.mark.root
 async def test_a_node_answers_while_its_loop_is_busy() -> None:
     busy, _, port = await ready()
     answered = threading.Event()
@@ -330,6 +335,7 @@ async def test_a_node_answers_while_its_loop_is_busy() -> None:
     await busy.stop()
 
 
+@pytest.mark.root
 def test_sockets_are_opened_in_the_namespace_of_the_underlay(lab: Lab) -> None:
     space = f"/run/netns/{lab.spaces[1]}"
 

@@ -13,6 +13,8 @@ import pytest
 
 from swarmpy.adapters.sandboxes import MOUNTS, MountWatch, mounted
 
+pytestmark = pytest.mark.root
+
 
 @pytest.fixture
 def name() -> Iterator[str]:

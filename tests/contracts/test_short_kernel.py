@@ -32,6 +32,7 @@ except FabricError as error:
 """
 
 
+@pytest.mark.root
 def test_nftables_ends_no_process_that_is_out_of_files() -> None:
     done = subprocess.run([sys.executable, "-c", OUT_OF_FILES], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("nftables cannot be reached: Too many open files\n", "")
@@ -64,6 +65,7 @@ CALLS: dict[str, Callable[[str], Coroutine[None, None, object]]] = {
 
 
 @pytest.mark.parametrize("call", CALLS)
+@pytest.mark.root
 async def test_what_the_kernel_refuses_is_a_failure_of_the_fabric(
     space: str, call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

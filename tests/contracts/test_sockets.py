@@ -115,7 +115,7 @@ def play(world: str, scenario: Scenario) -> None:
         other.end()
 
 
-@pytest.mark.parametrize("world", ["real", "simulated"])
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
 def test_what_listens_is_seen_in_its_own_namespace(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         asked = {one.pid: ASKED, other.pid: ASKED}
@@ -131,7 +131,7 @@ def test_what_listens_is_seen_in_its_own_namespace(world: str) -> None:
     play(world, scenario)
 
 
-@pytest.mark.parametrize("world", ["real", "simulated"])
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
 def test_who_is_gone_is_not_in_the_answer(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         one.opens(80)
@@ -143,7 +143,7 @@ def test_who_is_gone_is_not_in_the_answer(world: str) -> None:
     play(world, scenario)
 
 
-@pytest.mark.parametrize("world", ["real", "simulated"])
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
 def test_the_addresses_of_an_interface(world: str) -> None:
     async def scenario(seen: Sockets, _one: Any_, _other: Any_) -> None:
         found = await seen.addresses(["lo", "nosuch0"])
@@ -167,6 +167,7 @@ async def _open(pid: int, *ports: int) -> frozenset[int]:
     return (await ProcSockets().listening({pid: frozenset(ports or ASKED)}))[pid]
 
 
+@pytest.mark.root
 async def test_what_only_the_program_itself_can_reach_does_not_count(program: Program) -> None:
     for address in ("127.0.0.1", "127.0.0.53", "::1", "::ffff:127.0.0.2"):
         program.does(f"listen {address} 80")
@@ -175,12 +176,14 @@ async def test_what_only_the_program_itself_can_reach_does_not_count(program: Pr
     assert await _open(program.pid) == frozenset({81}), "IPv6, and by it IPv4 too"
 
 
+@pytest.mark.root
 async def test_udp_and_sockets_that_are_only_bound_do_not_count(program: Program) -> None:
     program.does("udp 0.0.0.0 80")
     program.does("bind 0.0.0.0 81")
     assert await _open(program.pid) == frozenset()
 
 
+@pytest.mark.root
 async def test_connections_are_not_read_through(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     program.opens(80)
     program.does("fill 127.0.0.1 80")
@@ -204,6 +207,7 @@ async def test_connections_are_not_read_through(program: Program, monkeypatch: p
     assert read <= 4, "three that listen, and the first of 600 connections"
 
 
+@pytest.mark.root
 async def test_a_process_in_the_namespace_of_another_sees_what_listens_there(program: Program) -> None:
     """As a container on the host network does."""
     program.opens(80)
@@ -217,6 +221,7 @@ async def test_a_process_in_the_namespace_of_another_sees_what_listens_there(pro
         guest.wait()
 
 
+@pytest.mark.root
 async def test_a_kernel_without_ipv6_is_read_as_well(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -247,6 +252,7 @@ def test_a_simulated_container_that_is_deaf_never_listens() -> None:
         loop.dispose()
 
 
+@pytest.mark.root
 def test_no_table_is_read_without_need(monkeypatch: pytest.MonkeyPatch) -> None:
     """To see that a new container's process is there took almost half of what its start cost the agent."""
     read, listeners = [], sockets._listeners

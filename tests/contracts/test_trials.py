@@ -19,6 +19,8 @@ from swarmpy.model.links import Answer
 from swarmpy.ports import FabricError, Link, Neighbour, Plug, Station
 from tests.contracts.netlab import Lab, ip
 
+pytestmark = pytest.mark.root
+
 NETWORK, MTU = "net-under-trial", 1450
 PATIENCE = 5.0
 SHORT = 0.7

@@ -171,16 +171,16 @@ async def test_a_flood_does_not_starve_others(strict, table, made_up) -> None:
 
     task = asyncio.create_task(flood())
     began = time.monotonic()
-    slowest = 0.0
+    longest = 0
     while time.monotonic() - began < 0.7:
-        before = time.monotonic()
+        before = sent
         assert texts(await ask(strict, "web", source=modest)) == ["10.0.1.2"]
-        slowest = max(slowest, time.monotonic() - before)
+        longest = max(longest, sent - before)
         await asyncio.sleep(0.01)
     flooding = False
     await task
     transport.close()
-    assert slowest < 2
+    assert longest < 5000, "the flood sent this many queries while one of another client waited"
     answered = len([question for question in table.asked if question.client == greedy])
     assert answered <= 400 / 20 + 2000 / 20 * (time.monotonic() - began) + 1
     assert sent > 10 * answered

@@ -20,8 +20,6 @@ from swarmpy.model.links import Answer
 from swarmpy.ports.fabric import FabricError
 from tests.dns.servers import OWN, PORT, Table, address, ask, texts
 
-lab = pytest.mark.lab
-
 ASK = """
 import socket, sys
 import dns.message, dns.query, dns.rcode
@@ -76,7 +74,7 @@ def nets() -> Iterator[list[Net]]:
         net.remove()
 
 
-@lab
+@pytest.mark.root
 async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     one, two = nets
     own = identity("/proc/thread-self/ns/net")
@@ -100,7 +98,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     await names.stop()
 
 
-@lab
+@pytest.mark.root
 async def test_a_namespace_that_was_made_again_is_served_again(nets, table) -> None:
     one, two = nets
     names = NameServers(table)

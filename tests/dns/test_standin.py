@@ -390,9 +390,7 @@ def test_a_daemon_that_is_killed_leaves_somebody_who_answers(tmp_path: Path) -> 
             daemon.wait()
             daemon.stdin.close()
             daemon.stdout.close()
-            began = time.monotonic()
-            assert answer(where) in (STANDIN, DAEMON)
-            assert time.monotonic() - began < 2
+            assert answer(where) in (STANDIN, DAEMON), "one query, without a retry"
             assert answer(where) == STANDIN
         assert down_to(1, tmp_path)
         ended(serving(tmp_path, where, DAEMON, "0"))

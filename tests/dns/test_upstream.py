@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import dns.flags
 import dns.message
@@ -14,6 +13,7 @@ from swarmpy.adapters.dns import Limits, NameServers
 from swarmpy.adapters.dns.upstream import ResolvConf, Upstream
 from swarmpy.model.links import Answer
 from tests.dns.servers import OWN, PORT, Other, address, answering, ask, exchange, texts
+from tests.plugins.event_loops import virtual_now
 
 
 @pytest.fixture
@@ -77,14 +77,15 @@ async def test_what_the_server_says_is_passed_on(server, others, resolv_conf) ->
     assert len(other.seen) == 1
 
 
+@pytest.mark.virtual_time
 async def test_a_silent_server_is_not_waited_for_alone_and_then_asked_last(
     server, others, resolv_conf
 ) -> None:
     silent, well = await others(lambda query, tcp: None), await others(answering("192.0.2.2"))
     write(resolv_conf, silent.address, well.address)
-    began = time.monotonic()
+    began = virtual_now()
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
-    assert 0.15 < time.monotonic() - began < 3
+    assert 0.15 < virtual_now() - began < 3
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
     assert len(silent.seen) == 1
 
@@ -103,23 +104,25 @@ async def test_after_a_poor_reply_the_next_is_asked_at_once(server, others, reso
     assert (await ask(server, "example.org")).rcode() == dns.rcode.from_text(code)
 
 
+@pytest.mark.virtual_time
 async def test_a_server_that_is_not_there(server, others, resolv_conf) -> None:
     well = await others(answering("192.0.2.2"))
     write(resolv_conf, address(), "not-an-address", well.address)
-    began = time.monotonic()
+    began = virtual_now()
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
     write(resolv_conf, address())
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL
-    assert time.monotonic() - began < 3
+    assert virtual_now() - began < 3
 
 
+@pytest.mark.virtual_time
 async def test_when_all_are_silent_the_failure_comes_in_time(server, others, resolv_conf, upstream) -> None:
     upstream._deadline = 1.0
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address, silent.address)
-    began = time.monotonic()
+    began = virtual_now()
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL
-    assert 0.9 < time.monotonic() - began < 3.5
+    assert 0.9 < virtual_now() - began < 3.5
     assert 1 <= len(silent.seen) <= 2
 
 

@@ -25,6 +25,8 @@ class Cluster:
         self.lab = lab
         self.managers = [node.name for node in lab.members if node.role == "manager"]
         self.workers = [node.name for node in lab.members if node.role == "worker"]
+        self.destructive = True
+        """Whether the user of this cluster may kill its nodes."""
 
     # -------------------------------------------------- commands
 
@@ -62,6 +64,7 @@ class Cluster:
         return labs.exports(self.lab, self.lab.node(node))[which]
 
     def kill(self, node: str, what: str) -> None:
+        assert self.destructive, "other tests share this cluster: mark the test `destructive`"
         labs.kill(self.lab, self.lab.node(node), what)
 
     def start(self, node: str, what: str) -> None:
@@ -153,6 +156,17 @@ class Cluster:
         words = ["ps", "-q", "--filter", "label=com.docker.swarm.service.name"]
         for name in self.managers + self.workers:
             until(lambda on=name: not self.engine(*words, node=on).stdout, 60, f"no task runs on {name}")
+
+    def remove_networks(self) -> None:
+        """All overlay networks but `ingress`, as soon as their last tasks are gone."""
+        listed = self.swarmpy("network", "ls", "--filter", "driver=overlay", "--format", "{{.Name}}")
+        for name in set(listed.stdout.split()) - {"ingress"}:
+            self.remove_network(name)
+
+    def remove_network(self, name: str) -> None:
+        until(
+            lambda: not self.docker("network", "rm", name, check=False).returncode, 30, f"{name} is removed"
+        )
 
     def power(self) -> None:
         """Start whatever of the lab does not run."""

@@ -1,34 +1,63 @@
-"""One real cluster for all end-to-end tests. Where it cannot be, they fail: they are never skipped."""
+"""A real cluster for end-to-end tests. Tests share it until one damages it; the next test gets a new one.
+
+A test that kills, partitions or reconfigures a node is marked `destructive`. What it leaves behind (a new leader, a
+node's grace period, drift reports) could change the result of a later test, and so could a test that failed half-way.
+"""
 
 from __future__ import annotations
 
 import os
-import shutil
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 
 from swarmpy.lab import lab as labs
+from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster
+
+_FAILED = pytest.StashKey[bool]()
+LOG_LINES = 30
+
+
+class ReusableCluster:
+    """At most one lab, created on first use."""
+
+    def __init__(self) -> None:
+        self.current: Cluster | None = None
+
+    def get(self) -> Cluster:
+        if self.current is None:
+            self.current = Cluster(labs.up(f"e2e-{os.getpid()}", print, managers=3, workers=2, ours=True))
+        return self.current
+
+    def discard(self) -> None:
+        cluster, self.current = self.current, None
+        if cluster is not None:
+            labs.down(cluster.lab.name, print)
 
 
 @pytest.fixture(scope="session")
-def whole_cluster() -> Iterator[Cluster]:
-    if shutil.which("docker") is None:
-        pytest.fail("the docker command line is missing: `make setup` installs it")
-    name = f"e2e-{os.getpid()}"
-    lab = labs.up(name, print, managers=3, workers=2, ours=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(name, print)
+def reusable_cluster() -> Iterator[ReusableCluster]:
+    reusable = ReusableCluster()
+    yield reusable
+    reusable.discard()
 
 
 @pytest.fixture
-def cluster(whole_cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster, whole before the test and after it."""
-    yield whole_cluster
-    whole_cluster.tidy()
+def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Three managers and two workers, all Ready, with no services and no networks but `ingress`."""
+    made = reusable_cluster.get()
+    made.destructive = request.node.get_closest_marker("destructive") is not None
+    yield made
+    if made.destructive or request.node.stash.get(_FAILED, False):
+        reusable_cluster.discard()
+        return
+    try:
+        made.tidy()
+        made.remove_networks()
+    except BaseException:
+        reusable_cluster.discard()
+        raise
 
 
 @pytest.fixture
@@ -36,3 +65,16 @@ def patience_with_nodes(cluster: Cluster) -> Iterator[None]:
     """A daemon that takes long to start, on a machine with much else to do, costs its node no container."""
     with cluster.patient_with_nodes():
         yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Remember a failure for the `cluster` fixture, and add the end of each daemon's log to its report."""
+    report = yield
+    if report.failed and report.when != "teardown" and "cluster" in item.funcargs:
+        item.stash[_FAILED] = True
+        lab = item.funcargs["cluster"].lab
+        for node in lab.members:
+            lines = nodes.log_of(lab, node, "daemon").read_text(errors="replace").splitlines()
+            report.sections.append((f"daemon log of {node.name}", "\n".join(lines[-LOG_LINES:])))
+    return report

@@ -24,10 +24,6 @@ def front(cluster: Cluster) -> Iterator[str]:
         ids = cluster.engine("ps", "-aq", "--filter", "label=guest", node=node).stdout.split()
         if ids:
             cluster.engine("rm", "-f", *ids, node=node)
-    names = cluster.swarmpy("service", "ls", "--format", "{{.Name}}").stdout.split()
-    if names:
-        cluster.swarmpy("service", "rm", *names)
-    until(lambda: cluster.docker("network", "rm", "front", check=False).returncode == 0, 30, "front is gone")
 
 
 def run(cluster: Cluster, node: str, name: str, *words: str, image: str = SLEEPER) -> str:

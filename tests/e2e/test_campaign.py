@@ -15,8 +15,6 @@ from tests.faults.disks import damage
 from tests.faults.field import Field
 from tests.faults.recorder import Recorder
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
-
 SHOWN = [
     "daemon-leader",
     "daemon-slow",
@@ -29,25 +27,26 @@ SHOWN = [
 SEED = 4
 
 
-@pytest.fixture(scope="module")
-def field(whole_cluster: Cluster) -> Iterator[Field]:
-    whole_cluster.tidy()
+@pytest.fixture
+def field(cluster: Cluster) -> Iterator[Field]:
     sockets = [
-        Path(whole_cluster.socket(name, "SWARMPY_HOST").removeprefix("unix://"))
-        for name in whole_cluster.managers
+        Path(cluster.socket(name, "SWARMPY_HOST").removeprefix("unix://")) for name in cluster.managers
     ]
     recorder = Recorder(sockets, SEED)
     recorder.begin()
     try:
-        made = Field(whole_cluster, recorder, random.Random(SEED))
+        made = Field(cluster, recorder, random.Random(SEED))
         begin(made)
         yield made
     finally:
         recorder.end()
-        whole_cluster.tidy()
 
 
 @pytest.mark.parametrize("name", SHOWN)
+@pytest.mark.destructive
+@pytest.mark.lab
+@pytest.mark.timeout(240)
+@pytest.mark.full
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(field: Field, name: str) -> None:
     outcome = play(CASES[name], field)
     print(describe(outcome))

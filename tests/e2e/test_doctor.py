@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -19,27 +18,15 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 NETWORK = "ward"
 
 
-@pytest.fixture(scope="module")
-def ward(whole_cluster: Cluster) -> Iterator[Cluster]:
-    """A cluster with a task of a service on every node, on a network of its own and behind a port: one for
-    all of these tests, each of which leaves it healthy."""
-    cluster = whole_cluster
+@pytest.fixture
+def ward(cluster: Cluster) -> Cluster:
+    """A cluster with a task of a service on every node, on a network of its own and behind a port."""
     cluster.docker("network", "create", "-d", "overlay", NETWORK)
     words = ["--mode", "global", "--network", NETWORK, "-p", "18081:80"]
-    try:
-        cluster.docker("service", "create", "-d", "-q", "--name", "patients", *words, "registry:5000/web:1")
-        cluster.await_running("patients", 5)
-        healthy(cluster)
-        yield cluster
-    finally:
-        cluster.tidy()
-        remove(cluster, NETWORK)
-
-
-def remove(cluster: Cluster, network: str) -> None:
-    until(
-        lambda: not cluster.docker("network", "rm", network, check=False).returncode, 30, f"{network} is gone"
-    )
+    cluster.docker("service", "create", "-d", "-q", "--name", "patients", *words, "registry:5000/web:1")
+    cluster.await_running("patients", 5)
+    healthy(cluster)
+    return cluster
 
 
 def patient(cluster: Cluster, node: str) -> str | None:
@@ -90,6 +77,8 @@ def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward
     }
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
     """But for the Engine's own rules, which only the Engine makes anew."""
     key = ward.docker("network", "inspect", "-f", "{{.Id}}", NETWORK).stdout.strip()
@@ -127,6 +116,8 @@ def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
 BLOCK = "add table inet ill; add chain inet ill in { type filter hook input priority -300; }; add rule inet ill in udp dport {} drop"
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_blocked_vxlan_port_is_named_with_its_node(ward: Cluster) -> None:
     inside(ward, "w2", "nft", BLOCK.replace("{}", "4789"))
     try:
@@ -140,6 +131,8 @@ def test_a_blocked_vxlan_port_is_named_with_its_node(ward: Cluster) -> None:
     healthy(ward)
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_killed_machine_is_missed_by_its_peers_and_named_by_the_doctor(ward: Cluster) -> None:
     dead = patient(ward, "w2")
 
@@ -162,6 +155,7 @@ def test_a_killed_machine_is_missed_by_its_peers_and_named_by_the_doctor(ward: C
     healthy(ward)
 
 
+@pytest.mark.full
 def test_a_node_whose_task_waits_for_its_restart_is_said_to_be_untried(ward: Cluster) -> None:
     ward.docker("network", "create", "-d", "overlay", "waiting")
     words = ["--mode", "global", "--constraint", "node.role==worker", "--restart-delay", "1h"]
@@ -178,5 +172,5 @@ def test_a_node_whose_task_waits_for_its_restart_is_said_to_be_untried(ward: Clu
         until(told, 30, "the doctor says that w2 was not tried")
     finally:
         ward.swarmpy("service", "rm", "sleepers")
-        remove(ward, "waiting")
+        ward.remove_network("waiting")
     healthy(ward)

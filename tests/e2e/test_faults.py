@@ -1,4 +1,8 @@
-"""What dies, and what the cluster makes of it. Measured times are printed (pytest -s, or on failure)."""
+"""Recovery from killed containers, daemons, Engines and machines.
+
+Times are printed (pytest -s), not asserted: the simulator bounds them in virtual time, and `python -m tests.faults`
+measures them on a real cluster.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ def test_a_killed_container_is_replaced(cluster: Cluster) -> None:
     assert "Failed" in cluster.swarmpy("service", "ps", "phoenix", *words).stdout
 
 
+@pytest.mark.destructive
 def test_the_leaders_daemon_is_killed_and_writes_go_on(cluster: Cluster) -> None:
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
@@ -42,14 +47,14 @@ def test_the_leaders_daemon_is_killed_and_writes_go_on(cluster: Cluster) -> None
     until(written, 30, "a write succeeds")
     took = time.monotonic() - began
     print(f"first write {took:.2f} s after the leader was killed")
-    assert took < 10
     assert cluster.leader(other) != leader
     cluster.await_running("after", 1, asked=other)
     cluster.start(leader, "daemon")
     until(lambda: cluster.nodes(other)[leader]["ManagerStatus"] == "Reachable", 30, f"{leader} is back")
 
 
-@pytest.mark.parametrize("node", ["m2", "w1"])
+@pytest.mark.parametrize("node", [pytest.param("m2", marks=pytest.mark.full), "w1"])
+@pytest.mark.destructive
 def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -> None:
     cluster.create("steady", "--replicas", "2", "--constraint", f"node.hostname=={node}")
     cluster.await_running("steady", 2)
@@ -65,6 +70,8 @@ def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -
     assert before.items() <= after.items()
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) -> None:
     """Longer than one that just disappears; see tests/sim/test_membership.py for how long in all."""
     cluster.create("steady", "--replicas", "5")
@@ -85,6 +92,8 @@ def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) 
     assert cluster.containers("steady", "w1") == before
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
     cluster.create("outlive", "--constraint", "node.hostname==w1")
     cluster.await_running("outlive", 1)
@@ -98,6 +107,7 @@ def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
     assert before.items() <= cluster.containers("outlive", "w1").items()
 
 
+@pytest.mark.destructive
 def test_a_dead_workers_replicas_run_elsewhere_and_it_may_come_back(cluster: Cluster) -> None:
     cluster.create("exodus", "--replicas", "5")
     assert "w2" in {task["Node"] for task in cluster.await_running("exodus", 5)}
@@ -113,7 +123,6 @@ def test_a_dead_workers_replicas_run_elsewhere_and_it_may_come_back(cluster: Clu
     cluster.start("w2", "node")
     until(lambda: cluster.nodes()["w2"]["Status"] == "Ready", 30, "w2 is Ready")
     until(lambda: not cluster.container_ids("exodus", "w2"), 30, "w2 runs nothing it should not")
-    assert took < 15
 
 
 def test_the_daemon_goes_before_the_containers_of_its_node(cluster: Cluster) -> None:

@@ -29,7 +29,7 @@ def deploy(cluster: Cluster, *words: str, program: tuple[str, ...] = SLOW) -> li
     return targets
 
 
-@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+@pytest.mark.parametrize("order", [pytest.param("stop-first", marks=pytest.mark.full), "start-first"])
 def test_no_request_fails_while_a_slow_program_is_scaled_and_updated(cluster: Cluster, order: str) -> None:
     targets = deploy(cluster, "--update-order", order, "--update-parallelism", "1")
     with traffic(cluster, *targets) as load:
@@ -47,6 +47,7 @@ def test_no_request_fails_while_a_slow_program_is_scaled_and_updated(cluster: Cl
     assert len(load.result["seen"]["host"]) >= 6, "old and new tasks had their share"
 
 
+@pytest.mark.full
 def test_without_waiting_requests_are_refused(cluster: Cluster) -> None:
     """What the wait is for, and that this traffic would see it: such a service with the wait turned off."""
     targets = deploy(cluster, "--label", "io.swarmpy.listen-wait=0s", program=SLOWER)

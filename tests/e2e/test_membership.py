@@ -41,6 +41,7 @@ def outsider(cluster: Cluster) -> Iterator[str]:
     rejoin(cluster, "w2")
 
 
+@pytest.mark.destructive
 def test_a_worker_becomes_a_manager_and_a_worker_again(cluster: Cluster) -> None:
     cluster.change_node("promote", "w1")
     until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "Reachable", 45, "w1 is a manager")
@@ -67,6 +68,8 @@ def move(cluster: Cluster, node: str, old: str, new: str) -> None:
     assert cluster.swarmpy("node", "ls", node=node).stdout
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_manager_that_gets_another_address_stays_one(cluster: Cluster) -> None:
     """While it runs: a new lease, say. Its containers are not touched, and it moves back the same way."""
     cluster.create("stays", "--constraint", "node.hostname==m3")
@@ -81,6 +84,7 @@ def test_a_manager_that_gets_another_address_stays_one(cluster: Cluster) -> None
     assert cluster.containers("stays", "m3") == before
 
 
+@pytest.mark.destructive
 def test_a_node_that_left_is_removed_and_may_join_again(cluster: Cluster, outsider: str) -> None:
     assert sorted(cluster.nodes()) == ["m1", "m2", "m3", "w1"]
     assert cluster.swarmpy("info", node=outsider, check=False).returncode == 0
@@ -98,6 +102,8 @@ def test_a_node_that_left_is_removed_and_may_join_again(cluster: Cluster, outsid
     until(lambda: cluster.swarmpy(*removed, check=False).returncode == 0, 30, "the network is removed")
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_joins_that_are_refused(cluster: Cluster, outsider: str) -> None:
     good, at = token(cluster, "worker"), address(cluster, "m1")
     table = [
@@ -150,6 +156,7 @@ def test_words_that_are_refused(cluster: Cluster) -> None:
     assert picture(cluster) == before
 
 
+@pytest.mark.full
 def test_an_ambiguous_start_of_an_id_is_refused(cluster: Cluster) -> None:
     starts: set[str] = set()
     for number in range(40):  # 36 letters: two of 37 ids begin alike

@@ -37,15 +37,9 @@ def asks(count: int, host: str = "web") -> tuple[str, str, str]:
 
 
 @pytest.fixture
-def front(cluster: Cluster):
+def front(cluster: Cluster) -> str:
     cluster.docker("network", "create", "-d", "overlay", "--attachable", "front")
-    yield "front"
-    names = cluster.swarmpy("service", "ls", "--format", "{{.Name}}").stdout.split()
-    if names:
-        cluster.swarmpy("service", "rm", *names)
-    until(
-        lambda: cluster.docker("network", "rm", "front", check=False).returncode == 0, 30, "front is removed"
-    )
+    return "front"
 
 
 def test_services_find_each_other_by_name_and_are_balanced(cluster: Cluster, front: str) -> None:
@@ -63,6 +57,7 @@ def test_services_find_each_other_by_name_and_are_balanced(cluster: Cluster, fro
     balanced(lambda: inside(cluster, "web", *asks(3)), 3, 3)
 
 
+@pytest.mark.full
 def test_what_a_network_and_a_service_say_of_ways_names_and_ports(cluster: Cluster, front: str) -> None:
     """The way out, and none from an internal network; aliases; several addresses of one name; ports of one node."""
     outside = f"http://{cluster.lab.node('r1').address}:5000/v2/"
@@ -102,6 +97,7 @@ def test_services_of_a_dual_stack_network_are_found_and_balanced_over_both(clust
         balanced(partial(inside, cluster, "client", *words), 6, 3)
 
 
+@pytest.mark.full
 def test_tasks_in_different_subnets_of_a_network_reach_each_other(cluster: Cluster) -> None:
     """The first subnet has room for three of them and the service's address."""
     subnets = ("--subnet", "10.211.0.0/29", "--subnet", "10.211.1.0/29")
@@ -134,6 +130,7 @@ def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(clu
     assert f"port '{PORT}' is already in use by service 'web'" in refused.stderr
 
 
+@pytest.mark.full
 def test_a_port_may_be_for_the_nodes_own_tasks_or_on_one_interface(cluster: Cluster) -> None:
     words = ["-p", f"published={PORT},target=80,source=local", "-p", f"eth0:{PORT + 1}:80"]
     cluster.create("web", *words, "--constraint", "node.hostname==w1")
@@ -147,6 +144,7 @@ def test_a_port_may_be_for_the_nodes_own_tasks_or_on_one_interface(cluster: Clus
         assert not get(cluster, node, f"127.0.0.1:{PORT + 1}", seconds=2), "not by another interface"
 
 
+@pytest.mark.full
 def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster) -> None:
     """The ingress network with which a cluster begins has both; one port is published on one address only."""
     alone = cluster.lab.node("w2").address6
@@ -166,6 +164,7 @@ def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
+@pytest.mark.full
 def test_no_request_fails_while_a_service_is_updated(cluster: Cluster, order: str) -> None:
     words = ["-p", f"{PORT}:80", "--replicas", "3", "--update-order", order, "--update-parallelism", "1"]
     cluster.docker("service", "create", "-d", "--name", "web", *words, WEB_1)
@@ -204,6 +203,8 @@ def test_no_request_fails_while_a_service_is_scaled_and_a_node_drained(cluster: 
     load.none_failed(least=40)
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_no_request_fails_while_daemons_and_the_leader_are_killed(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "4", WEB_1)
     cluster.await_running("web", 4)
@@ -236,6 +237,7 @@ done
 
 
 @pytest.mark.usefixtures("patience_with_nodes")
+@pytest.mark.destructive
 def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front, "--replicas", "2")
     cluster.create(
@@ -276,6 +278,8 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
     assert "bad" not in told, told
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_flushed_rules_are_mended(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", WEB_1)
     cluster.await_running("web", 1)
@@ -294,6 +298,8 @@ def test_flushed_rules_are_mended(cluster: Cluster) -> None:
     answered(cluster, "c1", target)
 
 
+@pytest.mark.destructive
+@pytest.mark.full
 def test_a_container_whose_link_somebody_removes_is_replaced(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front)
     [before] = cluster.await_running("web", 1)

@@ -16,7 +16,7 @@ from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_1, Cluster, until
 from tests.e2e.traffic import answered, get
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(420)]
+pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(420)]
 
 PORT = 8090
 CROWD = int(os.environ.get("SWARMPY_TEST_CROWD", "100"))
@@ -42,6 +42,7 @@ def test_of_two_who_create_one_name_at_once_one_is_told(cluster: Cluster) -> Non
     cluster.docker("network", "rm", "twice")
 
 
+@pytest.mark.destructive
 def test_a_node_that_is_cut_off_for_a_minute_costs_one_second_and_comes_back(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "5", WEB_1)
     cluster.await_running("web", 5)
@@ -87,6 +88,7 @@ def test_a_network_that_goes_while_its_tasks_start_leaves_nothing(cluster: Clust
     until(gone, 60, "nothing of it is on any node")
 
 
+@pytest.mark.destructive
 def test_a_namespace_that_somebody_removes_is_made_anew_and_its_containers_replaced(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "torn")
     key = cluster.docker("network", "inspect", "-f", "{{.Id}}", "torn").stdout.strip()
@@ -108,6 +110,7 @@ def test_a_namespace_that_somebody_removes_is_made_anew_and_its_containers_repla
 
 
 @pytest.mark.timeout(120 + 8 * CROWD)
+@pytest.mark.destructive
 def test_a_crowd_of_containers_at_once(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "crowd")
     words = ["--network", "crowd", "--replicas", str(CROWD), "-p", f"{PORT}:80"]

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 
 @pytest.mark.usefixtures("patience_with_nodes")
+@pytest.mark.destructive
 def test_one_manager_begins_anew_with_all_that_the_cluster_was(cluster: Cluster) -> None:
     cluster.create(
         "kept", "--replicas", "2", "--constraint", "node.hostname!=m2", "--constraint", "node.hostname!=m3"

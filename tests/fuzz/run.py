@@ -12,7 +12,7 @@ from hypothesis import given as drawn
 from tests.fuzz.targets import Target
 
 SLOWEST = 2.0
-"""Seconds for one input. Far above what any needs (milliseconds), far below a hang."""
+"""CPU seconds for one input. Far above what any needs (milliseconds), far below a hang."""
 MOST = 32 * 1024 * 1024
 """Bytes for one input, of some thousands at most: a small text may not become a large object."""
 
@@ -22,10 +22,10 @@ def play(target: Target, examples: int, number: int | None = None) -> None:
 
     def once(value: Any) -> None:
         tracemalloc.reset_peak()
-        held, began = tracemalloc.get_traced_memory()[0], time.monotonic()
+        held, began = tracemalloc.get_traced_memory()[0], time.thread_time()
         target.check(value)
-        took = time.monotonic() - began
-        assert took < SLOWEST, f"one input took {took:.1f} s"
+        took = time.thread_time() - began
+        assert took < SLOWEST, f"one input took {took:.1f} s of CPU time"
         used = tracemalloc.get_traced_memory()[1] - held
         assert used < MOST, f"one input took {used / 2**20:.0f} MiB"
 

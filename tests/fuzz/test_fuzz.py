@@ -18,6 +18,7 @@ MIB = 1024 * 1024
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
+@pytest.mark.slow
 def test_only_declared_refusals_and_true_round_trips(target: Target) -> None:
     play(target, EXAMPLES)
 

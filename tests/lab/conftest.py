@@ -1,4 +1,4 @@
-"""A lab of two engines without a cluster. Where it cannot be, the tests fail: they are never skipped."""
+"""A lab of two engines without a cluster."""
 
 from __future__ import annotations
 

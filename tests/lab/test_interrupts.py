@@ -5,30 +5,42 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 
 import pytest
 
 WORKER = """
-import signal, sys
+import select, signal, sys, time
 from swarmpy.lab import interrupts
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup may have begun the tests
 interrupts.once()
+# It polls: Python runs no handler for a signal that arrives just before a blocking call until that call returns.
 try:
     print("begun", flush=True)
-    signal.pause()
+    while True:
+        time.sleep(0.01)
 except KeyboardInterrupt:
     print("removing", flush=True)
-    sys.stdin.readline()
+    while not select.select([sys.stdin], [], [], 0.01)[0]:
+        pass
     print("removed", flush=True)
 """
 
 
+@pytest.fixture
+def worker() -> Iterator[subprocess.Popen[str]]:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        [sys.executable, "-c", WORKER], stdin=pipe, stdout=pipe, stderr=pipe, text=True
+    ) as made:
+        yield made
+        made.kill()
+
+
 @pytest.mark.timeout(30)
 @pytest.mark.parametrize("first", [signal.SIGINT, signal.SIGTERM])
-def test_removing_is_not_interrupted(first: signal.Signals) -> None:
-    pipe = subprocess.PIPE
-    worker = subprocess.Popen([sys.executable, "-c", WORKER], stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+def test_removing_is_not_interrupted(worker: subprocess.Popen[str], first: signal.Signals) -> None:
     assert worker.stdin is not None
     assert worker.stdout is not None
     assert worker.stderr is not None
@@ -43,10 +55,8 @@ def test_removing_is_not_interrupted(first: signal.Signals) -> None:
 
 
 @pytest.mark.timeout(30)
-def test_a_terminal_that_closes_is_an_interruption() -> None:
+def test_a_terminal_that_closes_is_an_interruption(worker: subprocess.Popen[str]) -> None:
     """Nothing is said any more: each line would be an error."""
-    pipe = subprocess.PIPE
-    worker = subprocess.Popen([sys.executable, "-c", WORKER], stdin=pipe, stdout=pipe, stderr=pipe, text=True)
     assert worker.stdout is not None
     assert worker.stdout.readline() == "begun\n"
     worker.send_signal(signal.SIGHUP)

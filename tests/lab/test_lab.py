@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
+from tests.contracts.netlab import without_syn_retransmits
 from tests.e2e.cluster import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
@@ -149,10 +149,8 @@ def test_a_web_container_answers_the_outside_client_with_its_version(lab: Lab) -
     page = said(lab, "c1", *fetch)
     assert page.startswith("version=2 host=")
     assert f"client={lab.node('c1').address}" in page
-    began = time.monotonic()
     engine(lab, "w1", "stop", "web")
-    assert time.monotonic() - began < 8, "web does not stop when told to"
-    assert engine(lab, "w1", "inspect", "-f", "{{.State.ExitCode}}", "web") == "0"
+    assert engine(lab, "w1", "inspect", "-f", "{{.State.ExitCode}}", "web") == "0", "it ignored SIGTERM"
 
 
 def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_password(lab: Lab) -> None:
@@ -166,9 +164,10 @@ def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_passwor
 
 
 def test_an_unknown_address_is_refused_at_once(lab: Lab) -> None:
-    began = time.monotonic()
-    assert labs.run_in(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"]).returncode
-    assert time.monotonic() - began < 5
+    with without_syn_retransmits(f"/proc/{nodes.must_run(lab, lab.node('m1')).pid}/ns/net"):
+        done = labs.run_in(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
+    assert done.returncode
+    assert "can't connect to remote host" in done.stderr
 
 
 def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
@@ -188,6 +187,7 @@ def test_a_one_way_partition_loses_only_what_the_named_node_sends(lab: Lab) -> N
     assert not hears(lab, "w1", "m1")
 
 
+@pytest.mark.full
 def test_a_partition_outlives_the_restart_of_a_node(lab: Lab) -> None:
     labs.partition(lab, ["w1"], ["m1"], one_way=False)
     labs.kill(lab, lab.node("w1"), "node")
@@ -243,6 +243,7 @@ def test_the_words_of_the_terminal(lab: Lab) -> None:
     assert f"there is a lab {lab.name} already" in taken.stderr
 
 
+@pytest.mark.full
 def test_an_interrupted_up_leaves_nothing() -> None:
     name = f"i{os.getpid()}"
     line = lab_command("up", "--no-cluster", "--managers", "1", "--workers", "0", "--name", name)
@@ -257,6 +258,7 @@ def test_an_interrupted_up_leaves_nothing() -> None:
     assert remains(name) == []
 
 
+@pytest.mark.full
 def test_down_removes_the_ruins_of_a_killed_up() -> None:
     name = f"k{os.getpid()}"
     line = lab_command("up", "--no-cluster", "--managers", "1", "--workers", "0", "--name", name)
@@ -275,6 +277,7 @@ def test_down_removes_the_ruins_of_a_killed_up() -> None:
     assert f"there is no lab {name}" in again.stderr
 
 
+@pytest.mark.full
 def test_two_labs_live_side_by_side(lab: Lab) -> None:
     """Making one takes down what a killed test run has left."""
     left = layout.create(f"left-{os.getpid()}", 1, 0, cluster=False, owner=(os.getpid(), 1))

@@ -14,7 +14,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab
 from swarmpy.lab.processes import until
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(120)]
 
 
 @pytest.fixture

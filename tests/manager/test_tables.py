@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from swarmpy.manager.leaving import Leaving
 from swarmpy.manager.tables import UNANSWERED, Tables, Told
 from swarmpy.model.lifecycle import TaskState
@@ -125,6 +127,7 @@ def test_who_never_answers_delays_those_only_who_share_a_network_with_it() -> No
     assert scene.told.may_hold(scene.now, frozenset({scene.ingress}), scene.task.version)
 
 
+@pytest.mark.slow
 def test_what_a_node_never_answers_for_is_remembered_in_a_bounded_way() -> None:
     """A day of it made the leader stand still once the node answered at last."""
     scene = Scene()

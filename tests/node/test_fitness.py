@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import sys
 from collections.abc import Callable
@@ -93,10 +92,9 @@ def test_who_cannot_be_a_manager_is_told_before_the_cluster_hears_of_it(
     assert len(list(cluster.newest.nodes)) == 3, "nobody is known twice"
 
 
+@pytest.mark.root
 def test_a_real_disk_that_is_small_full_or_read_only(tmp_path: Path) -> None:
     own = ["unshare", "--mount", "--propagation", "private"]
-    if os.geteuid() != 0:
-        own.append("--map-root-user")
     said = run(*own, sys.executable, "-m", "tests.node.small_disk", str(tmp_path))
     assert said.pop("large enough") == ""
     assert said.pop("large enough without what an earlier membership left") == ""

@@ -21,6 +21,8 @@ from swarmpy.ports import Body, WireError
 
 from .test_broken_log import Site
 
+pytestmark = pytest.mark.slow
+
 DAY = 24 * 3600 * 10**9
 
 

@@ -263,6 +263,7 @@ def arrival(dice: random.Random, world: Snapshot) -> c.AnyCommand:
 
 
 @pytest.mark.parametrize("seed", range(18))
+@pytest.mark.slow
 def test_a_memory_changes_no_plan(seed: int) -> None:
     dice = random.Random(seed)
     most = dice.choice([1, 2, 3, 7, 50, 1000])

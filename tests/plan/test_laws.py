@@ -36,7 +36,7 @@ from swarmpy.state.table import Table
 
 from .worlds import GIB, Stage, node, spec
 
-pytestmark = pytest.mark.usefixtures("small_tables_are_large")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("small_tables_are_large")]
 
 NAMES = ("web", "db", "agent")
 NETWORKS = ("small", "front", "vault")

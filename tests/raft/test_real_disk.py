@@ -37,10 +37,9 @@ def test_kill_9_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
     assert 1 <= result["snapshots"] <= 3, "snapshots were taken, and old and half written ones removed"
 
 
+@pytest.mark.root
 def test_a_full_file_system_stops_the_log_before_it_acknowledges(tmp_path: Path) -> None:
     own = ["unshare", "--mount", "--propagation", "private"]
-    if os.geteuid() != 0:
-        own.append("--map-root-user")
     result = run(*own, sys.executable, "-m", "tests.raft.filling", str(tmp_path))
     assert result["acked"] > 20
     assert "its disk is full (No space left on device" in result["failure"]

@@ -18,6 +18,8 @@ from swarmpy.sim.faults import down
 from swarmpy.sim.stage import Box
 from tests.sim.test_membership import is_worker, make, play, roles, until
 
+pytestmark = pytest.mark.slow
+
 
 async def alone(cluster: Cluster) -> Box:
     """The only machine left with a manager."""

@@ -6,24 +6,36 @@ import re
 
 import pytest
 
+from swarmpy.sim.bugs import Bug
 from swarmpy.sim.clusterbugs import ALL_BUGS as BUGS
 from swarmpy.sim.runs import run_seed
-from tests.sim.seeds import Play, Players
+from tests.sim.command import BROKEN, simulate, span
 
-HUNTS = [Play(bug.world, range(bug.seeds), bug) for bug in BUGS.values()]
+SAMPLE = ("no-fsync", "stale-read", "drained-keeps", "no-drain", "updates-at-once")
+"""What `make test` plants: one bug each in storage, consensus, scheduling, networking and updates."""
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("play", HUNTS, ids=str)
-def test_planted_bugs_are_caught(play: Play, players: Players) -> None:
-    said = players.said(play)
-    caught = re.search(r"^seed (\d+): BROKEN ", said, re.MULTILINE)
-    assert caught, f"not caught in {len(play.seeds)} seeds:\n{said}"
-    assert play.bug is not None
-    if play.bug.faults is not None:  # the suite plays the same seeds, but with other faults
-        without = run_seed(play.world, int(caught[1]), faults=play.bug.faults)
+@pytest.mark.parametrize(
+    "bug",
+    [
+        pytest.param(bug, id=name, marks=() if name in SAMPLE else pytest.mark.full)
+        for name, bug in BUGS.items()
+    ],
+)
+@pytest.mark.slow
+def test_planted_bugs_are_caught(bug: Bug) -> None:
+    options = ["--world", bug.world, "--seeds", span(range(bug.seeds)), "--bug", bug.name, "--first"]
+    if bug.faults is not None:
+        options += ["--faults", ",".join(bug.faults)]
+    output = simulate(*options, expect=BROKEN)
+    caught = re.search(r"^seed (\d+): BROKEN ", output, re.MULTILINE)
+    assert caught, f"not caught in {bug.seeds} seeds:\n{output}"
+    if bug.faults is not None:  # the suite runs the same seeds, but with other faults
+        without = run_seed(bug.world, int(caught[1]), faults=bug.faults)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
 
 
 def test_there_are_enough_bugs() -> None:
     assert len(BUGS) >= 58
+    assert BUGS.keys() >= set(SAMPLE)

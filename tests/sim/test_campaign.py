@@ -10,6 +10,8 @@ import pytest
 from tests.sim import campaign as campaigns
 from tests.sim.campaign import BROKEN, Campaign, Tally
 
+pytestmark = pytest.mark.slow
+
 SAID = """seed 7: ok  hash 0a  10.5 s virtual, 900 steps, 20 acknowledged, faults: cut-pair×2 full-disk×4
 seed 8: BROKEN  hash 0b  1.5 s virtual, 100 steps, 3 acknowledged, faults: none
 

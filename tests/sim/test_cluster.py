@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-
 import pytest
 
 from swarmpy.sim.loop import Killed
 from swarmpy.sim.nemesis import REGISTRY
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.stage import Stage
-from tests.sim.seeds import Play, Players, stretches
+from tests.sim.command import assert_clean, batches, simulate
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("play", stretches("cluster", seeds=1000, each=50), ids=str)
-def test_seeds_are_clean(play: Play, players: Players) -> None:
-    assert players.broken(play) == ""
+@pytest.mark.parametrize("seeds", batches(1000, size=10, default=100))
+def test_seeds_are_clean(seeds: range) -> None:
+    assert_clean("cluster", seeds)
 
 
 @pytest.mark.parametrize(
     "seed", [1566, 2077, 3095, 3288, 5169, 7069, 8969, 10402, 12181, 12338, 17003, 17065, 21895, 21957, 23015]
 )
+@pytest.mark.full
 def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
     """What was wrong with the product has tests of its own, too: other dice show something else."""
     outcome = run_seed("cluster", seed)
@@ -33,14 +30,7 @@ def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
 
 @pytest.mark.parametrize("options", [("--seeds", "1..6"), ("--seeds", "7..9", "--faults", "restart")])
 def test_a_seed_replays_under_any_hash_seed(options: tuple[str, ...]) -> None:
-    outputs = set()
-    for hashing in ("1", "2"):
-        done = subprocess.run(
-            [sys.executable, "-m", "swarmpy.sim.main", *options],
-            env={**os.environ, "PYTHONHASHSEED": hashing}, capture_output=True, text=True, check=True,
-        )  # fmt: skip
-        outputs.add(done.stdout)
-    assert len(outputs) == 1
+    assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
 
 def test_calm_water_makes_progress() -> None:
@@ -66,6 +56,7 @@ def test_who_is_killed_over_a_request_is_not_at_fault() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(REGISTRY))
+@pytest.mark.full
 def test_every_fault_alone_is_survived(name: str) -> None:
     outcome = run_seed("cluster", 11, faults=[name])
     assert outcome.violation is None, f"{outcome.violation}"

@@ -2,34 +2,25 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-
 import pytest
 
 from swarmpy.sim.main import main
 from swarmpy.sim.nemesis import REGISTRY
 from swarmpy.sim.runs import run_seed
-from tests.sim.seeds import Play, Players, stretches
+from tests.sim.command import assert_clean, batches, simulate
 
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.parametrize("play", stretches("consensus", seeds=100, each=50), ids=str)
-def test_seeds_are_clean(play: Play, players: Players) -> None:
-    assert players.broken(play) == ""
+@pytest.mark.parametrize("seeds", batches(100, size=10, default=10))
+def test_seeds_are_clean(seeds: range) -> None:
+    assert_clean("consensus", seeds)
 
 
+@pytest.mark.slow
 def test_a_seed_replays_under_any_hash_seed() -> None:
-    outputs = set()
-    for hashing in ("1", "2"):
-        done = subprocess.run(
-            [sys.executable, "-m", "swarmpy.sim.main", "--world", "consensus", "--seeds", "1..4"],
-            env={**os.environ, "PYTHONHASHSEED": hashing}, capture_output=True, text=True, check=True,
-        )  # fmt: skip
-        outputs.add(done.stdout)
-    assert len(outputs) == 1
+    options = ("--world", "consensus", "--seeds", "1..4")
+    assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
 
 def test_seeds_differ_and_repeat() -> None:

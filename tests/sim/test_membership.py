@@ -22,6 +22,8 @@ from swarmpy.sim.faults import down
 from swarmpy.sim.runs import first_violation, quiet_logs
 from swarmpy.sim.stage import Box
 
+pytestmark = pytest.mark.slow
+
 Scene = Callable[[Cluster], Awaitable[None]]
 FAULTS = ("join-worker", "join-manager", "crash-joining", "promote", "demote", "crash-promoted", "crash-demoted",
           "demote-leader", "role-flips", "transfer", "leave", "remove-node", "remove-lost", "wipe", "amnesia")  # fmt: skip

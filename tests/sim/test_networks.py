@@ -8,9 +8,12 @@ from swarmpy.sim.cluster import Cluster
 from swarmpy.sim.nemesis import REGISTRY
 from swarmpy.sim.runs import first_violation, quiet_logs
 
+pytestmark = pytest.mark.slow
+
 FABRIC = sorted(name for name, one in REGISTRY.items() if one.group == "fabric")
 
 
+@pytest.mark.full
 def test_requests_are_asked_and_answered() -> None:
     clusters = [Cluster(seed, workers=2, duration=30.0, faults=[]) for seed in (10, 15, 16)]
     for cluster in clusters:

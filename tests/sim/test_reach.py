@@ -17,6 +17,8 @@ from swarmpy.sim.wire import SimWire
 from tests.sim.test_addresses import known
 from tests.sim.test_membership import make, play, roles, tasks_of, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("again", [False, True])
 def test_a_manager_that_nobody_reaches_at_its_address_gets_no_seat_there(again: bool) -> None:

@@ -24,6 +24,8 @@ from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.stage import Box
 from tests.sim.test_membership import make, roles, tasks_of, until
 
+pytestmark = pytest.mark.slow
+
 
 class Meeting:
     """Machines m1, m2, w1 go on without m3, which begins anew with what it knows; then they meet."""

@@ -7,6 +7,8 @@ import pytest
 from swarmpy.sim.cluster import Cluster
 from swarmpy.sim.runs import quiet_logs
 
+pytestmark = pytest.mark.slow
+
 STATES = {
     "updating", "paused", "completed", "rollback_started", "rollback_paused", "rollback_completed",
 }  # fmt: skip

@@ -20,7 +20,7 @@ from swarmpy.adapters.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, routes
 from swarmpy.adapters.nftables.render import MARKING, TABLE
 from swarmpy.ports import FabricError, Return, SandboxTable
-from tests.contracts.netlab import Lab, call, connect, datagrams, dial, say
+from tests.contracts.netlab import Lab, call, connect, datagrams, dial, say, without_syn_retransmits
 from tests.contracts.test_balancer import (  # noqa: F401  fixtures
     BACKENDS,
     VIP,
@@ -93,9 +93,8 @@ async def test_who_comes_from_a_port_used_before_gets_a_server_that_serves(
     source = ("10.50.0.21", 45678)
     assert call(lab.client, VIP, 80, source=source)[0] == BACKENDS[0]
     await balancer.apply(lab.client, table(BACKENDS[1]), table(BACKENDS[0]))
-    began = time.monotonic()
-    assert call(lab.client, VIP, 80, source=source)[0] == BACKENDS[1]
-    assert time.monotonic() - began < 0.9, "nothing was dropped and sent again"
+    with without_syn_retransmits(lab.client):
+        assert call(lab.client, VIP, 80, source=source)[0] == BACKENDS[1]
 
 
 async def test_a_caller_who_waits_for_a_dead_server_gets_another(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811

@@ -26,7 +26,7 @@ def seen() -> dict[str, Any]:
     return dict(json.loads(done.files["found"]))
 
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.uml, pytest.mark.timeout(240)]
 
 
 def test_without_encryption_the_wire_shows_everything(seen: dict[str, Any]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -52,11 +51,10 @@ def test_status_output_and_files_come_back_and_nothing_is_left(place: Path) -> N
     assert leftovers(place) == []
 
 
+@pytest.mark.timeout(60)
 def test_one_that_does_not_end_is_ended(place: Path) -> None:
-    began = time.monotonic()
     with pytest.raises(machine.MachineError, match="did not end within 4 s; so far:"):
         machine.run(["sh", "-c", "sleep 1000 & exec sleep 1000"], deadline=4)
-    assert time.monotonic() - began < 60
     assert leftovers(place) == []
 
 

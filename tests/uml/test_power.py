@@ -6,7 +6,7 @@ import pytest
 
 from tests.uml.power import cuts
 
-pytestmark = [pytest.mark.uml, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.full, pytest.mark.uml, pytest.mark.timeout(400)]
 
 
 def test_power_cuts_lose_nothing_that_was_acknowledged() -> None:

@@ -10,7 +10,6 @@ import os
 import resource
 import ssl
 import struct
-import time
 import tracemalloc
 from collections.abc import AsyncIterator, Iterator
 
@@ -25,6 +24,7 @@ from swarmpy.pki.identity import Identity, bootstrap_context
 from swarmpy.pki.rate import Rate
 from swarmpy.pki.tokens import make_token
 from swarmpy.ports import RefusedError, WireError
+from tests.plugins.event_loops import virtual_now
 
 from .conftest import Town, at
 
@@ -243,6 +243,7 @@ async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsWire, ki
     await answers(town, server)
 
 
+@pytest.mark.virtual_time
 async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: TlsWire) -> None:
     pairs = [await as_node(town, server) for _ in range(50)]
     for _, writer in pairs:
@@ -250,9 +251,9 @@ async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: Tls
     for _ in range(3):
         for _, writer in pairs:
             writer.write(b"\x00")
-        began = time.monotonic()
+        began = virtual_now()
         await answers(town, server)
-        assert time.monotonic() - began < 2
+        assert virtual_now() - began < 2
     for _, writer in pairs:
         writer.transport.abort()
 

@@ -13,6 +13,7 @@ from swarmpy.pki.ca import DAY
 from swarmpy.pki.identity import Identity
 from swarmpy.pki.rpc import MIB, REVOKED, Revoked
 from swarmpy.ports import RefusedError, WireError
+from tests.plugins.event_loops import virtual_now
 
 from .conftest import Town, at
 
@@ -150,6 +151,7 @@ async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) 
     assert [channel.ended for channel in channels] == [False] * 10
 
 
+@pytest.mark.virtual_time
 async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None:
     server = await town.server(settings=QUICK)
     relay, address = await relays(server)
@@ -166,11 +168,11 @@ async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None
     await channel.send({"n": 1})
     assert await channel.recv() == {"n": 1}
     relay.deafen()
-    began = time.monotonic()
+    began = virtual_now()
     with pytest.raises(WireError, match="does not answer"):
         await channel.recv()
     await asyncio.wait_for(ended.wait(), 2)
-    assert time.monotonic() - began < 1.0
+    assert virtual_now() - began < 1.0
 
 
 async def test_a_sender_into_silence_is_freed(town: Town, relays) -> None:
@@ -222,6 +224,7 @@ async def test_reconnecting_after_a_break(town: Town, relays) -> None:
 
 
 @pytest.mark.parametrize("by", ["node", "serial", "cut"])
+@pytest.mark.virtual_time
 async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> None:
     server = await town.server()
     server.on_channel("session", echo)
@@ -237,7 +240,7 @@ async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> Non
     channel = await client.open(at(server), "session", {})
     kept = await other.open(at(server), "session", {})
     await client.call(at(server), "ping", {})
-    began = time.monotonic()
+    began = virtual_now()
     if by == "node":
         town.revoked.revoke(node_id="w1")
     elif by == "serial":
@@ -246,7 +249,7 @@ async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> Non
         server.cut("w1")
     with pytest.raises(WireError):
         await channel.recv()
-    assert time.monotonic() - began < 1.0
+    assert virtual_now() - began < 1.0
     await kept.send({"n": 1})
     assert await kept.recv() == {"n": 1}
     if by != "cut":
@@ -325,6 +328,7 @@ async def test_a_handler_that_waits_accepts_in_time(town: Town) -> None:
     assert await channel.recv() == {"late": True}
 
 
+@pytest.mark.virtual_time
 async def test_stop_ends_channels_and_handlers(town: Town) -> None:
     server = await town.server(settings=QUICK)
     cancelled = asyncio.Event()
@@ -339,13 +343,13 @@ async def test_stop_ends_channels_and_handlers(town: Town) -> None:
     server.on_channel("session", stuck)
     client = town.wire("w1", "worker", settings=QUICK)
     channel = await client.open(at(server), "session", {})
-    began = time.monotonic()
+    began = virtual_now()
     await server.stop()
     await server.stop()
     assert cancelled.is_set()
     with pytest.raises(WireError):
         await channel.recv()
-    assert time.monotonic() - began < 2
+    assert virtual_now() - began < 2
     await client.stop()
     with pytest.raises(WireError, match="stopped"):
         await client.call("127.0.0.1:1", "ping", {})

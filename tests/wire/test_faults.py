@@ -23,6 +23,7 @@ from swarmpy.ports import (
     RefusedError,
     WireError,
 )
+from tests.plugins.event_loops import virtual_now
 
 from .conftest import Town, at
 
@@ -60,16 +61,17 @@ async def test_no_such_host(town: Town) -> None:
         await town.wire("m2").call("nowhere.invalid:2377", "ping", {})
 
 
+@pytest.mark.virtual_time
 async def test_silence_is_a_timeout(town: Town, relays) -> None:
     server = await town.server()
     relay, address = await relays(server)
     relay.deafen()
     client = town.wire("m2")
     for ask in (client.call(address, "ping", {}, timeout=0.2), client.open(address, "raft", {}, timeout=0.2)):
-        began = time.monotonic()
+        began = virtual_now()
         with pytest.raises(WireError, match=r"did not answer within 0\.2 s"):
             await ask
-        assert time.monotonic() - began < 1
+        assert virtual_now() - began < 1
 
 
 async def test_a_slow_handler_is_a_timeout_and_the_wire_goes_on(town: Town) -> None:
@@ -272,6 +274,7 @@ async def test_joining_from_nothing(town: Town) -> None:
     assert len(asked) == 1
 
 
+@pytest.mark.virtual_time
 async def test_strangers_are_bounded_and_short_lived(town: Town) -> None:
     settings = WireSettings(strangers=3, stranger_seconds=0.5)
     server = await town.server(settings=settings)
@@ -284,11 +287,11 @@ async def test_strangers_are_bounded_and_short_lived(town: Town) -> None:
         assert await asyncio.wait_for(reader.read(), 1) == b""
     # Nodes with a certificate are not kept out by them.
     await town.wire("m2").call(at(server), "ping", {})
-    began = time.monotonic()
+    began = virtual_now()
     for quiet, _ in idle:
         with contextlib.suppress(ConnectionError):
             assert await asyncio.wait_for(quiet.read(), 2) == b""
-    assert time.monotonic() - began < 1
+    assert virtual_now() - began < 1
     for writer in writers:
         writer.transport.abort()
 

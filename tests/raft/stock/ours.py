@@ -73,6 +73,7 @@ class OurMember:
             chunk=world.knobs.get("chunk", 2**16),
             snapshot_entries=NEVER,
             keep_entries=0,
+            snapshot_retry=0.01,  # the driver sleeps for it in real time, which the script does not count
         )
         with surroundings:
             self.core = Core(name, surroundings, self.machine, settings, found.snapshot)

@@ -18,7 +18,7 @@ from swarmpy.adapters.raft.config import Membership
 from swarmpy.adapters.raft.frames import CorruptError, crc32c
 from swarmpy.adapters.raft.messages import check
 from swarmpy.adapters.wire.codec import FrameError, unpack, unpack_body, unpack_frame
-from tests.conftest import PickleGuard
+from tests.plugins.pickle_guard import PickleGuard
 from tests.raft.fakes import MemDisk
 from tests.raft.stock.conftest import Stage
 from tests.raft.stock.world import World

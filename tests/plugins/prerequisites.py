@@ -1,0 +1,116 @@
+"""Skips tests whose prerequisite this machine lacks, and lists them with the reason.
+
+A test declares what it needs with a marker from `CHECKS`. With `CI` set, any skipped test fails the run.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import shutil
+import subprocess
+from collections import Counter, defaultdict
+from collections.abc import Callable
+
+import pytest
+
+from swarmpy.lab import machine
+from swarmpy.lab.errors import LabError
+from tests.uml import machine as uml
+
+
+def missing_programs(**packages: str) -> str:
+    """Names the Debian packages to install for the programs (keyword names) that are not on PATH."""
+    missing = sorted({package for program, package in packages.items() if shutil.which(program) is None})
+    return f"needs {', '.join(missing)} (run `make setup` as root)" if missing else ""
+
+
+def _root() -> str:
+    if os.geteuid() != 0:
+        return "needs root"
+    if missing := missing_programs(
+        ip="iproute2", nft="nftables", iptables="iptables", busybox="busybox-static"
+    ):
+        return missing
+    probe = subprocess.run(
+        ["unshare", "--net", "--mount", "true"], capture_output=True, text=True, check=False
+    )
+    return f"needs permission to create namespaces ({probe.stderr.strip()})" if probe.returncode else ""
+
+
+def _docker_cli() -> str:
+    return missing_programs(docker="docker-cli")
+
+
+def _lab() -> str:
+    if missing := _root() or _docker_cli():
+        return missing
+    try:
+        machine.require()
+    except LabError as error:
+        return str(error)
+    return ""
+
+
+def _uml() -> str:
+    if os.environ.get("SWARMPY_KERNEL") == "here":
+        return _root()
+    missing = uml.missing()
+    return f"needs User-mode Linux, which only Debian on x86-64 packages ({missing[0]})" if missing else ""
+
+
+CHECKS: dict[str, Callable[[], str]] = {"lab": _lab, "uml": _uml, "root": _root, "docker_cli": _docker_cli}
+"""By marker: returns what is missing, or "" if such tests can run."""
+
+
+@functools.cache
+def _missing(marker: str) -> str:
+    return CHECKS[marker]()
+
+
+def require(marker: str) -> None:
+    """For fixtures: skip the test unless the marker's prerequisite is there."""
+    if reason := _missing(marker):
+        pytest.skip(reason)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for marker in CHECKS:
+        if item.get_closest_marker(marker):
+            require(marker)
+
+
+class SkipReport:
+    """Collects skips from reports, which under pytest-xdist reach the controller from all workers."""
+
+    def __init__(self) -> None:
+        self._files_by_reason: dict[str, Counter[str]] = defaultdict(Counter)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
+        if report.skipped and not hasattr(report, "wasxfail"):
+            _, _, reason = report.longrepr
+            self._files_by_reason[reason.removeprefix("Skipped: ")][report.nodeid.partition("::")[0]] += 1
+
+    pytest_collectreport = pytest_runtest_logreport
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if os.environ.get("CI") and self._files_by_reason:
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        if not self._files_by_reason:
+            return
+        title = (
+            "skipped tests, which fail the run because CI is set" if os.environ.get("CI") else "skipped tests"
+        )
+        terminalreporter.section(title, yellow=True)
+        for reason, files in sorted(self._files_by_reason.items()):
+            terminalreporter.write_line(f"{reason}:")
+            for file, count in sorted(files.items()):
+                terminalreporter.write_line(f"  {count:4} in {file}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
+    config.pluginmanager.register(SkipReport())

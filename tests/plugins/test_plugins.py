@@ -1,0 +1,87 @@
+"""The suite's own rules: skips, order and virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+
+from tests.plugins.event_loops import virtual_now
+from tests.tidy import ROOT
+
+WITHOUT_USER_MODE_LINUX = """
+from tests.uml import machine
+
+machine.KERNEL = "no-such-kernel"
+pytest_plugins = ["tests.plugins.prerequisites"]
+"""
+TESTS = """
+import pytest
+
+@pytest.fixture(scope="module")
+def kernel():
+    raise AssertionError("a skipped test's fixture was set up")
+
+@pytest.mark.uml
+def test_in_a_kernel(kernel):
+    pass
+
+def test_anywhere():
+    pass
+"""
+
+
+@pytest.fixture
+def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.delenv("SWARMPY_KERNEL", raising=False)
+    pytester.makeini(
+        "[pytest]\nasyncio_default_fixture_loop_scope = function\nmarkers =\n uml\n lab\n destructive"
+    )
+    return pytester
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", ["0", "1"], ids=["serial", "xdist"])
+@pytest.mark.parametrize(("ci", "status"), [("", pytest.ExitCode.OK), ("true", pytest.ExitCode.TESTS_FAILED)])
+def test_a_missing_prerequisite_is_listed_and_fails_only_in_ci(
+    project, monkeypatch, workers, ci, status
+) -> None:
+    monkeypatch.setenv("CI", ci)
+    project.makeconftest(WITHOUT_USER_MODE_LINUX)
+    project.makepyfile(test_it=TESTS)
+    result = project.runpytest_subprocess("-n", workers)
+    result.assert_outcomes(passed=1, skipped=1)
+    result.stdout.fnmatch_lines(
+        ["needs User-mode Linux*no-such-kernel is not installed*", "*1 in test_it.py"]
+    )
+    assert result.ret == status
+
+
+@pytest.mark.slow
+def test_lab_tests_run_last_and_destructive_ones_after_them(project) -> None:
+    project.makeconftest('pytest_plugins = ["tests.plugins.scheduling"]')
+    marks = {
+        "destructive": "@pytest.mark.lab\n@pytest.mark.destructive",
+        "lab": "@pytest.mark.lab",
+        "unit": "",
+    }
+    cases = [f"{mark}\ndef test_{kind}_{n}(): pass" for kind, mark in marks.items() for n in range(3)]
+    project.makepyfile(test_it="\n".join(["import pytest", *cases]))
+    listed = project.runpytest_subprocess("--collect-only", "-q").outlines
+    kinds = [line.split("_")[-2] for line in listed if "::" in line]
+    assert kinds == ["unit"] * 3 + ["lab"] * 3 + ["destructive"] * 3
+
+
+@pytest.mark.virtual_time
+async def test_virtual_time_counts_timers_but_not_stalls() -> None:
+    began = virtual_now()
+    time.sleep(0.2)
+    await asyncio.sleep(0.05)
+    assert virtual_now() - began == pytest.approx(0.05, abs=0.005)
+
+
+async def test_virtual_time_must_be_asked_for() -> None:
+    with pytest.raises(AssertionError, match="mark the test"):
+        virtual_now()
