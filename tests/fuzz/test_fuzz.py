@@ -10,6 +10,8 @@ import pytest
 from swarmpy.adapters.wire import codec
 from swarmpy.api import body as api_body
 from swarmpy.api.errors import HttpError
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.specs import service_view
 from tests.fuzz.run import play
 from tests.fuzz.targets import TARGETS, Target
 
@@ -89,3 +91,8 @@ def test_a_mebibyte_of_json_costs_little(data: bytes) -> None:
     held = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert held < 64 * MIB
+
+
+def test_a_spec_with_a_number_of_thousands_of_digits_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match="not JSON"):
+        service_view("9" * 5000)

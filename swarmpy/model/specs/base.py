@@ -97,7 +97,7 @@ def parsed(text: str) -> Any:
     """A sent spec as JSON has it, without nulls. Raises InvalidArgument."""
     try:
         return _without_nulls(json.loads(text or "{}"))
-    except json.JSONDecodeError as error:
+    except ValueError as error:  # also a number with more digits than Python converts
         raise InvalidArgument(f"the spec is not JSON: {error}") from None
     except RecursionError:
         raise InvalidArgument("the spec is nested too deeply") from None
