@@ -17,7 +17,7 @@ SEED ?= 1
 # One more than there are cores, because many tests wait for a timer or a child process.
 WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
 PYTEST = PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest --randomly-seed=$(SEED) $(TESTFLAGS)
-PARALLEL = --numprocesses=$(WORKERS) --dist=loadgroup
+PARALLEL = --numprocesses=$(WORKERS)
 
 # $(call suite,MARKERS): lint, then the selected tests. Those with real Engines run last and alone, because their
 # nodes count as down when they get no CPU. A step that fails does not keep the others from running.

@@ -24,7 +24,7 @@ ANY = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
 @pytest.mark.parametrize(
     ("container", "resources", "shown"),
     [
-        ({}, {"Limits": {"NanoCPUs": 1_000_000}}, "NoNewPrivs:\t0"),
+        pytest.param({}, {"Limits": {"NanoCPUs": 1_000_000}}, "NoNewPrivs:\t0", marks=pytest.mark.full),
         ({}, {"Limits": {"MemoryBytes": 2**25}, "SwapBytes": 0, "MemorySwappiness": -1}, "Seccomp:\t2"),
         ({"Privileges": {"NoNewPrivileges": True}}, {}, "NoNewPrivs:\t1"),
         ({"Privileges": {"Seccomp": {"Mode": "unconfined"}}}, {}, "Seccomp:\t0"),

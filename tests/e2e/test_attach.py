@@ -42,6 +42,7 @@ def reaches(cluster: Cluster, node: str, name: str, other: str, address: str) ->
     return f"({address})" in found and " 0% packet loss" in found
 
 
+@pytest.mark.destructive
 def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "2", WEB_1)
     cluster.await_running("web", 2)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -16,7 +17,6 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
-from tests.contracts.netlab import without_syn_retransmits
 from tests.e2e.cluster import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
@@ -164,10 +164,9 @@ def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_passwor
 
 
 def test_an_unknown_address_is_refused_at_once(lab: Lab) -> None:
-    with without_syn_retransmits(f"/proc/{nodes.must_run(lab, lab.node('m1')).pid}/ns/net"):
-        done = labs.run_in(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
+    done = labs.run_in(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
     assert done.returncode
-    assert "can't connect to remote host" in done.stderr
+    assert re.search("unreachable|No route to host", done.stderr), "it was dropped, not refused"
 
 
 def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:

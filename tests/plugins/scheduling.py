@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator
 
 import pytest
+from xdist.remote import Producer
+from xdist.scheduler import LoadFileScheduling
 
 from swarmpy.lab.processes import patience
 
@@ -12,24 +14,36 @@ LAB_TIMEOUT_FACTOR = 4
 """A lab test's timeout is only meant to end a hang, so it leaves room for a machine that slows down."""
 
 
+INDEPENDENT = ("tests/sim/", "tests/fuzz/")
+"""Long tests without shared fixtures, which are handed to the workers one by one."""
+
+
+class FileScheduling(LoadFileScheduling):
+    """Keeps a file's tests on one worker, so that a module's fixture (a booted kernel, say) is set up once.
+
+    `--dist loadgroup` could express this, but pytest-xdist 3.8 loses the groups under pytest 9.2.
+    """
+
+    def _split_scope(self, nodeid: str) -> str:
+        return nodeid if nodeid.startswith(INDEPENDENT) else super()._split_scope(nodeid)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:
+    config.option.loadscopereorder = False  # keep the order below
+    return FileScheduling(config, log)
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
-    for item in items:
-        _group_by_module_fixture(item)
-        _scale_timeout(item)
+    """User-mode Linux takes longest, so it starts first. Real Engines come last, destructive cases at the end."""
     yield  # pytest-randomly shuffles here
-    items.sort(key=lambda item: (_has(item, "lab"), _has(item, "destructive")))
+    items.sort(key=lambda item: (not _has(item, "uml"), _has(item, "lab"), _has(item, "destructive")))
+    for item in items:
+        _scale_timeout(item)
 
 
 def _has(item: pytest.Item, marker: str) -> bool:
     return item.get_closest_marker(marker) is not None
-
-
-def _group_by_module_fixture(item: pytest.Item) -> None:
-    """Keep tests that share a module's fixture (a booted kernel, say) on one worker, so that it is set up once."""
-    definitions = item._fixtureinfo.name2fixturedefs.values()
-    if any(overrides[-1].scope == "module" for overrides in definitions):
-        item.add_marker(pytest.mark.xdist_group(item.path.stem))
 
 
 def _scale_timeout(item: pytest.Item) -> None:

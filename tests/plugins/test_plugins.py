@@ -74,6 +74,26 @@ def test_lab_tests_run_last_and_destructive_ones_after_them(project) -> None:
     assert kinds == ["unit"] * 3 + ["lab"] * 3 + ["destructive"] * 3
 
 
+ONE_BOOT = """
+import pathlib, pytest
+
+@pytest.fixture(scope="module")
+def kernel():
+    pathlib.Path("booted").touch(exist_ok=False)
+
+@pytest.mark.parametrize("case", range(20))
+def test_in_a_kernel(kernel, case):
+    pass
+"""
+
+
+@pytest.mark.slow
+def test_a_modules_fixture_is_set_up_on_one_worker_only(project) -> None:
+    project.makeconftest('pytest_plugins = ["tests.plugins.scheduling"]')
+    project.makepyfile(test_it=ONE_BOOT, test_other="def test_other(): pass")
+    project.runpytest_subprocess("-n", "2").assert_outcomes(passed=21)
+
+
 @pytest.mark.virtual_time
 async def test_virtual_time_counts_timers_but_not_stalls() -> None:
     began = virtual_now()

@@ -28,7 +28,10 @@ def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
     assert outcome.violation is None, f"{outcome.violation}"
 
 
-@pytest.mark.parametrize("options", [("--seeds", "1..6"), ("--seeds", "7..9", "--faults", "restart")])
+@pytest.mark.parametrize(
+    "options",
+    [pytest.param(("--seeds", "1..6"), marks=pytest.mark.full), ("--seeds", "7..9", "--faults", "restart")],
+)
 def test_a_seed_replays_under_any_hash_seed(options: tuple[str, ...]) -> None:
     assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
