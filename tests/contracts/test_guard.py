@@ -213,6 +213,36 @@ async def test_a_container_cannot_pose_as_a_member(guard: NftGuard, lab: Lab) ->
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
+async def test_a_forged_member_is_dropped_in_fragments_after_dnat_and_on_the_loopback(
+    guard: NftGuard, lab: Lab
+) -> None:
+    redirect = "table ip turn { chain pre { type nat hook prerouting priority -100; udp dport 4001 redirect to 4789; }; }\n"
+    inside(lab.one.space, library.run, redirect)
+    ip(f"-n {lab.name(lab.behind)} address add {TWO[0]}/32 dev eth0")
+
+    def forge_all() -> list[bytes]:
+        with inside(lab.behind, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as posing:
+            posing.bind((TWO[0], 0))
+            posing.sendto(frame(b"x" * 3000, VNI + 4), (ONE[0], PORT))
+            posing.sendto(frame(b"turned", VNI + 4), (ONE[0], 4001))
+        forge(lab.one.space, "127.0.0.1", frame(b"looped", VNI + 4), source=TWO[0])
+        return lab.ears["one"].heard(0, lab.two, b"last")
+
+    try:
+        assert sorted(forge_all()) == [b"looped", b"turned", b"x" * 1986], "nothing to guard against"
+        await guard.apply(BOTH)
+        assert forge_all() == []
+    finally:
+        ip(f"-n {lab.name(lab.behind)} address del {TWO[0]}/32 dev eth0")
+        inside(lab.one.space, library.run, "delete table ip turn\n")
+
+
+def test_the_reverse_path_is_looked_up_in_prerouting_only() -> None:
+    """Kernels before 5.19 refuse the lookup in other hooks. `make test-vagrant` loads the rules on 5.10."""
+    [chain] = [line for line in text(BOTH).splitlines() if "fib " in line]
+    assert "hook prerouting" in chain
+
+
 async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(guard: NftGuard, lab: Lab) -> None:
     """Not even of a member. (That what came encrypted passes takes a kernel with IPsec: tests/uml.)"""
     with inside(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:

@@ -6,9 +6,12 @@ The table is our own, and its chains come before everyone else's: an `accept` el
 is dropped here, and nothing of Docker's or the administrator's is read or written. See seal.py for how
 changes by others are noticed.
 
-- *Arriving*: only members' addresses, and only by a link on which there is a way back to them: a container
-  with a forged sender's address does not come by the underlay. Looked at where packets reach the machine
-  itself, so that fragments are whole again and destinations are what other rules made of them.
+- *Reverse path*: a packet with a member's source address must come by the link that leads back to that
+  member; a container that forges the address does not. Kernels before 5.19 allow this lookup in prerouting
+  only. The chain runs after DNAT, so it sees the port that the packet is going to reach. Of a datagram that
+  is not reassembled yet it drops the first fragment, which has the port.
+- *Arriving*: only members' addresses. Looked at where packets reach the machine itself, so that fragments
+  are whole again and destinations are what other rules made of them.
 - *Leaving*: what a process sends has an owner; what a VXLAN device sends has none, or one of another
   namespace, which does not count. So a process, privileged or not, cannot speak VXLAN to members in this
   node's name.
@@ -36,7 +39,7 @@ logger = logging.getLogger(__name__)
 NAME = "swarmpy_guard"
 TABLE = f"inet {NAME}"
 SETS = ("peers4", "peers6", "members4", "members6")
-_RAW = -300
+_RAW, _AFTER_DNAT = -300, -90
 _WHAT = "the firewall of the VXLAN ports"
 
 
@@ -92,7 +95,7 @@ def rules(table: GuardTable) -> str:
     """All rules, instead of what is there; packets meet the old ones or the new. Raises FabricError."""
     ports = sorted({_port(one) for one in (table.port, table.sealed) if one})
     ours = f"udp dport {{ {', '.join(map(str, ports))} }}"
-    back = "fib saddr . iif oif exists"
+    forged = "fib saddr . iif oif missing drop"
     clear = f" udp dport {table.sealed} {{}} missing drop;" if table.sealed else ""
     peers = list(_sound(table.peers))
     members = sorted({*peers, table.local} - {""})
@@ -103,7 +106,10 @@ def rules(table: GuardTable) -> str:
             ("peers6", "ipv6_addr", [one for one in peers if ":" in one]),
             ("members4", "ipv4_addr", [one for one in members if ":" not in one]),
             ("members6", "ipv6_addr", [one for one in members if ":" in one]))),
-        f" chain peers {{ ip saddr @peers4 {back} accept; ip6 saddr @peers6 {back} accept; drop; }}",
+        f" chain reverse_path {{ type filter hook prerouting priority {_AFTER_DNAT};"
+        f" {ours} ip saddr @peers4 {forged}; {ours} ip6 saddr @peers6 {forged}; }}",
+        # In prerouting, the lookup succeeds for everything that comes by the loopback.
+        ' chain peers { iifname "lo" drop; ip saddr @peers4 accept; ip6 saddr @peers6 accept; drop; }',
         f" chain arriving {{ type filter hook input priority {_RAW};{clear.format('meta secpath')}"
         f" {ours} goto peers; }}",
         f" chain leaving {{ type filter hook output priority {_RAW};{clear.format('rt ipsec')}"

@@ -27,7 +27,7 @@ def _library() -> ctypes.CDLL:
     except OSError:
         raise FabricError(
             f"{SONAME} was not found, which balances connections between a service's tasks; "
-            "install it: apt-get install libnftables1 (Debian, Ubuntu), dnf install nftables-libs (Fedora)"
+            "install it: apt-get install libnftables1 (Debian, Ubuntu), dnf install nftables (Fedora)"
         ) from None
     library.nft_ctx_new.restype = ctypes.c_void_p
     library.nft_ctx_new.argtypes = [ctypes.c_uint32]
