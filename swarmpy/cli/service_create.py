@@ -36,7 +36,7 @@ def create(parsed: Parsed) -> int:
         spec["TaskTemplate"]["Networks"] = resolved(client, parsed.list("network"))
     auth = ""
     if parsed.on("with-registry-auth"):
-        from swarmpy.cli.registry import auth_header
+        from swarmpy.cli.credentials import auth_header
 
         auth = auth_header(parsed.args[0])
     from swarmpy.cli.registry import resolve

@@ -44,7 +44,7 @@ def update(parsed: Parsed) -> int:
         changed(client, service["Spec"], parsed.list("network-add"), parsed.list("network-rm"))
     auth = ""
     if parsed.on("with-registry-auth"):
-        from swarmpy.cli.registry import auth_header
+        from swarmpy.cli.credentials import auth_header
 
         auth = auth_header(str(section(service["Spec"], _CONTAINER).get("Image", "")))
         headers["X-Registry-Auth"] = auth

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.registry import auth_header
+from swarmpy.cli.credentials import auth_header
 from swarmpy.cli.tables import CommandError
 
 IMAGE = "registry.example:5000/web:1"
@@ -44,3 +44,69 @@ def test_nulls_are_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     (tmp_path / "config.json").write_text('{"auths": null, "credHelpers": null, "credsStore": null}')
     assert json.loads(base64.urlsafe_b64decode(auth_header(IMAGE))) == {}
+
+
+HELPER = """#!/bin/sh
+read -r registry
+case "$1 $registry" in
+"get registry.example:5000") echo '{"Username": "helped", "Secret": "s3"}' ;;
+"get https://index.docker.io/v1/") echo '{"Username": "<token>", "Secret": "t0"}' ;;
+"get locked.example") echo "the keyring is locked"; exit 1 ;;
+"get garbled.example") echo "hello" ;;
+*) echo "credentials not found in native keychain"; exit 1 ;;
+esac
+"""
+
+
+@pytest.fixture
+def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """Writes config.json, beside a real helper program called `test`."""
+    (tmp_path / "docker-credential-test").write_text(HELPER)
+    (tmp_path / "docker-credential-test").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    return lambda **config: (tmp_path / "config.json").write_text(json.dumps(config))
+
+
+def sent(image: str) -> dict[str, str]:
+    return json.loads(base64.urlsafe_b64decode(auth_header(image)))
+
+
+@pytest.mark.parametrize(
+    "config",
+    [{"credsStore": "test"}, {"credsStore": "absent", "credHelpers": {"registry.example:5000": "test"}}],
+)
+def test_a_helper_is_asked(configure, config: dict) -> None:
+    configure(auths={"registry.example:5000": {}}, **config)
+    assert sent(IMAGE) == {"serveraddress": "registry.example:5000", "username": "helped", "password": "s3"}
+
+
+def test_a_helper_may_have_a_token_or_nothing(configure) -> None:
+    configure(credsStore="test")
+    assert sent("nginx") == {"serveraddress": "https://index.docker.io/v1/", "identitytoken": "t0"}
+    assert sent("public.example/web") == {}
+
+
+@pytest.mark.parametrize(
+    ("store", "image", "why"),
+    [
+        ("absent", IMAGE, "not installed"),
+        ("test", "locked.example/a", "keyring is locked"),
+        ("test", "garbled.example/a", "Expecting"),
+    ],
+)
+def test_a_helper_that_fails_is_named(configure, store: str, image: str, why: str) -> None:
+    configure(credsStore=store)
+    with pytest.raises(CommandError, match=f"docker-credential-{store} failed .*{why}"):
+        auth_header(image)
+
+
+def test_the_variable_comes_first_for_the_registries_that_it_has(configure, monkeypatch) -> None:
+    configure(credsStore="test")
+    entry = {"auth": base64.b64encode(b"ci:job").decode()}
+    monkeypatch.setenv("DOCKER_AUTH_CONFIG", json.dumps({"auths": {"registry.example:5000": entry}}))
+    assert sent(IMAGE)["username"] == "ci"
+    assert sent("nginx")["identitytoken"] == "t0"
+    monkeypatch.setenv("DOCKER_AUTH_CONFIG", "{")
+    with pytest.raises(CommandError, match="DOCKER_AUTH_CONFIG"):
+        auth_header(IMAGE)

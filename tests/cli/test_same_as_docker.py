@@ -296,14 +296,6 @@ def test_registry_credentials_as_docker_sends_them(
         assert headers[1] == headers[0]
 
 
-def test_credential_helpers_are_refused(swarmpy: Run, tmp_path: Path) -> None:
-    (tmp_path / ".docker").mkdir()
-    (tmp_path / ".docker" / "config.json").write_text('{"credsStore": "pass"}')
-    done = swarmpy("service", "create", "-d", "--with-registry-auth", "nginx")
-    assert done.code == 1
-    assert "docker-credential-pass" in done.err
-
-
 LISTS = """
 node ls
 node ls -q
