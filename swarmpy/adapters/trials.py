@@ -22,6 +22,7 @@ from subprocess import DEVNULL
 
 from swarmpy.adapters.descriptors import readable
 from swarmpy.adapters.netns import inside
+from swarmpy.adapters.nftables import blockers
 from swarmpy.adapters.overlay.identity import TUNNEL
 from swarmpy.ports import FabricError, Station
 
@@ -66,6 +67,13 @@ class KernelTrials:
         except OSError:  # no memory, no descriptors
             return None
         return {0: True, 1: False}.get(await asked.wait())  # 4: somebody holds the lock
+
+    async def mesh_blockers(self) -> Sequence[str]:
+        """By reading the rule set; see nftables/blockers.py."""
+        try:
+            return await asyncio.to_thread(blockers.find)
+        except (FabricError, OSError):
+            return ()
 
 
 async def _aside(work: Callable[..., frozenset], *arguments: object) -> frozenset:  # type: ignore[type-arg]  # whatever the work returns

@@ -97,7 +97,7 @@ class Examined:
             self._paths(tables), self._crossings(tables), self._names(tables), self._local(tables),
             self._unplugged(tables), self._rules(),
         )  # fmt: skip
-        wrong += [*self._problems(), *(one for some in found for one in some)]
+        wrong += [*self._problems(), *(one for some in found for one in some), *await self._blocked_mesh()]
         failed = [one for one in crossings if not one.full]
         return NodeReport(
             node_id=self._node_id,
@@ -211,6 +211,18 @@ class Examined:
                 "it, and ports published with mode=host do not answer",
                 "restart the Engine there, which makes them anew (systemctl restart docker)",
             )
+        ]
+
+    async def _blocked_mesh(self) -> list[Wrong]:
+        return [
+            Wrong(
+                "",
+                f"the firewall chain `{chain}` drops forwarded packets, so published ports do not "
+                "answer there",
+                f"let the routing mesh pass: nft insert rule {chain} iifname gwi accept, and the same "
+                "with oifname",
+            )
+            for chain in await self._fabric.ports.trials.mesh_blockers()
         ]
 
 

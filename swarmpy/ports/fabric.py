@@ -264,6 +264,9 @@ class Trials(Protocol):
         """Whether the kernel has the Engine's own firewall rules, by which containers get out of the machine
         and their own ports are published; None where that cannot be told at the moment."""
 
+    async def mesh_blockers(self) -> Sequence[str]:
+        """Others' firewall chains that drop what the routing mesh forwards, by name; () without a mesh."""
+
 
 @dataclass(frozen=True, slots=True)
 class FabricPorts:

@@ -123,3 +123,7 @@ class NoTrials:
     async def engine_rules(self) -> bool | None:
         """There are none."""
         return False
+
+    async def mesh_blockers(self) -> Sequence[str]:
+        """Nobody else has a firewall here."""
+        return ()

@@ -31,6 +31,7 @@ class Ways:
         self.widest, self.servers = 1450, frozenset({"10.0.1.100"})
         self.refused = False
         self.rules: bool | None = True
+        self.blockers: tuple[str, ...] = ()
         self.asked: list[tuple[str, tuple[str, ...], int]] = []
 
     async def across(
@@ -48,6 +49,9 @@ class Ways:
 
     async def engine_rules(self) -> bool | None:
         return self.rules
+
+    async def mesh_blockers(self) -> Sequence[str]:
+        return self.blockers
 
 
 class Engine:
@@ -143,6 +147,7 @@ def test_what_is_wrong_is_in_the_report():
             patient.engine.known = {}
             await patient.doctor.learn()
             patient.ways.rules = False
+            patient.ways.blockers = ("inet admin forward",)
             patient.underlay.mtu = 1400
             report = await patient.doctor.examine(())
             assert patient.wrong(report) == [
@@ -151,6 +156,7 @@ def test_what_is_wrong_is_in_the_report():
                 "its Engine has no network front of this cluster, though tasks on it run",
                 "the Engine's own firewall rules are gone (nft flush ruleset?): containers do not get out of it, and "
                 "ports published with mode=host do not answer",
+                "the firewall chain `inet admin forward` drops forwarded packets, so published ports do not answer there",
             ]
             [path] = report.paths
             assert (path.peer, path.small, path.full) == (THERE, True, False)

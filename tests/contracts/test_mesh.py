@@ -17,7 +17,7 @@ from dataclasses import replace
 import pytest
 
 from swarmpy.adapters.netns import inside
-from swarmpy.adapters.nftables import NftBalancer, NftMesh, library
+from swarmpy.adapters.nftables import NftBalancer, NftMesh, blockers, library
 from swarmpy.adapters.nftables.meshrender import INNER
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, raw_sctp, say, sctp_init
@@ -476,6 +476,59 @@ async def test_dockers_filter_lets_the_mesh_pass(mesh: Lab) -> None:
         assert "gwi" not in run_in(mesh, node.space, "iptables -S")
     finally:
         run_in(mesh, node.space, "nft flush ruleset")
+
+
+async def test_a_drop_policy_without_dockers_chain_lets_the_mesh_pass(mesh: Lab) -> None:
+    """As with an Engine that uses nftables. When the Engine adds its jump later, that is no drift."""
+    node = mesh.nodes[0]
+    run_in(mesh, node.space, "iptables -P FORWARD DROP")
+    try:
+        assert await node.mesh.observe() == ""
+        fingerprint = await node.mesh.apply(node.table, node.table)
+        assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
+        assert inside(node.space, blockers.find) == []
+        for rule in ("-N DOCKER-USER", "-I FORWARD -j DOCKER-USER"):
+            run_in(mesh, node.space, f"iptables {rule}")
+        assert await node.mesh.observe() == fingerprint
+    finally:
+        run_in(mesh, node.space, "nft flush ruleset")
+
+
+@pytest.mark.parametrize("drops", ["policy drop;", "counter reject;"])
+async def test_a_firewall_that_blocks_the_mesh_is_found(mesh: Lab, drops: str) -> None:
+    node = mesh.nodes[0]
+    inside(
+        node.space,
+        library.run,
+        f"table inet admin {{ chain fw {{ type filter hook forward priority 0; {drops} }}; }}\n",
+    )
+    try:
+        with pytest.raises((TimeoutError, ConnectionRefusedError)):
+            call(mesh.outside, node.address, PORT, timeout=0.3)
+        assert inside(node.space, blockers.find) == ["inet admin fw"]
+        for side in "io":
+            run_in(mesh, node.space, f"nft insert rule inet admin fw {side}ifname gwi accept")
+        assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
+        assert inside(node.space, blockers.find) == []
+    finally:
+        run_in(mesh, node.space, "nft delete table inet admin")
+
+
+async def test_at_boot_forwarding_is_left_for_the_engine_to_turn_on(mesh: Lab) -> None:
+    """The Engine restricts forwarding only if it turns it on. A mesh that exists is kept up without an Engine."""
+    node = mesh.nodes[0]
+    early = NftMesh(lambda network_id: node.ingress, node.space, engine_started=lambda: False)
+    assert await early.apply(node.table, None) == await node.mesh.observe()
+    await node.mesh.clear()
+    run_in(mesh, node.space, "sysctl -qw net.ipv4.ip_forward=0")
+    with pytest.raises(FabricError, match="once the Docker Engine has started"):
+        await early.apply(node.table, None)
+    assert run_in(mesh, node.space, "sysctl -n net.ipv4.ip_forward").strip() == "0"
+
+
+async def test_udev_has_no_reason_to_replace_the_links_mac_address(mesh: Lab) -> None:
+    """It replaces those that the kernel chose at random (1), not those that were set (3)."""
+    assert run_in(mesh, mesh.nodes[0].space, "cat /sys/class/net/gwi/addr_assign_type").strip() == "3"
 
 
 async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:

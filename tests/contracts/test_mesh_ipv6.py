@@ -270,7 +270,8 @@ async def test_a_container_without_a_way_out_is_told_so_at_once(mesh: Lab) -> No
 
 
 async def test_a_container_cannot_leave_through_a_node(mesh: Lab) -> None:
-    node, backend = mesh.nodes[0], mesh.backends[0]
+    # Not the first node: the container's own rules refuse that way, before the node could.
+    node, backend = mesh.nodes[1], mesh.backends[0]
     mesh.server.listen(mesh.outside, "outside", 9000, family=socket.AF_INET6)
     ip(f"-n {mesh.name(backend)} route add {OUTSIDE}/128 via {node.own}")
     try:
@@ -358,6 +359,36 @@ async def test_a_host_that_forwarded_nothing_forwards_for_the_mesh_only(mesh: La
     finally:
         ip(f"-n {mesh.name(mesh.outside)} route del 2001:db8:f::/64")
         run_in(mesh, node.space, "sysctl -qw net.ipv6.conf.all.forwarding=0")
+
+
+@pytest.mark.parametrize(("bridge", "reached"), [("br-5f0e2d9c1a7b", True), ("br-lan", False)])
+async def test_what_is_routed_into_the_engines_bridges_is_left_to_its_rules(
+    mesh: Lab, bridge: str, reached: bool
+) -> None:
+    """As with gateway_mode_ipv6=routed. Other bridges stay closed."""
+    node, container, outside = mesh.nodes[0], mesh.space(bridge[3:6]), mesh.name(mesh.outside)
+    ip(f"-n {node.name} link add {bridge} type bridge")
+    try:
+        ip(f"-n {node.name} link add routed type veth peer name eth0 netns {mesh.name(container)}")
+        ip(f"-n {node.name} link set routed master {bridge} up")
+        for space, link, address in (
+            (node.name, bridge, "2001:db8:7::1"),
+            (mesh.name(container), "eth0", "2001:db8:7::2"),
+        ):
+            ip(f"-n {space} address add {address}/64 dev {link} nodad")
+            ip(f"-n {space} address add fe80::{address[-1]}/64 dev {link} nodad")
+            ip(f"-n {space} link set {link} up")
+        ip(f"-n {mesh.name(container)} route add default via 2001:db8:7::1")
+        ip(f"-n {outside} route replace 2001:db8:7::/64 via {node.address}")
+        mesh.server.listen(container, "routed", 80, family=socket.AF_INET6)
+        if reached:
+            assert call(mesh.outside, "2001:db8:7::2", 80) == ("routed", OUTSIDE)
+        else:
+            with pytest.raises(TimeoutError):
+                call(mesh.outside, "2001:db8:7::2", 80, timeout=1)
+    finally:
+        ip(f"-n {node.name} link del routed")
+        ip(f"-n {node.name} link del {bridge}")
 
 
 async def test_the_engines_own_networks_have_their_way_out(mesh: Lab) -> None:

@@ -23,11 +23,17 @@ _WHAT = "the routing mesh"
 
 class NftMesh:
     """The routing mesh of this node. `namespace` is the path of a network's namespace, `host` of the host's
-    own, `run` carries out a transaction of nft commands in the thread's namespace."""
+    own, `run` carries out a transaction of nft commands in the thread's namespace, and `engine_started`
+    says whether the Docker Engine has answered yet."""
 
     def __init__(
-        self, namespace: Callable[[str], str], host: str = OWN, run: Callable[[str], object] = library.run
+        self,
+        namespace: Callable[[str], str],
+        host: str = OWN,
+        run: Callable[[str], object] = library.run,
+        engine_started: Callable[[], bool] = lambda: True,
     ) -> None:
+        self._engine_started = engine_started
         self._namespace = namespace
         self._host = host
         self._run = run
@@ -74,6 +80,10 @@ class NftMesh:
         space, label = self._namespace(table.network_id), render.digest(table)
         if not os.path.exists(space):
             raise FabricError(f"the ingress network's namespace {space} is not there (yet)")
+        # At boot the daemon starts first. The Engine sets the FORWARD policy to DROP only if it is the one
+        # that turns forwarding on: were the mesh earlier, the host would forward for anybody.
+        if not self._engine_started() and not inside(self._host, pair.found):
+            raise FabricError("the routing mesh is set up once the Docker Engine has started")
         own6 = any(":" in one for one in table.addresses)
         wanted6 = own6 and inside(self._host, six.reachable)
         steady = bool(self._kept.recall(self._host))

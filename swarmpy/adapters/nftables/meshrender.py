@@ -18,7 +18,7 @@ from swarmpy.ports import FabricError, MeshPort, MeshTable
 
 NAME = "swarmpy_mesh"
 TABLE = f"inet {NAME}"
-HOST_FORM = 4
+HOST_FORM = 5
 """Another number where the host's rules for the same ports changed: those of a former version go."""
 HOST_MAPS = ("pub", "pubat", "pubat6")
 MAPS = ("pub",)
@@ -30,12 +30,16 @@ PROTOCOLS = ("tcp", "udp", "sctp")
 Host = tuple[str, int, str]
 SHUT = "shut"
 """The chain by which a host whose IPv6 forwarding we switched on is known."""
+_ENGINE_BRIDGES = ("docker0", *(f"br-{digit:x}*" for digit in range(16)))
+"""Their default names. What may be forwarded into them is for the Engine's rules to say."""
 _SHUT_RULES = (
     f" chain {SHUT} {{ type filter hook forward priority 0; meta nfproto != ipv6 accept;"
     f' iifname "{OUTER}" accept; oifname "{OUTER}" accept;'
     # Frames that a bridge passes on were never the host's to forward, but may come by here; and containers of
     # the Engine's own networks have their way out, for which it would have switched forwarding on itself.
-    ' meta iifkind "bridge" accept; ct state established,related accept; ct status dnat accept; drop; }'
+    ' meta iifkind "bridge" accept;'
+    + "".join(f' oifname "{name}" accept;' for name in _ENGINE_BRIDGES)
+    + " ct state established,related accept; ct status dnat accept; drop; }"
 )
 
 

@@ -37,6 +37,7 @@ from swarmpy.ports import FabricError
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
 _NEW_ADDRESS = 20
 _UP, _NODAD = 1, 2
+_ADDRESS = 1
 _ALIAS = "swarmpy mesh "
 _GROUP, _SHUT = 27, 0x5377
 """The attribute of a link's group, and the group that says what `shut` tells."""
@@ -144,9 +145,11 @@ def _ensure(network_id: str, space: str) -> Pair:
         )
         info = nested(18, text(1, "veth"), nested(2, nested(1, peer)))
         body = struct.pack("=BxHiII", 0, 0, 0, 0, 0) + text(3, OUTER)
+        # udev replaces a MAC address that the kernel chose (MACAddressPolicy=persistent), which is drift.
+        mac = attribute(_ADDRESS, b"\x02" + os.urandom(5))
         alias = attribute(20, (_ALIAS + network_id).encode())
         # Sent at once, as no death comes between the two then: a pair without its alias is nobody's for ever.
-        messages = [Message(_NEW_LINK, CREATE | EXCL, body + info), Message(_NEW_LINK, 0, body + alias)]
+        messages = [Message(_NEW_LINK, CREATE | EXCL, body + mac + info), Message(_NEW_LINK, 0, body + alias)]
         with Netlink(netlink.ROUTE) as kernel:
             kernel.tell(messages, "the links to the ingress network")
     finally:
@@ -219,18 +222,25 @@ def remove() -> None:
 
 
 def docker_lacks(*, untold: bool = False) -> list[list[str]]:
-    """Commands by which the filter lets the mesh pass, [] where it does, or where there is no chain of
-    Docker's for users. Docker drops what is forwarded between links that are not its own, and no rule set of
-    others can undo a drop. So there are exceptions of ours, behind that chain as Docker's own are: what the
-    administrator refuses there is refused, and what he only returns from it is let pass, as for containers.
+    """Commands by which the filter lets the mesh pass, [] where it does or filters nothing.
+
+    Docker drops what is forwarded between links that are not its own, and an accept in another table cannot
+    undo a drop. So our exceptions follow the jump to DOCKER-USER, as Docker's own do: what the administrator
+    refuses there is refused. Without that jump (the Engine uses nftables, or is rewriting the chain just now)
+    they come last, ahead of the policy only.
     `untold`: look only at chains that are not nftables', of whose changes the kernel tells nobody."""
     lacking: list[list[str]] = []
     for program in _programs(untold=untold):
         rules = _rules(program, _CHAIN)
         jump = f"-A {_CHAIN} -j {_USERS}"
-        before = rules[: rules.index(jump)] if jump in rules else rules
+        if jump not in rules:
+            absent = [one for one in _accepts() if rules and one not in rules]
+            lacking += [[program, "-w", _LOCK, *rule.split()] for rule in absent]
+            continue
+        rules = [one for one in rules if one.startswith("-A ")]
+        before = rules[: rules.index(jump)]
         missing = [one for one in _accepts() if one not in rules[len(before) :]]
-        if jump not in rules or not missing:
+        if not missing:
             continue
         # A former version had them at the top of the chain for users, past all rules of the administrator.
         stale = [one for one in _accepts(_USERS) if one in _rules(program, _USERS)]
@@ -257,9 +267,9 @@ def docker_forget() -> None:
 
 
 def _rules(program: str, chain: str) -> list[str]:
-    """The rules of a chain in order, [] where there is none."""
+    """The rules of a chain in order, after its policy if that drops; [] where there is none."""
     shown = subprocess.run([program, "-w", _LOCK, "-S", chain], capture_output=True, text=True, check=False)
-    return [line for line in shown.stdout.splitlines() if line.startswith("-A ")]
+    return [line for line in shown.stdout.splitlines() if line.startswith(("-A ", f"-P {chain} DROP"))]
 
 
 def _programs(*, untold: bool = False, every: bool = False) -> list[str]:
