@@ -261,7 +261,9 @@ class Agent:
 
     def _facts(self) -> NodeFacts:
         known = self.description
-        return NodeFacts(self._node_id, known.hostname, known.os or "linux", known.architecture)
+        return NodeFacts(
+            self._node_id, known.hostname, known.os or "linux", known.architecture, known.engine_version
+        )
 
     def _reported(self, task_id: str, status: Any) -> None:
         self._session.report(task_id, status)

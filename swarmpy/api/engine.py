@@ -14,7 +14,8 @@ from typing import Any
 import aiohttp
 import msgspec
 
-DEFAULT_API = "1.41"
+DEFAULT_API = "1.44"
+"""Claimed until an Engine has answered: the oldest version that docker 29.0 to 29.2 speak."""
 DEFAULT_MIN_API = "1.12"
 SHORT = 5.0
 """Seconds for which an answer is waited for; the Engine is on this machine."""
@@ -112,13 +113,14 @@ class EngineClient:
                 self._asked = True
         return self._api, self._min_api
 
-    async def events(self, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
-        """Lines of the Engine's event stream with these parameters, until it ends or breaks. Raises
-        EngineAbsentError where it does not begin."""
+    async def events(self, prefix: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
+        """Lines of the Engine's event stream with these parameters, until it ends or breaks. `prefix` is the
+        API version, "/v1.41" or "", which decides the events' fields. Raises EngineAbsentError where the
+        stream does not begin."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=SHORT)
         try:
             reply = await self._open().get(
-                "http://docker/events", params=query, timeout=timeout, read_bufsize=MAX_EVENT
+                f"http://docker{prefix}/events", params=query, timeout=timeout, read_bufsize=MAX_EVENT
             )
         except (aiohttp.ClientError, OSError) as error:
             raise EngineAbsentError(str(error)) from None

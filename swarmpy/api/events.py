@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import deque
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -30,6 +31,7 @@ from swarmpy.ports import Control
 from swarmpy.state.snapshot import Snapshot
 from swarmpy.state.table import Table, differing
 
+Lines = AsyncGenerator[bytes, None]
 Event = dict[str, Any]
 
 KEPT = 256
@@ -253,6 +255,7 @@ class Events:
             await self._hub.begins()  # who has our headers takes it that nothing escapes him any more
         elif not await self._engine_answers():
             raise HttpError(503, ENGINE_AWAY.format(reason="no events here either"))
+        engine = partial(self._site.engine.events, await self._site.engine_prefix(request))
         queue, past = self._hub.subscribe(), list(self._hub.past)  # each event is in one of the two
         try:
             response = web.StreamResponse(headers={"Content-Type": "application/json"})
@@ -260,13 +263,15 @@ class Events:
             now = self._site.clock.now()
             if since is not None or (until is not None and until <= now):
                 past = [event for event in past if matches(asked, event)]
-                for line in await self._history(query, past, since or 0, until, now):
+                for line in await self._history(engine, query, past, since or 0, until, now):
                     await response.write(line)
             if until is None or until > now:
                 wait = None if until is None else (until - now) / SECOND
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait):
-                        await self._live({**query, "since": _seconds(now + 1)}, asked, queue, response)
+                        await self._live(
+                            engine({**query, "since": _seconds(now + 1)}), asked, queue, response
+                        )
             await response.write_eof()
             return response
         finally:
@@ -280,7 +285,13 @@ class Events:
         return True
 
     async def _history(
-        self, query: Mapping[str, str], cluster: list[Event], since: int, until: int | None, now: int
+        self,
+        engine: Callable[[Mapping[str, str]], Lines],
+        query: Mapping[str, str],
+        cluster: list[Event],
+        since: int,
+        until: int | None,
+        now: int,
     ) -> list[bytes]:
         """Past events of both sources, in order of time. The cluster's may be ahead of this machine's."""
         end = now if until is None else min(now, until)
@@ -291,13 +302,13 @@ class Events:
         ]
         with suppress(EngineAbsentError):
             bounds = {**query, "since": _seconds(since), "until": _seconds(end)}
-            async with aclosing(self._site.engine.events(bounds)) as lines:
+            async with aclosing(engine(bounds)) as lines:
                 past.extend([(_time_of(line), line) async for line in lines if not _of_counterpart(line)])
         return [line for _, line in sorted(past, key=lambda pair: pair[0])]
 
     async def _live(
         self,
-        query: Mapping[str, str],
+        lines: Lines,
         asked: filters.Filters,
         queue: asyncio.Queue[Event | None],
         response: web.StreamResponse,
@@ -308,7 +319,7 @@ class Events:
         """
 
         async def from_engine() -> None:
-            async with aclosing(self._site.engine.events(query)) as lines:
+            async with aclosing(lines):
                 async for line in lines:
                     if not _of_counterpart(line):
                         await response.write(line)

@@ -44,7 +44,8 @@ class Info:
     async def info(self, request: web.Request) -> web.Response:
         """GET /info. While the Engine is away the cluster's part is still answered, with a warning."""
         try:
-            reply = await self._site.engine.request("GET", request.raw_path, timeout=INFO_SECONDS)
+            path = await self._site.engine_path(request)
+            reply = await self._site.engine.request("GET", path, timeout=INFO_SECONDS)
             if reply.status != 200:
                 return web.Response(status=reply.status, body=reply.body, content_type="application/json")
             shown = msgspec.json.decode(reply.body, type=dict[str, Any])

@@ -6,12 +6,15 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec import structs
+
 from swarmpy.api.render import Json, instant
+from swarmpy.model import addressing
 from swarmpy.model.examination import Held
 from swarmpy.model.fabric import digest
 from swarmpy.model.objects import Attachment, Network, Subnet
 from swarmpy.model.specs import VNI_OPTION, IPAMConfig
-from swarmpy.plan import tables
+from swarmpy.plan import addresses, pools, tables
 from swarmpy.ports import Examination
 from swarmpy.state.snapshot import Snapshot
 
@@ -57,6 +60,22 @@ def _subnet(subnet: Subnet, given: IPAMConfig) -> Json:
     return shown
 
 
+def status(world: Snapshot, item: Network) -> Json:
+    """Address counts by subnet. As in Docker, reserved addresses are in use, and counts end at 2**64-1."""
+    held = addresses.held(world, item)
+    counts: Json = {}
+    for subnet in item.subnets:
+        used = [one for one in held if addressing.inside(one, subnet.subnet)]
+        whole = structs.replace(subnet, ip_range="")
+        reserved = addressing.parse(subnet.subnet).num_addresses - pools.capacity(whole)
+        dynamic = sum(addressing.inside(one, subnet.ip_range or subnet.subnet) for one in used)
+        counts[subnet.subnet] = {
+            "IPsInUse": len(used) + reserved,
+            "DynamicIPsAvailable": min(pools.capacity(subnet) - dynamic, 2**64 - 1),
+        }
+    return {"IPAM": {"Subnets": counts}}
+
+
 def peers(world: Snapshot, item: Network) -> list[Json]:
     """The nodes that carry the network."""
     present = [task for _, task in sorted((world.bucket_in(item.id) or {}).items()) if tables.present(task)]
@@ -75,7 +94,7 @@ def services(world: Snapshot, item: Network) -> Json:
             if port.publish_mode != "host"
         ]
         shown[entry.name] = {
-            "VIP": entry.vips[0] if entry.vips else "<nil>",
+            "VIP": entry.vips[0] if entry.vips else "",
             "Ports": ports if table.ingress else [],
             "LocalLBIndex": number,
             "Tasks": [

@@ -20,7 +20,7 @@ from swarmpy.api import body, filters, netrender, refs, render
 from swarmpy.api.engine import EngineAbsentError, Reply
 from swarmpy.api.errors import HttpError, plain
 from swarmpy.api.forward import handed_on, passed, seen
-from swarmpy.api.site import NO_SWARM, Route, Site
+from swarmpy.api.site import NO_SWARM, Route, Site, api_version
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.lifecycle import TERMINAL
@@ -35,6 +35,8 @@ Json = dict[str, Any]
 
 LABEL = "io.swarmpy.network"
 _FILTERS = ("driver", "id", "label", "name", "scope", "type", "dangling")
+_WITH_STATUS = (1, 52)
+"""The API version from which an inspected network has address counts."""
 _NO = ("0", "false")
 LEAVING_SECONDS = 20.0
 """How long the removal of a network waits for tasks that are stopping: whoever removes services and then
@@ -105,6 +107,8 @@ class Networks:
             raise AssertionError("a network of the cluster was found without its world")
         shown = netrender.network(item, await self._containers(item))
         shown["Peers"] = netrender.peers(world, item)
+        if (api_version(request) or _WITH_STATUS) >= _WITH_STATUS:
+            shown["Status"] = netrender.status(world, item)
         if verbose:
             shown["Services"] = netrender.services(world, item)
             shown["Nodes"] = netrender.followers(world, item, await self._site.control().told(item.id))
@@ -249,7 +253,7 @@ class Networks:
         return str(msgspec.json.decode(reply.body, type=Json).get("Name")) == name
 
     async def _engine(self, request: web.Request, data: bytes = b"", path: str = "") -> Reply:
-        return await handed_on(self._site, request, data, path)
+        return await handed_on(self._site, request, data, await self._site.engine_path(request, path))
 
 
 def _asks_elsewhere(request: web.Request) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TypeVar
 
 from aiohttp import web
@@ -62,6 +63,7 @@ class Site:
     entropy: Entropy
     watch: Callable[[Control], None]
     """Told of each control plane that is used, so that its events are followed."""
+    state_dir: Path | None = None
 
     def control(self) -> Control:
         """The control plane, or 503 saying why there is none here."""
@@ -79,6 +81,22 @@ class Site:
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. A client that hangs up does not stop what it asked for."""
         return await finished(self.control().submit(command))
+
+    async def engine_prefix(self, request: web.Request) -> str:
+        """The request's API version as a path prefix, lowered to the Engine's newest; "" if it has none."""
+        asked = api_version(request)
+        if asked is None:
+            return ""
+        newest, _ = await self.engine.versions()
+        if asked > parse_version(newest):
+            newest, _ = await self.engine.versions(again=True)
+        return f"/v{newest if asked > parse_version(newest) else request.match_info['version']}"
+
+    async def engine_path(self, request: web.Request, path: str = "") -> str:
+        """The request's path, or another with the same API version, in a version that the Engine accepts."""
+        own = f"/v{request.match_info['version']}" if api_version(request) is not None else ""
+        path = path or request.raw_path
+        return await self.engine_prefix(request) + path.removeprefix(own) if path.startswith(own) else path
 
     def fresh_id(self) -> str:
         """A new object id."""

@@ -12,6 +12,10 @@ from swarmpy.api.engine import EngineAbsentError
 from swarmpy.api.errors import HttpError
 from swarmpy.api.site import Handler, Route, Site, api_version, parse_version
 
+NEWEST_API = "1.54"
+"""Cluster endpoints accept versions up to this one even on an older Engine, whose own version a new client
+may no longer speak."""
+
 
 class System:
     """Handlers of /_ping."""
@@ -44,13 +48,14 @@ class System:
 
 
 async def check_version(site: Site, request: web.Request) -> None:
-    """Refuse versions in the path that the Engine would refuse, in its words."""
+    """Refuse a version in the path that neither we nor the Engine speak, in the Engine's words."""
     asked = api_version(request)
     if asked is None:
         return
     newest, oldest = await site.engine.versions()
-    if not parse_version(oldest) <= asked <= parse_version(newest):
+    if not parse_version(oldest) <= asked <= max(parse_version(newest), parse_version(NEWEST_API)):
         newest, oldest = await site.engine.versions(again=True)
+    newest = max(newest, NEWEST_API, key=parse_version)
     text = request.match_info["version"]
     if asked > parse_version(newest):
         raise HttpError(400, f"client version {text} is too new. Maximum supported API version is {newest}")

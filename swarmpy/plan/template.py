@@ -50,6 +50,8 @@ class NodeFacts:
     hostname: str = ""
     os: str = "linux"
     architecture: str = ""
+    engine_version: str = ""
+    """Not for templates: the create request depends on it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -84,7 +84,7 @@ BAD = {
     "endless version": (get("/v" + "9" * 5000 + ".1/services"), 400),
     "endless minor version": (get("/v1." + "9" * 5000 + "/services"), 400),
     "version of tomorrow": (get("/v1.99/services"), 400),
-    "version of three numbers": (get("/v1.41.2/services"), 400),
+    "version of three numbers": (get("/v1.54.2/services"), 400),
     "version of one number": (get("/v1/services"), 400),
     "version of yesterday": (get("/v0.1/services"), 400),
     "infinite number": (post("/services/create", created_with(b'"Unknown": 1e400')), 400),

@@ -125,7 +125,7 @@ async def test_networks(rig: Rig) -> None:
     )  # fmt: skip
     assert "*:8080-8081->80-81/tcp" in await docker(rig, "service", "ls")
     pretty = await docker(rig, "service", "inspect", "--pretty", "web")
-    assert "Networks: back" in pretty
+    assert "Networks: back" in pretty or f"Networks: {back.id}" in pretty  # docker 29 prints the id
     assert "Endpoint Mode:\tvip" in pretty
     assert "PublishMode = ingress" in pretty
     shown = json.loads(await docker(rig, "network", "inspect", "--verbose", "back"))[0]

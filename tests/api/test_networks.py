@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Task
 from swarmpy.model.specs import VNI_OPTION
 from swarmpy.state.changes import Delete, Put
-from tests.api.conftest import Rig
+from tests.api.conftest import SPEC, Rig
 from tests.api.fakes import NO_LEADER
 
 HEX = "ab" * 32
@@ -76,6 +76,34 @@ async def test_create_and_what_it_looks_like(rig: Rig) -> None:
         "ConfigFrom": {"Network": ""}, "ConfigOnly": False, "Containers": {}, "Labels": {"a": "b"},
         "Options": {VNI_OPTION: "4097", "com.docker.network.driver.mtu": "1400"}, "Peers": [],
     })  # fmt: skip
+
+
+async def test_from_version_1_52_an_inspected_network_has_address_counts(rig: Rig) -> None:
+    config = {"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25"}
+    await rig.call(
+        "POST", "/networks/create", {"Name": "back", "Driver": "overlay", "IPAM": {"Config": [config]}}
+    )
+    await rig.create(
+        Mode={"Replicated": {"Replicas": 0}},
+        TaskTemplate={**SPEC["TaskTemplate"], "Networks": [{"Target": "back"}]},
+    )
+    assert "Status" not in (await rig.call("GET", "/v1.51/networks/back"))[1]
+    _, shown = await rig.call("GET", "/v1.52/networks/back")
+    # The first and last address, the gateway, and the service's VIP.
+    assert shown["Status"] == {
+        "IPAM": {"Subnets": {"10.9.0.0/24": {"IPsInUse": 4, "DynamicIPsAvailable": 126}}}
+    }
+
+
+async def test_a_service_without_a_vip_has_an_empty_one(rig: Rig) -> None:
+    """docker 29 parses it as an address."""
+    await rig.call("POST", "/networks/create", {"Name": "back", "Driver": "overlay"})
+    await rig.create(
+        EndpointSpec={"Mode": "dnsrr"},
+        TaskTemplate={**SPEC["TaskTemplate"], "Networks": [{"Target": "back"}]},
+    )
+    _, shown = await rig.call("GET", "/networks/back?verbose=1")
+    assert shown["Services"]["web"]["VIP"] == ""
 
 
 async def test_scope_swarm_is_ours_without_a_driver(rig: Rig) -> None:

@@ -285,10 +285,10 @@ async def test_no_quorum_is_unavailable(rig: Rig) -> None:
         ("GET", "/services?filters=[", None, 400, "invalid filter"),
         (
             "GET",
-            "/v1.50/services",
+            "/v1.90/services",
             None,
             400,
-            "client version 1.50 is too new. Maximum supported API version is 1.41",
+            "client version 1.90 is too new. Maximum supported API version is 1.54",
         ),
         (
             "GET",

@@ -1,9 +1,11 @@
-"""The API versions that clients may ask for are those of the Engine that is there now."""
+"""The API versions that clients may ask for are ours, and those of the Engine that is there now."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any
+
+import pytest
 
 from swarmpy.api.engine import DEFAULT_API, DEFAULT_MIN_API, EngineAbsentError, EngineClient, Reply
 from tests.api.conftest import Rig
@@ -11,10 +13,28 @@ from tests.api.conftest import Rig
 
 async def test_an_engine_that_was_upgraded_is_asked_again(rig: Rig) -> None:
     """Clients such as docker-py learn its version from the Engine itself, and ask us for that one."""
-    assert (await rig.call("GET", "/v1.48/nodes"))[0] == 400
-    rig.engine.api = "1.48"
-    assert (await rig.call("GET", "/v1.48/nodes"))[0] == 200
-    assert (await rig.call("GET", "/v1.49/nodes"))[0] == 400
+    assert (await rig.call("GET", "/v1.60/nodes"))[0] == 400
+    rig.engine.api = "1.60"
+    assert (await rig.call("GET", "/v1.60/nodes"))[0] == 200
+    assert (await rig.call("GET", "/v1.61/nodes"))[0] == 400
+
+
+@pytest.mark.parametrize("path", ["info", "networks", "events?since=1&until=2"])
+@pytest.mark.parametrize(("asked", "forwarded"), [("/v1.52", "/v1.41"), ("/v1.40", "/v1.40"), ("", "")])
+async def test_the_engine_is_asked_in_the_clients_version_or_its_own_newest(
+    rig: Rig, path, asked, forwarded
+) -> None:
+    """docker 29.0 to 29.2 do not speak the version of Engine 20.10, and `node ls` asks for /info."""
+    async with rig.session.get(f"http://d{asked}/{path}") as reply:
+        assert reply.status == 200
+        name = path.partition("?")[0]
+        await until(lambda: any(head.startswith(f"GET {forwarded}/{name}") for head in rig.engine.heads))
+
+
+async def until(condition) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await asyncio.sleep(0.01)
 
 
 async def test_an_engine_that_hangs_holds_up_the_clusters_requests_once() -> None:

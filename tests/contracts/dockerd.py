@@ -97,13 +97,11 @@ class PrivateEngine:
         with socket.socket(socket.AF_UNIX) as probe:
             if probe.connect_ex(str(self.root / "d.sock")):
                 return False
-        client = docker.APIClient(self.url, version="1.41", timeout=5)
         try:
-            return bool(client.ping())
+            with docker.APIClient(self.url, version="auto", timeout=5) as client:
+                return bool(client.ping())
         except (docker.errors.DockerException, requests.exceptions.RequestException):
             return False
-        finally:
-            client.close()
 
     def load_image(self, name: str = IMAGE) -> None:
         """Import an image that holds nothing but busybox and links to it."""

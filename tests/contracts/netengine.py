@@ -60,7 +60,7 @@ class NetEngine(PrivateEngine):
         return done.stdout
 
     def client(self) -> docker.APIClient:
-        return docker.APIClient(self.url, version="1.41", timeout=55)
+        return docker.APIClient(self.url, version="auto", timeout=55)
 
     def ports(self) -> set[str]:
         """The ends of plugs in the bridge."""

@@ -792,3 +792,32 @@ async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
 def test_the_parts_of_a_reference(image: str, parts: tuple[str, str]) -> None:
     """The Engine pulls all tags of a name that comes without one."""
     assert reference(image) == parts
+
+
+@pytest.mark.parametrize(
+    ("newest", "oldest", "spoken"),
+    [("1.41", "1.12", "1.41"), ("1.54", "1.44", "1.51"), ("1.70", "1.60", "1.60")],
+)
+async def test_a_pull_fails_by_error_detail_in_the_newest_tested_version(
+    tmp_path, newest, oldest, spoken
+) -> None:
+    async def version(_: web.Request) -> web.Response:
+        return web.json_response({"ApiVersion": newest, "MinAPIVersion": oldest})
+
+    async def pull(_: web.Request) -> web.Response:
+        return web.Response(
+            text='{"status": "Pulling"}\n{"errorDetail": {"message": "web: no space left"}}\n'
+        )
+
+    app = web.Application()
+    app.add_routes([web.get("/version", version), web.post(f"/v{spoken}/images/create", pull)])
+    runner = web.AppRunner(app)
+    await runner.setup()
+    await web.UnixSite(runner, tmp_path / "d.sock").start()
+    engine = DockerEngine(f"unix://{tmp_path}/d.sock")
+    try:
+        with pytest.raises(EngineError, match="no space left"):
+            await engine.pull("web:1")
+    finally:
+        await engine.close()
+        await runner.cleanup()

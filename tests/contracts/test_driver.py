@@ -11,6 +11,7 @@ from pathlib import Path
 import docker
 import docker.errors
 import pytest
+from docker.utils import version_gte
 
 from swarmpy.adapters.dns import NameServers
 from swarmpy.adapters.docker import DockerEngine
@@ -246,7 +247,10 @@ async def test_a_container_outlives_the_engine(client, engine, driver, plumber, 
         await driver.stop()
     logged = len(engine.log())
     await asyncio.to_thread(engine.start_dockerd)
-    assert "retrying in" not in engine.log()[logged:], "the Engine waited for the driver"
+    if not (
+        away and version_gte(client.api_version, "1.47")
+    ):  # from 27.5 on it asks for each container's ports
+        assert "retrying in" not in engine.log()[logged:], "the Engine waited for the driver"
     if away:
         await driver.start(plumber)
     assert int(client.inspect_container(container)["State"]["Pid"]) == pid
@@ -353,8 +357,12 @@ async def test_a_network_that_is_there_twice_is_there_once_again_and_the_used_on
     used = await asyncio.to_thread(make)
     container = create(client, {used: A})
     await started(client, container)
-    others = [await asyncio.to_thread(make) for _ in range(2)]
-    assert len({used, *others}) == 3
+    if version_gte(client.api_version, "1.44"):  # such an Engine never has a name twice
+        with pytest.raises(docker.errors.APIError, match="already exists"):
+            await asyncio.to_thread(make)
+    else:
+        others = [await asyncio.to_thread(make) for _ in range(2)]
+        assert len({used, *others}) == 3
     await ours.ensure_network("front", "id")
     assert [one["Id"] for one in await asyncio.to_thread(client.networks, ["front"])] == [used]
     await asyncio.to_thread(client.remove_container, container, force=True)

@@ -36,7 +36,14 @@ that, and does not take longer."""
 CALM = 20.0
 """Seconds without such an answer after which the next one begins another outage."""
 
+NEWEST_TESTED = "1.51"
+"""The API version of Engine 28.5. A newer Engine is spoken to in this one for as long as it supports it."""
+
 Query = Mapping[str, str | int]
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split(".")))
 
 
 class Calls:
@@ -46,7 +53,9 @@ class Calls:
         self._url = url
         self._session: aiohttp.ClientSession | None = None
         self._version = ""
-        """Of the API, as the Engine speaks it. It may be another Engine once this one was away."""
+        """The negotiated API version. It may be another Engine once this one was away."""
+        self.has_answered = False
+        """Whether an Engine has ever answered here."""
         self._away = (-math.inf, -math.inf)
         """When the Engine first and last said so in the present outage, on the monotonic clock."""
         self._free = {False: asyncio.Semaphore(CALLS), True: asyncio.Semaphore(SLOW)}
@@ -124,6 +133,7 @@ class Calls:
         try:
             if not self._version:
                 self._version = await self._negotiated()
+                self.has_answered = True
             given = dict(headers or {})
             data = None
             if body is not None:
@@ -154,8 +164,10 @@ class Calls:
         async with self._request("GET", "/version", {}, silence=ANSWER) as response:
             said = await response.read()
         try:
-            return str(msgspec.json.decode(said, type=dict[str, Any])["ApiVersion"])
-        except (msgspec.MsgspecError, KeyError):  # whoever answers in its place, it is not there
+            engine = msgspec.json.decode(said, type=dict[str, Any])
+            newest = min(str(engine["ApiVersion"]), NEWEST_TESTED, key=_numbers)
+            return max(newest, str(engine.get("MinAPIVersion") or newest), key=_numbers)
+        except (msgspec.MsgspecError, KeyError, ValueError):  # whoever answers in its place, it is not there
             raise self.gone(f"asked for its version, it says {said[:60]!r}; is it a Docker Engine?") from None
 
     def _request(

@@ -130,8 +130,10 @@ class DockerEngine:
         async with self.calls.answer("POST", "/images/create", query=query, headers=headers) as response:
             async for line in split_lines(response.content.iter_any()):
                 progress = parsed(line) if line.strip() else {}
-                if "error" in progress:
-                    raise EngineError(str(progress["error"]))
+                if "errorDetail" in progress or "error" in progress:  # the second is deprecated
+                    detail = progress.get("errorDetail")
+                    message = detail.get("message") if isinstance(detail, dict) else None
+                    raise EngineError(str(message or progress.get("error") or detail))
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """POST /containers/create. Raises NameTakenError, and EngineError for any other conflict."""

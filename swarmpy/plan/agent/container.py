@@ -9,7 +9,9 @@ is asked (adapters/docker).
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from swarmpy.model.messages import Assigned
@@ -25,7 +27,7 @@ from swarmpy.model.specs import (
     endpoint_view,
     template_view,
 )
-from swarmpy.plan.agent.connections import Connection, LocalNetwork, asking, connection_of
+from swarmpy.plan.agent.connections import OPTION, Connection, LocalNetwork, asking, connection_of
 from swarmpy.plan.template import Context, NodeFacts, expand_container
 
 CLUSTER_LABEL = "io.swarmpy.cluster"
@@ -39,6 +41,8 @@ CPU_PERIODS = (100_000, 1_000_000)
 """The kernel's usual period for processor quotas, and its longest, in microseconds."""
 LEAST_QUOTA = 1000
 """The kernel gives no less in a period."""
+ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
+_INTERFACE_SYSCTL = re.compile(r"(net\.(?:ipv4|ipv6|mpls)\.\w+)\.eth(\d{1,3})\.(\w+)")
 _PREDEFINED_NETWORKS = ("host", "none", "bridge")
 
 
@@ -81,6 +85,8 @@ def create_body(
         "HostConfig": _host_config(template, spec, ports),
     }
     places = _places(task, networks)
+    if _has_endpoint_sysctls(node.engine_version):
+        places = _move_interface_sysctls(body, places)
     _connect(body, places)
     body["HostConfig"] |= asking(body["HostConfig"], [networks[one.network_id] for one in task.networks])
     optional = {
@@ -102,6 +108,30 @@ def _places(task: Assigned, networks: Mapping[str, LocalNetwork]) -> tuple[Conne
     return tuple(
         connection_of(task.id, one, networks[one.network_id], isolated=isolated) for one in task.networks
     )
+
+
+def _has_endpoint_sysctls(engine_version: str) -> bool:
+    major = engine_version.partition(".")[0]
+    return major.isdecimal() and int(major) >= 27
+
+
+def _move_interface_sysctls(body: dict[str, Any], places: tuple[Connection, ...]) -> tuple[Connection, ...]:
+    """Turn sysctls of eth0, eth1... into options of those endpoints: Engine 28 rejects them in HostConfig."""
+    host = body["HostConfig"]
+    interfaces = [one.network for one in places if one.options[OPTION + "prefix"] == "eth"]
+    if not places and host.get("NetworkMode", "bridge") == "bridge":
+        interfaces = ["bridge"]
+    moved: dict[str, list[str]] = {}
+    for key in list(host.get("Sysctls", ())):
+        found = _INTERFACE_SYSCTL.fullmatch(key)
+        if found and int(found[2]) < len(interfaces):
+            setting = f"{found[1]}.IFNAME.{found[3]}={host['Sysctls'].pop(key)}"
+            moved.setdefault(interfaces[int(found[2])], []).append(setting)
+    options = {network: {ENDPOINT_SYSCTLS: ",".join(settings)} for network, settings in moved.items()}
+    if not places and options:
+        host["NetworkMode"] = "bridge"
+        body["NetworkingConfig"] = {"EndpointsConfig": {"bridge": {"DriverOpts": options["bridge"]}}}
+    return tuple(replace(one, options={**one.options, **options.get(one.network, {})}) for one in places)
 
 
 def _connect(body: dict[str, Any], places: tuple[Connection, ...]) -> None:
