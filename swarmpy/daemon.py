@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import grp
 import logging
 import os
 import shutil
@@ -38,6 +39,7 @@ from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.sandboxes import MountWatch
 from swarmpy.adapters.sockets import ProcSockets
+from swarmpy.adapters.systemd import Readiness
 from swarmpy.adapters.trials import KernelTrials
 from swarmpy.adapters.wire import TlsWire
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
@@ -58,6 +60,8 @@ logger = logging.getLogger("swarmpy")
 STATE_DIR = "/var/lib/swarmpy"
 SOCKET = "/run/swarmpy/swarmpy.sock"
 ENGINE = "unix:///var/run/docker.sock"
+READY_SECONDS = 20.0
+"""The longest that the Engine's start at boot waits for this node to serve its network driver."""
 NICENESS = -10
 """Containers may want all processors of the machine for hours: a manager that waits behind them for a second
 is taken for dead, and meanwhile an agent's balancers send requests to tasks that are gone."""
@@ -86,7 +90,7 @@ class RealTools:
             overlay=overlay,
             sandboxes=MountWatch(),
             balancer=BALANCERS[balancer](),
-            mesh=NftMesh(overlay.namespace),
+            mesh=NftMesh(overlay.namespace, engine_started=lambda: self.engine.calls.has_answered),
             guard=NftGuard(),
             cipher=KernelCipher(),
             names=NameServers(
@@ -200,9 +204,11 @@ def unheard(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         loop.default_exception_handler(context)
 
 
-async def serve(state_dir: Path, socket: Path, engine_url: str, balancer: str = "auto") -> int:
+async def serve(
+    state_dir: Path, socket: Path, engine_url: str, balancer: str = "auto", group: str = ""
+) -> int:
     """Run the daemon until SIGTERM or SIGINT. Returns the exit code."""
-    stop = asyncio.Event()
+    stop, readiness = asyncio.Event(), Readiness()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
@@ -215,9 +221,9 @@ async def serve(state_dir: Path, socket: Path, engine_url: str, balancer: str = 
     loop.set_exception_handler(unheard)
     tools = RealTools(state_dir, engine_url, balancer)
     node = Node(tools)
-    api = ApiServer(node, engine_url, entropy=tools.entropy, clock=tools.clock)
+    api = ApiServer(node, engine_url, entropy=tools.entropy, clock=tools.clock, state_dir=state_dir)
     try:
-        await api.start(str(socket))
+        await api.start(str(socket), group=_group_id(group))
     except OSError as error:
         print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be elsewhere
         return 1
@@ -225,7 +231,9 @@ async def serve(state_dir: Path, socket: Path, engine_url: str, balancer: str = 
     heap = Heap()
     heap.begin()
     tidying = asyncio.create_task(heap.watch())
+    loop.call_later(READY_SECONDS, readiness.announce)
     await node.start()
+    readiness.announce()
     try:
         await stop.wait()
     finally:
@@ -236,6 +244,15 @@ async def serve(state_dir: Path, socket: Path, engine_url: str, balancer: str = 
         await node.stop(machine=ends)
         await tools.engine.close()
     return 0
+
+
+def _group_id(name: str) -> int | None:
+    """A missing group is no reason not to run: root can still use the API."""
+    try:
+        return grp.getgrnam(name).gr_gid if name else None
+    except KeyError:
+        logger.warning("the API socket's group does not exist, so only root can use it: group=%s", name)
+        return None
 
 
 def machine_ends() -> bool:
@@ -260,6 +277,7 @@ def parser() -> Parser:
     made = Parser(prog="swarmpy daemon", description="Run the node's daemon in the foreground.")
     made.add_argument("--state-dir", default=STATE_DIR, type=Path, help="where state is kept (%(default)s)")
     made.add_argument("--socket", default=SOCKET, type=Path, help="the API's socket (%(default)s)")
+    made.add_argument("--group", default="", help="a group whose members may use the socket, as root may")
     made.add_argument("--engine", default=ENGINE, help="the Docker Engine's address (%(default)s)")
     made.add_argument(
         "--balancer", default="auto", choices=tuple(BALANCERS),
@@ -295,7 +313,9 @@ def main(argv: list[str] | None = None) -> int:
     priority.take(NICENESS)
     descriptors.allow_many()
     try:
-        return uvloop.run(serve(options.state_dir, options.socket, options.engine, options.balancer))
+        return uvloop.run(
+            serve(options.state_dir, options.socket, options.engine, options.balancer, options.group)
+        )
     except KeyboardInterrupt:
         return 0
     except OSError:

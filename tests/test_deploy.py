@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from swarmpy.adapters.systemd import Readiness
 
 ROOT = Path(__file__).resolve().parent.parent
 OWN_MOUNTS = {
@@ -71,6 +75,28 @@ def test_what_a_killed_setup_left_is_removed_by_the_next(tmp_path: Path, whose: 
     script.write_text(functions.replace("/usr/sbin/policy-rc.d", str(policy)) + KILLED)
     subprocess.run(["bash", script], env=ENVIRONMENT, check=True)
     assert policy.exists() == stays
+
+
+def test_the_engine_starts_after_the_daemon_is_ready() -> None:
+    """It needs the daemon's network driver to restart containers on overlay networks."""
+    lines = (ROOT / "deploy" / "swarmpy.service").read_text().splitlines()
+    assert {"Before=docker.service", "Type=notify"} <= set(lines)
+    assert not [line for line in lines if line.startswith("After=") and "docker" in line]
+
+
+def test_readiness_is_announced_once_and_not_by_children(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as systemd:
+        systemd.bind(str(tmp_path / "notify"))
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        readiness = Readiness()
+        assert "NOTIFY_SOCKET" not in os.environ
+        readiness.announce()
+        readiness.announce()
+        assert systemd.recv(100) == b"READY=1"
+        with pytest.raises(BlockingIOError):
+            systemd.recv(100)
 
 
 ALIKE = ("unshare", "--fork", "-m", "--propagation", "shared")

@@ -52,8 +52,15 @@ class Own:
                 "error": view.error,
                 "cluster": view.cluster_id,
                 "managers": [{"id": key, "address": address} for key, address in view.managers],
+                "certificate": None,
             },
+            "paths": {"engine": f"unix://{self._site.engine.path}"},
         }
+        if view.certificate_validity is not None:
+            start, end = map(render.instant, view.certificate_validity)
+            shown["node"]["certificate"] = {"not_before": start, "not_after": end}
+        if self._site.state_dir is not None:
+            shown["paths"]["state"] = str(self._site.state_dir)
         try:
             said = await self._site.engine.ping()
             shown["engine"] = {"available": True, "api_version": said.get("Api-Version", ""), "error": ""}

@@ -57,17 +57,25 @@ def engine_path(url: str) -> str:
 class ApiServer:
     """The node's API. `engine_url` is unix:///PATH of the Engine's socket."""
 
-    def __init__(self, local: LocalNode, engine_url: str, *, entropy: Entropy, clock: Clock) -> None:
+    def __init__(
+        self,
+        local: LocalNode,
+        engine_url: str,
+        *,
+        entropy: Entropy,
+        clock: Clock,
+        state_dir: Path | None = None,
+    ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = SwarmEvents()
-        self._site = Site(local, self._engine, clock, entropy, self._events.watch)
+        self._site = Site(local, self._engine, clock, entropy, self._events.watch, state_dir)
         self._http: web.Server | None = None
         self._door: FrontDoor | None = None
         self._server: asyncio.AbstractServer | None = None
         self._path: Path | None = None
 
-    async def start(self, socket_path: str | Path) -> None:
-        """Listen on the socket (mode 0660), replacing one that nobody serves.
+    async def start(self, socket_path: str | Path, *, group: int | None = None) -> None:
+        """Listen on the socket (mode 0660, owned by `group` if given), replacing one that nobody serves.
 
         Raises AddressInUseError where another server answers there, OSError where it cannot listen.
         """
@@ -89,7 +97,7 @@ class ApiServer:
             tcp_keepalive=False,
         )
         door = FrontDoor(self._engine.path, http)
-        self._server = await loop.create_unix_server(door, sock=_listen(path))
+        self._server = await loop.create_unix_server(door, sock=_listen(path, group))
         self._http, self._door, self._path = http, door, path
         if self._site.local.control is not None:
             self._events.watch(self._site.local.control)
@@ -140,12 +148,14 @@ def _clear(path: Path) -> None:
     raise AddressInUseError(f"another server answers on {path}: stop it, or choose another path")
 
 
-def _listen(path: Path) -> socket.socket:
+def _listen(path: Path, group: int | None) -> socket.socket:
     """A listening socket of which nobody outside owner and group ever had a chance to take hold."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     before = os.umask(0o777 & ~SOCKET_MODE)
     try:
         listener.bind(str(path))
+        if group is not None:
+            os.chown(path, -1, group)
     except OSError:
         listener.close()
         raise

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from swarmpy.cli.tables import Flag, Noun, Verb
-from swarmpy.cli.values import STRING, SWITCH
+from swarmpy.cli.values import STRING, SWITCH, choice
+
+_DRY_RUN = Flag("dry-run", SWITCH, "Print the changes without making them")
 
 NOUN = Noun(
     "",
@@ -23,6 +25,24 @@ NOUN = Noun(
             count=(1, 1),
             subject="service",
             flags=(Flag("json", SWITCH, "Print the whole answer as JSON"),),
+        ),
+        Verb(
+            "doctor",
+            "Check that this machine and its node are healthy",
+            "swarmpy.cli.doctor:doctor",
+            flags=(Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),),
+        ),
+        Verb(
+            "install",
+            "Install the daemon as a systemd service, or upgrade it",
+            "swarmpy.cli.install:install",
+            flags=(_DRY_RUN,),
+        ),
+        Verb(
+            "uninstall",
+            "Remove the systemd service; volumes are kept",
+            "swarmpy.cli.install:uninstall",
+            flags=(_DRY_RUN, Flag("force", SWITCH, "Remove it even though the node is part of a cluster")),
         ),
         Verb(
             "daemon",

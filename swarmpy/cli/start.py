@@ -111,7 +111,7 @@ def _spawn(host: str) -> None:
     child.returncode = 0
     warn(
         f"Started the swarmpy daemon (process {child.pid}); its log is {path}. "
-        "After a reboot nothing starts it: for that, install deploy/swarmpy.service"
+        "After a reboot nothing starts it: for that, run `swarmpy install`"
     )
 
 

@@ -5,6 +5,7 @@ What does not belong here: starting a daemon (`start`), the flags (`swarm_table`
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 from swarmpy.cli.client import Client, Unreachable
@@ -12,6 +13,7 @@ from swarmpy.cli.output import out, warn
 from swarmpy.cli.spec import apply_fields
 from swarmpy.cli.swarm_table import NOUN, SPEC
 from swarmpy.cli.tables import CommandError, Parsed
+from swarmpy.host.versions import kernel_problem
 
 DEFAULT_PORT = "2377"
 INTERRUPTED = 130
@@ -38,6 +40,8 @@ def _listen(parsed: Parsed) -> str:
 
 def _reach(parsed: Parsed) -> Client:
     """The daemon, started where none answers."""
+    if problem := kernel_problem(os.uname().release):
+        warn(f"WARNING: {problem}. Overlay networks and published ports may not work on this node.")
     client = Client(parsed.host)
     try:
         client.ping()

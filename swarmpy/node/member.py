@@ -113,6 +113,11 @@ class Member:
         return self._manager is not None or self._identity.certificate.role == "manager"
 
     @property
+    def certificate_validity(self) -> tuple[int, int]:
+        """When this node's certificate begins and ends, in ns since the epoch."""
+        return self._identity.certificate.not_before, self._identity.certificate.not_after
+
+    @property
     def problem(self) -> str:
         """What keeps this node from doing its part; "" when nothing does."""
         failure = self._manager.problem if self._manager else None

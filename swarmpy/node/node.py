@@ -103,6 +103,7 @@ class Node:
             error=problem,
             managers=member.managers,
             cluster_id=member.record.cluster_id,
+            certificate_validity=member.certificate_validity,
         )
 
     @property

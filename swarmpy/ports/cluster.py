@@ -134,6 +134,8 @@ class NodeView:
     managers: tuple[tuple[str, str], ...] = ()
     """(node id, HOST:PORT) of the managers this node knows."""
     cluster_id: str = ""
+    certificate_validity: tuple[int, int] | None = None
+    """When the node's certificate begins and ends, in ns since the epoch."""
 
 
 @dataclass(frozen=True, slots=True)

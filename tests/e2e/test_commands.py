@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import sys
+
 import pytest
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, until
@@ -21,6 +24,28 @@ def test_node_ls_shows_all_nodes_and_one_leader(cluster: Cluster) -> None:
         ]
         assert {rows[name]["ManagerStatus"] for name in cluster.workers} == {""}
         assert [name for name, row in rows.items() if row["Self"]] == [asked]
+
+
+def test_the_doctor_checks_managers_and_workers(cluster: Cluster) -> None:
+    for node, checks in (("m2", {"quorum", "certificate", "ports"}), ("w1", {"certificate", "ports"})):
+        done = cluster.inside(node, sys.executable, "-m", "swarmpy", "doctor", "--format", "json")
+        found = json.loads(done.stdout)["findings"]
+        assert {one["check"] for one in found if one["status"] == "ok"} >= checks, found
+
+
+def test_a_task_gets_the_sysctls_of_its_interface(cluster: Cluster) -> None:
+    """Engine 28 takes them only as options of the endpoint."""
+    cluster.swarmpy("network", "create", "-d", "overlay", "tuned")
+    script = "cat /proc/sys/net/ipv4/conf/eth0/arp_ignore; exec sleep 1000"
+    for name, words in (("overlay", ["--network", "tuned"]), ("bridge", [])):
+        words += ["--sysctl", "net.ipv4.conf.eth0.arp_ignore=2", "--stop-grace-period", "0s"]
+        cluster.create(name, *words, image="registry:5000/busybox:latest", command=("sh", "-c", script))
+        cluster.await_running(name, 1)
+        until(
+            lambda name=name: cluster.swarmpy("service", "logs", "--raw", name).stdout == "2\n",
+            10,
+            "it is set",
+        )
 
 
 def test_create_scale_ps_logs_rm(cluster: Cluster) -> None:

@@ -66,6 +66,9 @@ def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward
     found = examine(ward, NETWORK)
     assert [one["name"] for one in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
+    assert [one for one in examine(ward)["findings"] if "routing mesh" in one["what"]] == [], (
+        "nobody touched it"
+    )
     assert found["tried"] == 5 * 4 * 2  # each node to each other one: underneath and through the network
     assert "Everything is as it should be." in ward.swarmpy("net", "doctor", NETWORK).stdout
     # How far the nodes are is shown to whoever asks our API, and no trouble for Docker's client.

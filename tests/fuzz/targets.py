@@ -17,6 +17,7 @@ import msgpack
 import msgspec
 from hypothesis import strategies as st
 
+from swarmpy.adapters.nftables import blockers
 from swarmpy.adapters.raft import messages as raft_messages
 from swarmpy.adapters.raft.blob import Snapshot
 from swarmpy.adapters.raft.config import Membership
@@ -33,6 +34,8 @@ from swarmpy.api.passthrough import closing, is_ours
 from swarmpy.api.site import parse_version
 from swarmpy.cli import grammars, values
 from swarmpy.cli.tables import Kind
+from swarmpy.host import installation
+from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import codec, messages
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
@@ -552,3 +555,37 @@ def ports_round_trip(parts: tuple[int, int, str]) -> None:
     long = grammars.port(f"published={outer},target={inner},protocol={protocol},mode=ingress")
     short = grammars.port(f"{outer}:{inner}/{protocol}" if outer else f"{inner}/{protocol}")
     assert long == short
+
+
+# ------------------------------------------------------------ the machine
+
+
+@target(JSON_TEXTS)
+def engine_configurations(text: str) -> None:
+    """Installing keeps every other key of daemon.json, or refuses."""
+    files = {installation.DAEMON_JSON: text}
+    machine = installation.Machine(
+        kernel="6.1", systemd=True, python="/p", engine_unit="dockerd", files=files
+    )
+    try:
+        changes = installation.install(machine, "")
+    except InstallError:
+        return
+    for change in changes:
+        if isinstance(change, Write) and change.path == installation.DAEMON_JSON:
+            wanted = json.loads(text.strip() or "{}") | {"live-restore": True}
+            assert json.dumps(json.loads(change.text.encode())) == json.dumps(wanted)
+
+
+_RULESET_LINES = (
+    "table inet t {", "table ip6 t {", "}", "\tchain c {", "\t}", "\t\tdrop", '\t\tiifname "gwi" accept',
+    "\t\ttype filter hook forward priority filter; policy drop;", "\t\ttype filter hook input priority 0;",
+)  # fmt: skip
+
+
+@target(st.lists(st.sampled_from(_RULESET_LINES) | st.text(max_size=20)).map("\n".join))
+def rule_sets(text: str) -> None:
+    for chain in blockers.in_ruleset(text):
+        family, table, name = chain.split(" ")
+        assert f"table {family} {table} {{" in text
+        assert f"chain {name} {{" in text

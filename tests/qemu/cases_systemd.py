@@ -289,15 +289,10 @@ def test_leaving_leaves_nothing_on_the_machine() -> None:
     assert run("docker", "network", "ls", "--format", "{{.Driver}}").split().count("swarmpy") == 0
 
 
-def test_the_readmes_words_take_it_off_the_machine() -> None:
-    words = re.findall(
-        r"^    (systemctl disable .*|rm -r .*)$", (ROOT / "README.md").read_text(), re.MULTILINE
-    )
-    assert len(words) == 2
-    Path("/opt/swarmpy").mkdir()
+def test_uninstalling_takes_it_off_the_machine() -> None:
     shutil.rmtree(UNITS / "swarmpy.service.d")
-    for line in words:
-        run("sh", "-ec", line)
+    run("swarmpy", "uninstall")
+    Path("/usr/local/bin/swarmpy").unlink()
     places = ["/etc", "/opt", "/root", "/run", "/tmp", "/usr", "/var"]
     not_ours = ["-not", "-name", "swarmpy-load", "-not", "-path", "/run/udev/*"]  # the disk's label
     found = run("find", *places, "-xdev", "-name", "*swarmpy*", *not_ours)

@@ -1,0 +1,234 @@
+#!/usr/bin/env bash
+# Installs swarmpy on Debian or Ubuntu and starts its daemon. Run it again to upgrade: no container is restarted.
+#
+#   sudo deploy/install.sh                       from the checkout that this script is in
+#   sudo deploy/install.sh FOLDER                from another checkout
+#   sudo deploy/install.sh FILE.whl              from a wheel
+#   sudo deploy/install.sh GIT_URL[#REF]         from a git repository, at a branch, tag or commit
+#
+# It installs Debian's docker.io unless there is a Docker Engine already, puts swarmpy in a virtual environment under
+# /opt/swarmpy, and runs `swarmpy install`. Set PYTHON to choose the interpreter.
+set -euo pipefail
+export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
+umask 022
+
+RELEASES=/opt/swarmpy/releases
+COMMAND=/usr/local/bin/swarmpy
+OS_RELEASE=/etc/os-release
+OLDEST_KERNEL=5.10
+# The files of a checkout that the installed program is built from.
+SOURCE_FILES=(pyproject.toml README.md LICENSE requirements.lock swarmpy)
+
+say() { printf '==> %s\n' "$*"; }
+has() { command -v "$1" >/dev/null 2>&1; }
+fail() {
+    printf 'install.sh: %s\n' "$*" >&2
+    exit 1
+}
+refuse() { fail "$* Nothing was changed."; }
+
+# at_least VERSION MINIMUM
+at_least() { [ "$(printf '%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]; }
+
+os_field() { sed -n "s/^$1=//p" "$OS_RELEASE" 2>/dev/null | tr -d "\"'"; }
+
+# ---------------------------------------------------------------- checks, which change nothing
+
+check_system() {
+    case " $(os_field ID) $(os_field ID_LIKE) " in
+    *" debian "* | *" ubuntu "*) ;;
+    *) refuse "this script supports Debian and Ubuntu, not $(os_field PRETTY_NAME). Install Python 3.11 or newer," \
+        "libnftables and a Docker Engine, install swarmpy with pip, and run \`swarmpy install\`." ;;
+    esac
+    at_least "$(uname -r)" "$OLDEST_KERNEL" ||
+        refuse "Linux $(uname -r) is too old: swarmpy needs $OLDEST_KERNEL or newer. Install a newer kernel and reboot."
+}
+
+check_privileges() {
+    [ "$(id -u)" = 0 ] || refuse "only root can install system services. Run it with sudo."
+    [ -d /run/systemd/system ] || refuse "systemd is not running here, and the daemon is installed as a systemd service."
+}
+
+# conda's Python lacks the two system calls.
+suitable_python() {
+    "$1" -I -c 'import os, sys; os.memfd_create, os.pidfd_open; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
+}
+
+# Sets $python. It is empty if the machine has no Python yet and its distribution's will do.
+choose_python() {
+    local candidate
+    python=
+    if [ -n "${PYTHON:-}" ]; then
+        suitable_python "$PYTHON" || refuse "PYTHON=$PYTHON is not a Python 3.11 or newer with os.pidfd_open."
+        python=$(command -v "$PYTHON")
+        return
+    fi
+    for candidate in /usr/bin/python3 /usr/bin/python3.{14,13,12,11} /usr/local/bin/python3{,.14,.13,.12,.11}; do
+        if suitable_python "$candidate"; then
+            python=$candidate
+            return
+        fi
+    done
+    if [ -e /usr/bin/python3 ] || ! distribution_has_python; then
+        refuse "swarmpy needs Python 3.11 or newer, and $(os_field PRETTY_NAME) has an older one." \
+            "Upgrade to Debian 12 or Ubuntu 24.04, or install a newer Python beside it (Ubuntu 22.04:" \
+            "apt-get install python3.11-venv) and, unless it is in /usr/bin, name it: sudo PYTHON=/path/to/python3 $0."
+    fi
+}
+
+distribution_has_python() {
+    local version
+    version=$(os_field VERSION_ID)
+    case "$(os_field ID)" in
+    debian) at_least "${version:-12}" 12 ;; # testing and unstable have no number
+    *) at_least "$version" 23.04 ;;
+    esac
+}
+
+# Sets $kind to checkout, wheel or git.
+check_source() {
+    if [ -d "$source" ]; then
+        [ -f "$source/swarmpy/daemon.py" ] ||
+            refuse "$source is not a checkout of swarmpy. Name a checkout, a wheel or a git URL."
+        kind=checkout
+    elif [[ $source == *.whl ]]; then
+        [ -f "$source" ] || refuse "there is no file $source."
+        kind=wheel
+    elif [[ $source == *://* || $source == *@*:* ]]; then
+        kind=git
+    else
+        refuse "$source is neither a folder, a .whl file nor a git URL. See $0 --help."
+    fi
+}
+
+# ---------------------------------------------------------------- system packages
+
+missing_packages() {
+    if [ -z "$python" ]; then
+        echo python3-venv
+    elif ! "$python" -I -c 'import ensurepip' 2>/dev/null; then
+        "$python" -I -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'
+    fi
+    if ! has dockerd && ! has docker; then
+        echo docker.io
+        # Without its parser, an Engine on a kernel with AppArmor starts no container.
+        if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor; fi
+    elif ! systemctl cat docker.service >/dev/null 2>&1; then
+        refuse "Docker is installed, but there is no docker.service. Install the Engine that belongs to it" \
+            "(docker.io or docker-ce; the snap is not supported)."
+    fi
+    if [ "$kind" = git ] && ! has git; then printf '%s\n' git ca-certificates; fi
+    has iptables || echo iptables
+    has modprobe || echo kmod
+    ldconfig -p | grep 'libnftables\.so\.1 ' >/dev/null || echo libnftables1
+}
+
+apt_install() {
+    say "Installing $*"
+    DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y --no-install-recommends \
+        -o DPkg::Lock::Timeout=600 "$@" </dev/null || fail "apt-get could not install $*; its message is above."
+}
+
+install_packages() {
+    local wanted
+    wanted=$(missing_packages)
+    [ -n "$wanted" ] || return 0
+    say "Updating the package lists"
+    apt-get update -q </dev/null || say "Going on with the lists that are there"
+    # shellcheck disable=SC2086 # one word for each package
+    apt_install $wanted
+    has docker || apt_install docker-cli # a package of its own since Debian 13
+    python=${python:-/usr/bin/python3}
+}
+
+# ---------------------------------------------------------------- the program
+
+clone() {
+    local url=${source%%#*} ref=HEAD
+    if [[ $source == *#* ]]; then ref=${source#*#}; fi
+    say "Fetching $ref from the repository"
+    git init -q "$work/clone"
+    git -C "$work/clone" fetch -q --depth 1 -- "${url#git+}" "$ref" || fail "git could not fetch $ref; its message is above."
+    git -C "$work/clone" checkout -q FETCH_HEAD
+    [ -f "$work/clone/swarmpy/daemon.py" ] || fail "that repository is not swarmpy's."
+    source=$work/clone
+}
+
+# Copies the source to $work/source, so that building leaves nothing in a checkout.
+stage_source() {
+    mkdir "$work/source"
+    if [ "$kind" = wheel ]; then
+        cp -- "$source" "$work/source/"
+        return
+    fi
+    if [ "$kind" = git ]; then clone; fi
+    tar -C "$source" --exclude=__pycache__ -cf - "${SOURCE_FILES[@]}" | tar -C "$work/source" --no-same-owner --no-same-permissions -xf -
+}
+
+source_digest() {
+    { "$python" -I -c 'import sys; print(sys.executable, sys.version_info[:2])' &&
+        (cd "$work/source" && find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum); } | sha256sum | cut -c 1-12
+}
+
+# Each version gets a virtual environment of its own, so the running daemon's files are never replaced.
+build_release() {
+    local requirements=("$work"/source/*.whl)
+    if [ -e "$release/complete" ]; then
+        say "This version is in $release already"
+        return
+    fi
+    if [ "$kind" != wheel ]; then
+        grep -oE '^[a-z0-9._-]+==[^ ]+' "$work/source/requirements.lock" >"$work/constraints"
+        requirements=(--constraint "$work/constraints" "$work/source")
+    fi
+    say "Installing swarmpy in $release"
+    rm -rf "$release"
+    if ! "$python" -m venv "$release" ||
+        ! "$release/bin/python" -m pip install --use-pep517 --no-cache-dir --no-input --disable-pip-version-check \
+            --progress-bar off "${requirements[@]}" | sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'; then
+        rm -rf "$release"
+        fail "pip could not install swarmpy; its message is above. A daemon that was running still is."
+    fi
+    touch "$release/complete"
+}
+
+# The release before this one stays, for going back without a download.
+activate_release() {
+    local previous folder
+    previous=$(readlink "$COMMAND" || true)
+    say "Running swarmpy install"
+    "$release/bin/swarmpy" install
+    if [ "$previous" = "$release/bin/swarmpy" ]; then return; fi
+    ln -sfn "$release/bin/swarmpy" "$COMMAND"
+    for folder in "$RELEASES"/*; do
+        if [ "$folder" != "$release" ] && [ "$folder/bin/swarmpy" != "$previous" ]; then rm -rf "$folder"; fi
+    done
+}
+
+main() {
+    case "${1:-}" in
+    -h | --help)
+        sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
+        return
+        ;;
+    -*) refuse "there is no option $1. See $0 --help." ;;
+    esac
+    [ $# -le 1 ] || refuse "name one checkout, wheel or git URL. See $0 --help."
+    source=${1:-$(cd "$(dirname "$0")/.." && pwd)}
+    check_source
+    check_system
+    choose_python
+    check_privileges
+
+    exec 9>/run/swarmpy-install.lock
+    flock --nonblock 9 || refuse "another install.sh is running."
+    work=$(mktemp -d)
+    trap 'rm -rf "$work" /run/swarmpy-install.lock' EXIT
+    install_packages 9>&-
+    stage_source
+    release=$RELEASES/$(source_digest)
+    build_release
+    activate_release
+}
+
+if [ "${BASH_SOURCE[0]:-$0}" = "$0" ]; then main "$@"; fi

@@ -1,0 +1,224 @@
+"""The checks of `swarmpy doctor`: pure functions from what was observed to findings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Literal
+
+from swarmpy.host import versions
+
+PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
+"""What a node listens on by default: cluster management, VXLAN, and probes between nodes."""
+OPTIONAL_MODULES = {
+    "ip_vs": "--balancer ipvs",
+    "ip_vs_rr": "--balancer ipvs",
+    "esp4": "encrypted overlay networks",
+}
+MIB = 1 << 20
+DISK_NEEDED, DISK_ADVISED = 64 * MIB, 1024 * MIB
+"""A manager refuses to start with less than the first."""
+RENEWAL_OVERDUE = 0.9
+"""The share of a certificate's lifetime by which the node should long have renewed it."""
+
+Json = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check. Every warning and error has a `fix`."""
+
+    check: str
+    status: Literal["ok", "warning", "error"]
+    message: str
+    fix: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """What is known of this machine and its node."""
+
+    now: datetime
+    kernel: str
+    missing_modules: frozenset[str] | None = frozenset()
+    """None if it is not known."""
+    libnftables: bool = True
+    engine: Json | None = None
+    """The Engine's own /info, or None with `engine_error`."""
+    engine_error: str = ""
+    status: Json | None = None
+    """The daemon's /swarmpy/v1/status, or None with `daemon_error`."""
+    daemon_error: str = ""
+    bound_ports: frozenset[tuple[int, str]] = frozenset()
+    managers: Mapping[str, str] = field(default_factory=dict)
+    """By manager address: why it cannot be connected to, or ""."""
+    free_bytes: Mapping[str, int] = field(default_factory=dict)
+    clock_synchronized: bool | None = True
+
+    @property
+    def node(self) -> Json:
+        """The daemon's view of this node; empty if it does not answer."""
+        node: Json = (self.status or {}).get("node", {})
+        return node
+
+
+def findings(seen: Observed) -> list[Finding]:
+    """The results of all checks that apply."""
+    checks = (_daemon, _engine, _docker_swarm, _kernel, _ports, _disk, _clock, _quorum, _certificate)
+    return [finding for check in checks for finding in check(seen)]
+
+
+def _daemon(seen: Observed) -> Iterator[Finding]:
+    if seen.status is None:
+        fix = (
+            "Run `swarmpy install` as root if you have not. Otherwise see `journalctl -u swarmpy`, and check "
+            "that you are root or in the group docker."
+        )
+        yield Finding("daemon", "error", seen.daemon_error, fix)
+    elif seen.node["error"]:
+        yield Finding("daemon", "error", seen.node["error"], "See `journalctl -u swarmpy` for the details.")
+    else:
+        role = "a manager" if seen.node["manager"] else "a worker"
+        where = {"inactive": "not in a cluster", "pending": "joining"}.get(seen.node["state"], role)
+        yield Finding("daemon", "ok", f"swarmpy {seen.status['version']}, {where}")
+
+
+def _engine(seen: Observed) -> Iterator[Finding]:
+    if seen.engine is None:
+        fix = "Start it (systemctl start docker), and check that you are root or in the group docker."
+        yield Finding("engine", "error", seen.engine_error, fix)
+        return
+    version = str(seen.engine.get("ServerVersion", ""))
+    if problem := versions.engine_problem(version):
+        yield Finding("engine", "error", problem, "Upgrade the Engine.")
+    elif (28, 0) <= (versions.major_minor(version) or (0, 0)) < (29, 1):
+        message = (
+            f"Docker Engine {version} writes a container's overlay address to /etc/hosts as ::ffff:ADDRESS, "
+            "which `hostname -i` and getaddrinfo then return"
+        )
+        yield Finding("engine", "warning", message, "If a program trips over that, upgrade to Engine 29.1.")
+    else:
+        yield Finding("engine", "ok", f"Docker Engine {version}")
+    if not seen.engine.get("LiveRestoreEnabled"):
+        message = "live-restore is off, so restarting the Engine stops its containers"
+        yield Finding("engine", "warning", message, "Run `swarmpy install`, which turns it on.")
+
+
+def _docker_swarm(seen: Observed) -> Iterator[Finding]:
+    if seen.engine is None:
+        return
+    if in_docker_swarm(seen.engine):
+        message = "the Engine is part of a Docker swarm, which uses the same ports"
+        yield Finding("docker swarm", "error", message, "Run `docker --context default swarm leave`.")
+    else:
+        yield Finding("docker swarm", "ok", "the Engine is not part of one")
+
+
+def in_docker_swarm(engine: Json) -> bool:
+    """By the Engine's own /info."""
+    return bool((engine.get("Swarm") or {}).get("LocalNodeState", "inactive") != "inactive")
+
+
+def _kernel(seen: Observed) -> Iterator[Finding]:
+    found = list(_kernel_problems(seen))
+    yield from found or [Finding("kernel", "ok", f"Linux {seen.kernel} with VXLAN, nftables, IPVS and IPsec")]
+
+
+def _kernel_problems(seen: Observed) -> Iterator[Finding]:
+    if problem := versions.kernel_problem(seen.kernel):
+        yield Finding("kernel", "error", problem, "Install a newer kernel and reboot.")
+    if not seen.libnftables:
+        yield Finding(
+            "kernel", "error", "libnftables is not installed", "Run `apt-get install libnftables1`."
+        )
+    fix = "Install the distribution's standard kernel with its modules (Ubuntu: linux-modules-extra)."
+    if seen.missing_modules is None:
+        message = f"Linux {seen.kernel} has neither a module index nor a configuration to check"
+        yield Finding("kernel", "warning", message, "Reboot if the kernel was upgraded. Otherwise: " + fix)
+        return
+    if required := sorted(seen.missing_modules - OPTIONAL_MODULES.keys()):
+        yield Finding("kernel", "error", f"overlay networks need the modules {', '.join(required)}", fix)
+    if optional := sorted(seen.missing_modules & OPTIONAL_MODULES.keys()):
+        lost = " and ".join(sorted({OPTIONAL_MODULES[name] for name in optional}))
+        yield Finding("kernel", "warning", f"{lost} will not work without {', '.join(optional)}", fix)
+
+
+def _ports(seen: Observed) -> Iterator[Finding]:
+    if seen.node.get("state", "inactive") == "inactive":
+        taken = [f"{port}/{protocol}" for port, protocol in PORTS if (port, protocol) in seen.bound_ports]
+        if not taken:
+            yield Finding("ports", "ok", "2377/tcp, 4789/udp and 7946/udp are free")
+        elif seen.status is not None:  # a daemon that does not answer may hold them itself
+            fix = "Find the program with `ss -lnptu` and stop it."
+            yield Finding("ports", "error", f"already in use: {', '.join(taken)}", fix)
+        return
+    failed = {address: error for address, error in seen.managers.items() if error}
+    for address, error in failed.items():
+        fix = "Start that manager, or allow TCP to that port from all nodes."
+        status: Literal["warning", "error"] = "error" if len(failed) == len(seen.managers) else "warning"
+        yield Finding("ports", status, f"cannot connect to the manager at {address}: {error}", fix)
+    if not failed:
+        yield Finding(
+            "ports", "ok", "every manager accepts TCP; `swarmpy net doctor` tests UDP between nodes"
+        )
+
+
+def _disk(seen: Observed) -> Iterator[Finding]:
+    for path, free in seen.free_bytes.items():
+        message = f"{free // MIB:,} MiB free for {path}"
+        if free >= DISK_ADVISED:
+            yield Finding("disk", "ok", message)
+        else:
+            fix = "Free some space, for example with `docker image prune --all`."
+            yield Finding("disk", "error" if free < DISK_NEEDED else "warning", message, fix)
+
+
+def _clock(seen: Observed) -> Iterator[Finding]:
+    if seen.clock_synchronized:
+        yield Finding("clock", "ok", "synchronized by NTP")
+        return
+    state = "not known to be" if seen.clock_synchronized is None else "not"
+    message = f"{state} synchronized; nodes whose clocks differ may reject each other's certificates"
+    yield Finding("clock", "warning", message, "Install systemd-timesyncd or chrony.")
+
+
+def _quorum(seen: Observed) -> Iterator[Finding]:
+    cluster = (seen.status or {}).get("cluster")
+    if cluster is None:
+        return
+    if not cluster["available"]:
+        fix = (
+            "Bring back more than half of the managers. If they are gone for good, run "
+            "`swarmpy init --force-new-cluster` on one that is left."
+        )
+        yield Finding("quorum", "error", cluster["error"], fix)
+        return
+    total, reachable = len(seen.node["managers"]), len(cluster["reachable"])
+    spare = max(0, reachable - (total // 2 + 1))
+    message = f"{reachable} of {total} managers are reachable, and {spare} more may fail"
+    if reachable < total:
+        fix = "Find the others with `swarmpy node ls`; start them, or demote those that are gone for good."
+        yield Finding("quorum", "warning", message, fix)
+    elif total == 2:
+        yield Finding("quorum", "warning", message, "Add a third manager with `swarmpy node promote`.")
+    else:
+        yield Finding("quorum", "ok", message)
+
+
+def _certificate(seen: Observed) -> Iterator[Finding]:
+    if not (certificate := seen.node.get("certificate")):
+        return
+    start, end = (datetime.fromisoformat(certificate[key]) for key in ("not_before", "not_after"))
+    until = f"{end:%Y-%m-%d %H:%M} UTC"
+    if seen.now < start:
+        message = f"not valid before {start:%Y-%m-%d %H:%M} UTC, so this machine's clock is behind"
+        yield Finding("certificate", "error", message, "Set the clock.")
+    elif seen.now > end:
+        fix = "If the clock is right, run `swarmpy leave --force` and join again."
+        yield Finding("certificate", "error", f"expired on {until}", fix)
+    elif seen.now > start + RENEWAL_OVERDUE * (end - start):
+        fix = "Renewal needs a manager with a quorum: see the other findings and `journalctl -u swarmpy`."
+        yield Finding("certificate", "warning", f"expires on {until} and is overdue for renewal", fix)
+    else:
+        yield Finding("certificate", "ok", f"valid until {until}; it is renewed automatically")

@@ -1,0 +1,147 @@
+"""Reads the state of this machine, without changing it. Most of it needs no root."""
+
+from __future__ import annotations
+
+import ctypes
+import gzip
+import os
+import pwd
+import re
+import shutil
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from swarmpy.host.changes import InstallError, run
+
+MODULES = {
+    "bridge": "BRIDGE",
+    "veth": "VETH",
+    "vxlan": "VXLAN",
+    "nf_tables": "NF_TABLES",
+    "nft_nat": "NFT_NAT",
+    "nft_numgen": "NFT_NUMGEN",
+    "nft_fib_inet": "NFT_FIB_INET",
+    "ip_vs": "IP_VS",
+    "ip_vs_rr": "IP_VS_RR",
+    "esp4": "INET_ESP",
+}
+"""The kernel modules that swarmpy uses, with their configuration symbols."""
+CONNECT_TIMEOUT = 3.0
+_TCP_LISTEN = "0A"
+
+
+def files(paths: Iterable[Path]) -> dict[Path, str]:
+    """The text of those that exist. Raises InstallError."""
+    found = {}
+    for path in paths:
+        try:
+            data = path.read_bytes()
+            found[path] = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            raise InstallError(f"cannot read {path}: {error.strerror}") from None
+        except UnicodeDecodeError:
+            raise InstallError(f"{path} is not UTF-8 text. Correct it and try again") from None
+    return found
+
+
+def output(*command: str, user: str = "") -> str | None:
+    """What a program prints; None if it fails or is not installed."""
+    try:
+        done = run(command, user)
+    except OSError:
+        return None
+    return None if done.returncode else done.stdout.strip()
+
+
+def docker_contexts(name: str, users: Iterable[str]) -> dict[str, str]:
+    """By user who exists and can run `docker`: the endpoint of their context of this name, or ""."""
+    found = {}
+    for user in dict.fromkeys(users):
+        with suppress(KeyError):
+            pwd.getpwnam(user)
+            listed = output("docker", "context", "ls", "--format", "{{.Name}} {{.DockerEndpoint}}", user=user)
+            if listed is not None:
+                found[user] = dict(line.partition(" ")[::2] for line in listed.splitlines()).get(name, "")
+    return found
+
+
+def loadable_modules(root: Path = Path("/")) -> tuple[str, ...]:
+    """Those of MODULES that the running kernel has as modules."""
+    listed = _listed_modules(root, "modules.dep")
+    return tuple(name for name in MODULES if name in listed)
+
+
+def missing_modules(root: Path = Path("/")) -> frozenset[str] | None:
+    """Those of MODULES that are neither built in nor loadable; None if the kernel does not tell."""
+    release = os.uname().release
+    config = _text(root / "proc/config.gz") or _text(root / f"boot/config-{release}")
+    listed = _listed_modules(root, "modules.dep") | _listed_modules(root, "modules.builtin")
+    if not (config or listed):
+        return None
+    return frozenset(
+        name
+        for name, symbol in MODULES.items()
+        if not (name in listed or f"\nCONFIG_{symbol}=y\n" in config or (root / "sys/module" / name).exists())
+    )
+
+
+def _listed_modules(root: Path, index: str) -> set[str]:
+    text = _text(root / "lib/modules" / os.uname().release / index)
+    return {name.replace("-", "_") for name in re.findall(r"^[^:\n]*/([\w-]+)\.ko", text, re.MULTILINE)}
+
+
+def _text(path: Path) -> str:
+    try:
+        data = path.read_bytes()
+        return (gzip.decompress(data) if path.suffix == ".gz" else data).decode(errors="replace")
+    except OSError:
+        return ""
+
+
+def has_libnftables() -> bool:
+    """Whether the library that programs the firewall and the load balancers can be loaded."""
+    try:
+        ctypes.CDLL("libnftables.so.1")
+    except OSError:
+        return False
+    return True
+
+
+def bound_ports() -> frozenset[tuple[int, str]]:
+    """(port, "tcp" or "udp") of listening and bound sockets."""
+    found = set()
+    for table in ("tcp", "tcp6", "udp", "udp6"):
+        for line in _text(Path("/proc/net", table)).splitlines()[1:]:
+            _, local, _, state, *_ = line.split()
+            if state == _TCP_LISTEN or table.startswith("udp"):
+                found.add((int(local.rpartition(":")[2], 16), table[:3]))
+    return frozenset(found)
+
+
+def connect_error(address: str) -> str:
+    """Why a TCP connection to HOST:PORT fails; "" if it does not."""
+    host, _, port = address.rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), CONNECT_TIMEOUT).close()
+    except (OSError, ValueError) as error:
+        return getattr(error, "strerror", None) or str(error)
+    return ""
+
+
+def free_bytes(path: Path) -> int:
+    """Free space on the file system that holds the path, or would."""
+    for place in (path, *path.parents):
+        with suppress(OSError):
+            return shutil.disk_usage(place).free
+    return 0
+
+
+def clock_synchronized() -> bool | None:
+    """Whether the kernel's clock is synchronized by NTP; None if systemd cannot be asked."""
+    return {"yes": True, "no": False}.get(
+        output("timedatectl", "show", "--value", "-p", "NTPSynchronized") or ""
+    )

@@ -1,0 +1,31 @@
+"""The kernel and Docker Engine versions that swarmpy supports."""
+
+from __future__ import annotations
+
+import re
+
+OLDEST_KERNEL = (5, 10)
+OLDEST_ENGINE = (20, 10)
+
+
+def major_minor(version: str) -> tuple[int, int] | None:
+    """(5, 10) for "5.10.0-32-amd64"; None for a version such as "dev"."""
+    found = re.match(r"v?(\d{1,6})\.(\d{1,6})", version)
+    return (int(found[1]), int(found[2])) if found else None
+
+
+def kernel_problem(release: str) -> str:
+    """Why a kernel of this release is not supported; "" if it is."""
+    return _too_old("Linux", release, OLDEST_KERNEL)
+
+
+def engine_problem(version: str) -> str:
+    """Why an Engine of this version is not supported; "" if it is."""
+    return _too_old("Docker Engine", version, OLDEST_ENGINE)
+
+
+def _too_old(name: str, version: str, oldest: tuple[int, int]) -> str:
+    found = major_minor(version)
+    if found is None or found >= oldest:
+        return ""
+    return f"{name} {version} is too old: swarmpy needs {oldest[0]}.{oldest[1]} or newer"

@@ -1,0 +1,107 @@
+"""The findings of `swarmpy doctor`. tests/e2e/test_commands.py runs it on a real cluster."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from swarmpy.host import probe
+from swarmpy.host.checks import MIB, Observed, findings
+
+ENGINE = {
+    "ServerVersion": "26.1.5+dfsg1",
+    "LiveRestoreEnabled": True,
+    "Swarm": {"LocalNodeState": "inactive"},
+}
+CERTIFICATE = {"not_before": "2030-01-01T00:00:00Z", "not_after": "2030-04-01T00:00:00.123456789Z"}
+OUTSIDE = Observed(
+    now=datetime(2030, 2, 1, tzinfo=UTC), kernel="5.10.0-32-amd64", engine=ENGINE, free_bytes={"/var": 9000 * MIB},
+    status={"version": "1", "node": {"state": "inactive", "manager": False, "error": "", "managers": []}},
+)  # fmt: skip
+
+
+def manager(total: int = 3, reachable: int = 3, error: str = "") -> Observed:
+    node = {
+        "state": "active",
+        "manager": True,
+        "error": "",
+        "managers": [{}] * total,
+        "certificate": CERTIFICATE,
+    }
+    cluster = {"available": not error, "error": error, "reachable": ["id"] * reachable}
+    return replace(
+        OUTSIDE, status={"version": "1", "node": node, "cluster": cluster},
+        bound_ports=frozenset({(2377, "tcp")}), managers={"a:2377": ""},
+    )  # fmt: skip
+
+
+def test_a_fit_machine_passes_before_and_after_joining() -> None:
+    before = ["daemon", "engine", "docker swarm", "kernel", "ports", "disk", "clock"]
+    assert [(one.check, one.status) for one in findings(OUTSIDE)] == [(check, "ok") for check in before]
+    assert [one.check for one in findings(manager()) if one.status == "ok"] == [
+        *before,
+        "quorum",
+        "certificate",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("seen", "check", "status", "words"),
+    [
+        (replace(OUTSIDE, status=None, daemon_error="does not answer"), "daemon", "error", "swarmpy install"),
+        (replace(OUTSIDE, engine=None, engine_error="does not answer"), "engine", "error", "systemctl start"),
+        (replace(OUTSIDE, engine=ENGINE | {"ServerVersion": "19.03.1"}), "engine", "error", "20.10"),
+        (replace(OUTSIDE, engine=ENGINE | {"ServerVersion": "29.0.4"}), "engine", "warning", "::ffff:"),
+        (
+            replace(OUTSIDE, engine=ENGINE | {"LiveRestoreEnabled": False}),
+            "engine",
+            "warning",
+            "live-restore",
+        ),
+        (
+            replace(OUTSIDE, engine=ENGINE | {"Swarm": {"LocalNodeState": "active"}}),
+            "docker swarm",
+            "error",
+            "leave",
+        ),
+        (replace(OUTSIDE, kernel="4.19.0"), "kernel", "error", "5.10"),
+        (replace(OUTSIDE, libnftables=False), "kernel", "error", "libnftables1"),
+        (replace(OUTSIDE, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),
+        (replace(OUTSIDE, missing_modules=frozenset({"esp4"})), "kernel", "warning", "encrypted"),
+        (replace(OUTSIDE, missing_modules=None), "kernel", "warning", "Reboot"),
+        (
+            replace(OUTSIDE, bound_ports=frozenset({(4789, "udp"), (4789, "tcp")})),
+            "ports",
+            "error",
+            "use: 4789/udp ",
+        ),
+        (replace(manager(), managers={"a:1": "refused", "b:1": ""}), "ports", "warning", "a:1: refused"),
+        (replace(manager(), managers={"a:1": "timed out"}), "ports", "error", "allow TCP"),
+        (replace(OUTSIDE, free_bytes={"/var": 500 * MIB}), "disk", "warning", "500 MiB"),
+        (replace(OUTSIDE, free_bytes={"/var": 10 * MIB}), "disk", "error", "prune"),
+        (replace(OUTSIDE, clock_synchronized=False), "clock", "warning", "chrony"),
+        (manager(3, 2), "quorum", "warning", "2 of 3 managers are reachable, and 0 more"),
+        (manager(2, 2), "quorum", "warning", "third manager"),
+        (manager(error="no leader"), "quorum", "error", "--force-new-cluster"),
+        (replace(manager(), now=datetime(2029, 1, 1, tzinfo=UTC)), "certificate", "error", "clock is behind"),
+        (replace(manager(), now=datetime(2030, 3, 28, tzinfo=UTC)), "certificate", "warning", "2030-04-01"),
+        (replace(manager(), now=datetime(2030, 5, 1, tzinfo=UTC)), "certificate", "error", "join again"),
+    ],
+)
+def test_each_problem_is_found_and_names_its_fix(seen: Observed, check: str, status: str, words: str) -> None:
+    [found] = [one for one in findings(seen) if one.status != "ok"]
+    assert (found.check, found.status) == (check, status)
+    assert found.fix
+    assert words in f"{found.message} {found.fix}"
+
+
+def test_real_ports_are_seen_and_tried() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        port = server.getsockname()[1]
+        assert (port, "tcp") in probe.bound_ports()
+        assert probe.connect_error(f"127.0.0.1:{port}") == ""
+        assert probe.connect_error(f"127.0.0.1:{deaf.getsockname()[1]}") == "Connection refused"
