@@ -1,16 +1,18 @@
 # Each target installs what it needs and is safe to repeat.
-#   make setup        system packages, .venv, locked dependencies, swarmpy itself
-#   make lint         formatting, lint, types, import layers
-#   make test-quick   lint and the fast tests; needs neither root nor a Docker Engine
-#   make test         what CI runs: adds the kernel, the simulator and a real cluster
-#   make test-full    every test
-#   make demo         a real cluster on this machine (needs root)
-#   make clean        removes what these made in this folder
+#   make setup          system packages, .venv, locked dependencies, swarmpy itself
+#   make lint           formatting, lint, types, import layers
+#   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
+#   make test           what CI runs: adds the kernel, the simulator and a real cluster
+#   make test-full      adds the long cases
+#   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines
+#   make test-vagrant   `vagrant up` with three virtual machines on libvirt
+#   make demo           a real cluster on this machine (needs root)
+#   make clean          removes what these made in this folder
 
 SHELL := /bin/bash
 BIN := .venv/bin
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test-quick test test-full demo clean
+.PHONY: help setup lint test-quick test test-full test-engines test-vagrant demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
@@ -31,7 +33,7 @@ help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
 
 setup:
-	@PYTHON="$(PYTHON)" tools/setup.sh
+	@PYTHON="$(PYTHON)" tools/setup.sh $(EXTRAS)
 
 lint: setup
 	@$(BIN)/ruff format --check .
@@ -40,13 +42,21 @@ lint: setup
 	@$(BIN)/lint-imports
 
 test-quick: lint
-	@$(PYTEST) $(PARALLEL) -m "not (root or lab or uml or slow or full)"
+	@$(PYTEST) $(PARALLEL) -m "not (root or lab or uml or slow or full or shellcheck)"
 
+test test-full: EXTRAS = test
 test: setup
 	@$(call suite, and not full)
 
 test-full: setup
 	@$(call suite,)
+
+test-engines: setup
+	@PYTHONHASHSEED=$(SEED) $(BIN)/python -m tests.engines --randomly-seed=$(SEED) $(TESTFLAGS)
+
+test-vagrant: EXTRAS = vagrant
+test-vagrant: setup
+	@$(BIN)/python -m tests.vagrant $(TESTFLAGS)
 
 demo: setup
 	@$(BIN)/python -m swarmpy.lab.demo

@@ -3,7 +3,8 @@
 # locked dependencies, and swarmpy itself (editable). Running it again when all is there takes no time.
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
-# compared with, charts, and what slows disks and moves clocks.
+# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant and shellcheck, and with
+# `vagrant` also libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -124,9 +125,25 @@ apt_install() {
     return "$status"
 }
 
+missing_for_test() {
+    missing_packages
+    has shellcheck || echo shellcheck
+    has vagrant || printf '%s\n' vagrant vagrant-libvirt
+}
+
+missing_for_vagrant() {
+    local pair
+    missing_for_qemu
+    for pair in libvirtd:libvirt-daemon libvirtd:libvirt-daemon-driver-qemu virsh:libvirt-clients \
+        dnsmasq:dnsmasq-base qemu-img:qemu-utils rsync:rsync; do
+        has "${pair%%:*}" || echo "${pair##*:}"
+    done
+}
+
+# $1: the function that names what is missing.
 install_packages() {
     local wanted
-    wanted=$(missing_packages | sort -u | tr '\n' ' ')
+    wanted=$("$1" | sort -u | tr '\n' ' ')
     if [ -z "$wanted" ]; then return 0; fi
     if ! can_install; then
         warn "the lab needs these packages, and they cannot be installed here (not root, or no apt-get): $wanted"
@@ -136,7 +153,7 @@ install_packages() {
     say "installing $wanted(installed, but not started: the lab runs its own)"
     # shellcheck disable=SC2086 # package names are words
     apt_install $wanted || true
-    wanted=$(missing_packages | sort -u | tr '\n' ' ')
+    wanted=$("$1" | sort -u | tr '\n' ' ')
     if [ -n "$wanted" ]; then
         warn "these could not be installed, or this distribution does not have them: $wanted"
         warn "  what needs them will say so"
@@ -245,7 +262,11 @@ if [ "${1:-}" = qemu ]; then
     install_or_fail missing_for_qemu "virtual machines"
     exit 0
 fi
-install_packages
+case "${1:-}" in
+test | vagrant) install_packages missing_for_test ;;
+*) install_packages missing_packages ;;
+esac
+if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile all anew. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.

@@ -9,6 +9,7 @@ import functools
 import os
 import shutil
 import subprocess
+import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable
 
@@ -22,7 +23,7 @@ from tests.uml import machine as uml
 def missing_programs(**packages: str) -> str:
     """Names the Debian packages to install for the programs (keyword names) that are not on PATH."""
     missing = sorted({package for program, package in packages.items() if shutil.which(program) is None})
-    return f"needs {', '.join(missing)} (run `make setup` as root)" if missing else ""
+    return f"needs {', '.join(missing)} (`make test` installs that when run as root)" if missing else ""
 
 
 def _root() -> str:
@@ -42,6 +43,22 @@ def _docker_cli() -> str:
     return missing_programs(docker="docker-cli")
 
 
+def _vagrant() -> str:
+    if missing := missing_programs(vagrant="vagrant-libvirt"):
+        return missing
+    with tempfile.TemporaryDirectory() as home:  # the tests, too, see only the plugins of the system
+        environment = os.environ | {"VAGRANT_HOME": home, "VAGRANT_CHECKPOINT_DISABLE": "1"}
+        listed = subprocess.run(
+            ["vagrant", "plugin", "list"],
+            env=environment,
+            cwd=home,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    return "" if "vagrant-libvirt" in listed.stdout else "needs the plugin vagrant-libvirt"
+
+
 def _lab() -> str:
     if missing := _root() or _docker_cli():
         return missing
@@ -59,7 +76,14 @@ def _uml() -> str:
     return f"needs User-mode Linux, which only Debian on x86-64 packages ({missing[0]})" if missing else ""
 
 
-CHECKS: dict[str, Callable[[], str]] = {"lab": _lab, "uml": _uml, "root": _root, "docker_cli": _docker_cli}
+CHECKS: dict[str, Callable[[], str]] = {
+    "lab": _lab,
+    "uml": _uml,
+    "root": _root,
+    "docker_cli": _docker_cli,
+    "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
+    "vagrant": _vagrant,
+}
 """By marker: returns what is missing, or "" if such tests can run."""
 
 

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests import debian
 from tests.qemu.errors import MachineError
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -27,7 +28,6 @@ LOCK = ROOT / "requirements.lock"
 SUITE = "bookworm"
 """Its Python is 3.11, as `_PYTHON` says."""
 _PYTHON = (3, 11)
-_SOURCES = Path("/etc/apt")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,14 +82,26 @@ def _make(wanted: Path, tell: Callable[[str], None]) -> None:
         )
     if sys.version_info[:2] != _PYTHON:
         raise MachineError("the disk needs packages for Python 3.11; run the same command with that Python")
-    mirror = _mirror()
+    try:
+        mirror = debian.mirror()
+    except debian.DownloadError as error:
+        raise MachineError(str(error)) from None
     cache().mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="making-", dir=cache()) as place:
         wheels, new = Path(place) / "wheels", Path(place) / "new"
         wheels.mkdir()
         new.mkdir(mode=0o700)
         tell("fetching the locked Python packages")
-        fetch = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-input", "--disable-pip-version-check"]
+        fetch = [
+            sys.executable,
+            "-m",
+            "pip",
+            "wheel",
+            "--quiet",
+            "--use-pep517",
+            "--no-input",
+            "--disable-pip-version-check",
+        ]
         _run([*fetch, "--require-hashes", "-r", str(LOCK), "-w", str(wheels)], "fetching the Python packages")
         # A namespace of its own: whatever happens, no mount and no process of the recipe stays.
         alone = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private"]
@@ -109,21 +121,3 @@ def _run(command: list[str], what: str, *, shown: bool = False) -> None:
     if done.returncode:
         words = "its words are above" if shown else (done.stdout or "").strip()[-2000:]
         raise MachineError(f"{what} failed (exit status {done.returncode}): {words}")
-
-
-def _mirror() -> str:
-    """The first source of Debian's packages that this machine itself is set to use. Raises MachineError."""
-    files = sorted([*_SOURCES.glob("sources.list.d/*.sources"), *_SOURCES.glob("sources.list.d/*.list")])
-    for path in [_SOURCES / "sources.list", *files]:
-        for line in path.read_text().splitlines() if path.exists() else ():
-            words = line.split()
-            if words[:1] == ["URIs:"] and words[1].rstrip("/").endswith("/debian"):
-                return words[1]
-            if words[:1] == ["deb"]:
-                found = [word for word in words if "://" in word]
-                if found and found[0].rstrip("/").endswith("/debian"):
-                    return found[0]
-    raise MachineError(
-        f"the disk is made of Debian's packages, and {_SOURCES} names no source of them (an address that ends "
-        "in /debian)"
-    )

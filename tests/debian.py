@@ -1,0 +1,73 @@
+"""Downloads packages of other Debian releases with a private apt state, leaving this machine's own untouched."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+
+
+class DownloadError(Exception):
+    """apt failed, or this machine has no Debian mirror."""
+
+
+def mirror() -> str:
+    """The first Debian mirror that this machine's apt is configured to use. Raises DownloadError."""
+    sources = Path("/etc/apt")
+    for path in [sources / "sources.list", *sorted(sources.glob("sources.list.d/*"))]:
+        if path.suffix in (".list", ".sources") and path.exists():
+            found = re.search(
+                r"^(?:URIs:|deb)\s.*?(\S+://\S+/debian)/?(?:\s|$)", path.read_text(), re.MULTILINE
+            )
+            if found:
+                return found[1]
+    raise DownloadError(f"{sources} names no Debian mirror (a URL that ends in /debian): run this on Debian")
+
+
+class Suite:
+    """The package index of one Debian release; see `suite`."""
+
+    def __init__(self, name: str, state: Path) -> None:
+        (state / "lists/partial").mkdir(parents=True)
+        (state / "status").touch()
+        (state / "sources.list").write_text(f"deb [signed-by={KEYRING}] {mirror()} {name} main\n")
+        settings = {
+            "Dir::Etc::sourcelist": state / "sources.list",
+            "Dir::Etc::sourceparts": "-",
+            "Dir::State::lists": state / "lists",
+            "Dir::State::status": state / "status",
+            "Dir::Cache": state,
+            "Acquire::Languages": "none",
+            "APT::Sandbox::User": "root",
+        }
+        self._options = [f"-o{key}={value}" for key, value in settings.items()]
+        self._apt("apt-get", "update", "--error-on=any")
+
+    def dependency(self, package: str) -> str:
+        """The package that a metapackage stands for."""
+        return re.findall(r"Depends: (\S+)", self._apt("apt-cache", "depends", package))[0]
+
+    def download(self, package: str, folder: Path) -> Path:
+        """The package's file, saved in `folder`."""
+        self._apt("apt-get", "download", package, cwd=folder)
+        return next(folder.glob(f"{package}_*.deb"))
+
+    def _apt(self, program: str, *words: str, cwd: Path | None = None) -> str:
+        done = subprocess.run(
+            [program, *self._options, *words], capture_output=True, text=True, check=False, cwd=cwd
+        )
+        if done.returncode:
+            raise DownloadError(f"{program} {' '.join(words)} failed: {done.stderr.strip()}")
+        return done.stdout
+
+
+@contextmanager
+def suite(name: str) -> Iterator[Suite]:
+    """A release by its code name, such as "trixie". Raises DownloadError."""
+    with tempfile.TemporaryDirectory(prefix="swarmpy-apt-") as state:
+        yield Suite(name, Path(state))

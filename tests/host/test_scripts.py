@@ -1,0 +1,141 @@
+"""The shell scripts, the Vagrantfile and the wheel, as far as they can be checked without a machine to install on."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from tests.tidy import ROOT
+
+INSTALL = ROOT / "deploy/install.sh"
+
+
+@pytest.mark.shellcheck
+def test_shellcheck_finds_nothing() -> None:
+    scripts = [
+        path for folder in ("deploy", "tests", "tools", "vagrant") for path in (ROOT / folder).rglob("*.sh")
+    ]
+    assert INSTALL in scripts
+    done = subprocess.run(
+        ["shellcheck", ROOT / ".ci/run", *scripts], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout
+
+
+def vagrant(tmp_path: Path, *words: str, **settings: str) -> subprocess.CompletedProcess[str]:
+    environment = {key: value for key, value in os.environ.items() if not key.startswith("SWARMPY_")}
+    environment |= {"VAGRANT_HOME": str(tmp_path), "VAGRANT_DOTFILE_PATH": str(tmp_path / "state")}
+    environment |= {"VAGRANT_CHECKPOINT_DISABLE": "1", "VAGRANT_DEFAULT_PROVIDER": "libvirt", **settings}
+    return subprocess.run(
+        ["vagrant", *words], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.vagrant
+def test_the_vagrantfile_is_valid_and_has_five_machines(tmp_path: Path) -> None:
+    done = vagrant(tmp_path, "validate")
+    assert done.returncode == 0, done.stderr
+    rows = [line.split(",") for line in vagrant(tmp_path, "status", "--machine-readable").stdout.splitlines()]
+    assert [row[1] for row in rows if row[2:3] == ["state"]] == ["m1", "m2", "m3", "w1", "w2"]
+
+
+@pytest.mark.slow
+@pytest.mark.vagrant
+@pytest.mark.parametrize(
+    ("name", "value"), [("MANAGERS", "0"), ("MEMORY", "2G"), ("SUBNET", "192.168.300.0/24")]
+)
+def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str) -> None:
+    done = vagrant(tmp_path, "validate", **{f"SWARMPY_{name}": value})
+    assert done.returncode == 1
+    assert done.stderr.startswith(f"SWARMPY_{name} is ")
+
+
+@pytest.mark.parametrize(
+    ("os_release", "before", "arguments", "message"),
+    [
+        ('ID="rocky"\nID_LIKE="rhel"\nPRETTY_NAME="Rocky 9"', "", [], "Debian and Ubuntu, not Rocky 9"),
+        ("ID=ubuntu", "uname() { echo 5.4.0-150-generic; }", [], "Linux 5.4.0-150-generic is too old"),
+        (
+            "ID=ubuntu\nVERSION_ID=22.04",
+            "suitable_python() { false; }",
+            [],
+            "apt-get install python3.11-venv",
+        ),
+        ("ID=debian", "PYTHON=/bin/false", [], "PYTHON=/bin/false is not"),
+        ("ID=pop\nID_LIKE='ubuntu debian'", "id() { echo 1000; }", [], "Run it with sudo"),
+        ("ID=debian", "", ["/usr"], "/usr is not a checkout"),
+        ("ID=debian", "", ["/no/such.whl"], "there is no file"),
+        ("ID=debian", "", ["swarmpy-2"], "neither a folder"),
+        ("ID=debian", "", ["--yes"], "there is no option --yes"),
+    ],
+)
+def test_install_sh_stops_before_changing_anything(tmp_path, os_release, before, arguments, message) -> None:
+    (tmp_path / "os-release").write_text(os_release)
+    # Should a check let it pass, it ends at the first step that would change the machine.
+    script = f'source "{INSTALL}"; OS_RELEASE={tmp_path}/os-release; install_packages() {{ exit 99; }}\n{before}\nmain "$@"'
+    done = subprocess.run(
+        ["bash", "-c", script, "install.sh", *(arguments or [ROOT])],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 1
+    assert message in done.stderr
+    assert done.stderr.endswith("Nothing was changed.\n")
+
+
+def lower_bounds() -> list[str]:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    return [one.replace(">=", "==") for one in project["dependencies"]]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(900)
+def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows(tmp_path: Path) -> None:
+    def run(*command: object) -> None:
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
+
+    source = tmp_path / "source"
+    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "docs"))
+    run(sys.executable, "-m", "venv", "venv")
+    pip = (tmp_path / "venv/bin/python", "-m", "pip")
+    run(*pip, "wheel", "--no-deps", source)
+    [wheel] = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        assert "swarmpy/host/swarmpy.service" in archive.namelist()
+    tools = ("pytest", "pytest-asyncio", "pytest-timeout", "pytest-xdist", "hypothesis")
+    pins = [
+        line.split()[0]
+        for line in (ROOT / "requirements.lock").read_text().splitlines()
+        if line.partition("==")[0] in tools
+    ]
+    run(*pip, "install", "--use-pep517", wheel, *lower_bounds(), *pins)
+    shutil.rmtree(source / "swarmpy")
+    folders = [
+        "wire",
+        "pki",
+        "model",
+        "api",
+        "dns",
+        "cli/test_credentials.py",
+        "contracts/test_interfaces.py",
+        "contracts/test_docker.py",
+    ]
+    run(
+        tmp_path / "venv/bin/python",
+        "-m",
+        "pytest",
+        "-q",
+        "-m",
+        "not root",
+        *(source / "tests" / one for one in folders),
+    )

@@ -1,0 +1,57 @@
+"""`make test-vagrant`: builds a box, then runs cases.py against a private libvirtd.
+
+libvirtd, its machines and pytest run in their own network, mount and PID namespaces. They can reach nothing outside,
+and nothing of them outlives the command. Arguments are passed to pytest.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests import debian
+from tests.vagrant import box
+
+KVM_SECONDS = 15
+
+
+def main(arguments: list[str]) -> int:
+    if os.geteuid() != 0:
+        print("make test-vagrant needs root, to build a box and to run libvirtd", file=sys.stderr)
+        return 2
+    try:
+        folder = box.ensure()
+    except (debian.DownloadError, subprocess.CalledProcessError) as error:
+        print(f"The box could not be built: {error}", file=sys.stderr)
+        return 2
+    driver = "kvm" if kvm_works(folder / "kernel") else "qemu"
+    print("Using KVM" if driver == "kvm" else "KVM does not work here: the machines are emulated", flush=True)
+    with tempfile.TemporaryDirectory(prefix="swarmpy-vagrant-", dir="/var/tmp") as scratch:
+        isolated = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        libvirt = ["bash", Path(__file__).with_name("libvirt.sh"), scratch, driver]
+        pytest = [sys.executable, "-m", "pytest", "-p", "no:randomly", "-x", "-v", "-s", "--durations=0"]
+        settings = {"LAB_SCRATCH": scratch, "LAB_BOX": str(folder), "LAB_DRIVER": driver}
+        command = [*isolated, *libvirt, *pytest, *arguments, "tests/vagrant/cases.py"]
+        return subprocess.run(command, cwd=box.ROOT, env=os.environ | settings, check=False).returncode
+
+
+def kvm_works(kernel: Path) -> bool:
+    """Whether a kernel boots under KVM. In some virtual machines /dev/kvm exists and guests hang."""
+    qemu = ["qemu-system-x86_64", "-accel", "kvm", "-nodefaults", "-display", "none", "-no-reboot"]
+    try:  # without a root file system it panics, which ends QEMU
+        boot = subprocess.run(
+            [*qemu, "-kernel", kernel, "-append", "panic=-1"],
+            capture_output=True,
+            timeout=KVM_SECONDS,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return False
+    return boot.returncode == 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

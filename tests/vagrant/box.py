@@ -1,0 +1,56 @@
+"""The box that `make test-vagrant` boots: built by box.sh, and cached in ~/.cache/swarmpy-vagrant.
+
+The cache is keyed by the recipe and the locked Python packages. It is safe to delete.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests import debian
+
+ROOT = Path(__file__).resolve().parents[2]
+RECIPE = Path(__file__).with_name("box.sh")
+LOCK = ROOT / "requirements.lock"
+CACHE = Path.home() / ".cache" / "swarmpy-vagrant"
+
+
+def ensure() -> Path:
+    """The folder with debian.box and its kernels. Raises DownloadError or CalledProcessError."""
+    folder = CACHE / hashlib.sha256(RECIPE.read_bytes() + LOCK.read_bytes()).hexdigest()[:16]
+    if folder.is_dir():
+        return folder
+    shutil.rmtree(CACHE, ignore_errors=True)
+    CACHE.mkdir(parents=True)
+    with tempfile.TemporaryDirectory(dir=CACHE) as place:
+        scratch = Path(place)
+        built = scratch / "box"
+        built.mkdir()
+        print("box: downloading Python packages and Debian 11's kernel", flush=True)
+        wheels = _wheels(scratch / "wheels")
+        with debian.suite("bullseye") as bullseye:
+            kernel = bullseye.download(bullseye.dependency("linux-image-amd64"), scratch)
+        isolated = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
+        subprocess.run(
+            [*isolated, "sh", RECIPE, built, debian.mirror(), wheels, kernel, _public_key()], check=True
+        )
+        built.rename(folder)
+    return folder
+
+
+def _wheels(folder: Path) -> Path:
+    """The locked packages, and what pip needs to build swarmpy."""
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", folder]
+    subprocess.run([*pip, "--require-hashes", "-r", LOCK], check=True)
+    subprocess.run([*pip, "setuptools"], check=True)
+    return folder
+
+
+def _public_key() -> Path:
+    """Vagrant's well-known key, which it replaces at a machine's first boot."""
+    return next(Path("/usr/share/rubygems-integration").glob("*/gems/vagrant-*/keys/vagrant.pub"))

@@ -1,0 +1,221 @@
+"""The Vagrant lab from `vagrant up` to `vagrant destroy`. Run by `make test-vagrant`; the cases build on each other."""
+
+from __future__ import annotations
+
+import http.server
+import json
+import os
+import re
+import subprocess
+import threading
+import urllib.request
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.vagrant.lab import ADDRESSES, NAT_GATEWAY, OLD_KERNEL, VagrantLab, until
+
+pytestmark = pytest.mark.timeout(3600)
+IMAGE = "localhost/whoami:1"
+API = "curl -sf --unix-socket /run/swarmpy/swarmpy.sock http://localhost"
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+@pytest.fixture(scope="module")
+def lab() -> VagrantLab:
+    return VagrantLab(Path(os.environ["LAB_SCRATCH"]), Path(os.environ["LAB_BOX"]), os.environ["LAB_DRIVER"])
+
+
+@pytest.fixture
+def outside(tmp_path: Path) -> Iterator[str]:
+    """The URL of a web server on the machines' NAT network."""
+    (tmp_path / "index.html").write_text("outside")
+    handler = partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
+    with http.server.HTTPServer((NAT_GATEWAY, 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://{NAT_GATEWAY}:{server.server_port}/"
+        server.shutdown()
+
+
+def nodes(lab: VagrantLab) -> list[tuple[str, str, str]]:
+    """Hostname, state and address of each node; [] while the manager does not answer."""
+    found = json.loads(lab.ssh("m1", f"{API}/nodes", check=False) or "[]")
+    return sorted(
+        (one["Description"]["Hostname"], one["Status"]["State"], one["Status"]["Addr"]) for one in found
+    )
+
+
+def await_all_ready(lab: VagrantLab) -> None:
+    until(
+        lambda: nodes(lab) == [(name, "ready", at) for name, at in ADDRESSES.items()], "all nodes are Ready"
+    )
+
+
+def replicas(machine: str, requests: int) -> set[str]:
+    """Who answers at a machine's published port; "" stands for a failed request."""
+
+    def get() -> str:
+        try:
+            with DIRECT.open(f"http://{ADDRESSES[machine]}:8080/", timeout=10) as reply:
+                return reply.read().decode().strip()
+        except OSError:
+            return ""
+
+    return {get() for _ in range(requests)}
+
+
+def await_mesh(count: int, machines: tuple[str, ...] = tuple(ADDRESSES)) -> set[str]:
+    """Waits until each machine's port leads to `count` replicas; returns the machines that these run on."""
+    seen: set[str] = set()
+
+    def balanced(machine: str) -> bool:
+        seen.clear()
+        seen.update(replicas(machine, count))
+        return len(seen) == count and "" not in seen
+
+    for machine in machines:
+        until(partial(balanced, machine), f"{count} replicas answer through {machine}")
+    return {name.rpartition("-on-")[2] for name in seen}
+
+
+def containers(lab: VagrantLab, machine: str) -> str:
+    """Id and start time of everything that runs."""
+    return lab.ssh(machine, "docker inspect -f '{{.Id}} {{.State.StartedAt}}' $(docker ps -q) | sort")
+
+
+def test_vagrant_up_gives_a_cluster_on_the_private_network(lab: VagrantLab) -> None:
+    output = lab.up("up", "--provider=libvirt", "--no-destroy-on-error")
+    assert output.count("The cluster is up") == 1
+    assert "SWMTKN" not in output
+    # An emulated machine's daemon can go without a CPU for longer than the default allows.
+    lab.ssh("m1", "swarmpy swarm update --dispatcher-heartbeat 90s")
+    await_all_ready(lab)
+    assert lab.ssh(OLD_KERNEL, "uname -r").startswith("5.10.")
+
+
+def test_no_token_is_in_the_working_tree(lab: VagrantLab) -> None:
+    secrets = [
+        token.rpartition("-")[2] for token in json.loads(lab.ssh("m1", f"{API}/swarm"))["JoinTokens"].values()
+    ]
+    assert len(secrets) == 2
+    files = [path for path in lab.tree.rglob("*") if path.is_file()]
+    assert any(".vagrant" in path.parts for path in files)
+    assert [path for path in files if any(secret.encode() in path.read_bytes() for secret in secrets)] == []
+
+
+def test_the_sample_service_answers_on_every_node() -> None:
+    assert await_mesh(3)
+
+
+def test_the_docker_command_scales_it_without_sudo(lab: VagrantLab) -> None:
+    assert lab.ssh("m1", "docker service ls --format '{{.Name}} {{.Replicas}}'") == "web 3/3"
+    lab.ssh("m1", "docker service scale --detach web=6")
+    assert await_mesh(6) == set(ADDRESSES)
+
+
+def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside: str) -> None:
+    lab.ssh("m1", "swarmpy network create -d overlay second")
+    lab.ssh(
+        "m1",
+        "swarmpy service create --detach --name client --mode global --network demo --network second "
+        f"--no-resolve-image {IMAGE}",
+    )
+    vips = {
+        one["Addr"].partition("/")[0]
+        for one in json.loads(lab.ssh("m1", f"{API}/services/web"))["Endpoint"]["VirtualIPs"]
+    }
+    for machine in ADDRESSES:
+        find = partial(lab.ssh, machine, "docker ps -q --filter label=com.docker.swarm.service.name=client")
+        until(find, f"the client runs on {machine}")
+        client = find()
+        inside = f"docker exec {client} sh -c"
+        six = partial(
+            lab.ssh,
+            machine,
+            f"{inside} 'for i in 1 2 3 4 5 6; do timeout 20 wget -qO- web; done'",
+            check=False,
+        )
+        until(lambda six=six: len(set(six().split())) == 6, f"the VIP leads from {machine} to all replicas")
+        assert vips & set(lab.ssh(machine, f"{inside} 'nslookup web'", check=False).split())
+        table = lab.ssh(
+            machine,
+            f"sudo nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' {client}) ipvsadm -Ln --stats",
+        )
+        assert max(map(int, re.findall(r"^FWM +\d+ +(\d+)", table, re.MULTILINE))) >= 6, table
+        assert lab.ssh(machine, f"{inside} 'timeout 20 wget -qO- {outside}'") == "outside"
+    lab.ssh("m1", "swarmpy service rm client")
+
+
+def test_the_doctor_finds_no_error(lab: VagrantLab) -> None:
+    for machine in ("m1", OLD_KERNEL):
+        found = json.loads(lab.ssh(machine, "swarmpy doctor --format json"))["findings"]
+        assert [one["check"] for one in found if one["status"] != "ok"] == ["clock"], (
+            "there is no NTP server here"
+        )
+
+
+def test_provisioning_again_restarts_no_container(lab: VagrantLab) -> None:
+    until(lambda: all(len(containers(lab, name).splitlines()) == 2 for name in ADDRESSES), "only web runs")
+    before = {name: containers(lab, name) for name in ADDRESSES}
+    lab.vagrant("provision")
+    await_all_ready(lab)
+    await_mesh(6)
+    assert {name: containers(lab, name) for name in ADDRESSES} == before
+
+
+def test_a_halted_workers_replicas_move(lab: VagrantLab) -> None:
+    lab.vagrant("halt", "w2")
+    until(lambda: await_mesh(6, ("m1", "w1")) == {"m1", "w1"}, "all replicas run on m1 and w1")
+
+
+def test_a_destroyed_worker_is_created_again(lab: VagrantLab) -> None:
+    lab.vagrant("destroy", "--force", "w2")
+    lab.up("up", "--provider=libvirt", "--no-destroy-on-error", "w2")
+    await_all_ready(lab)
+    await_mesh(6, ("w2",))
+
+
+def test_everything_comes_back_after_a_reboot_of_all_machines(lab: VagrantLab) -> None:
+    lab.ssh("m1", "swarmpy service scale --detach web=3")
+    lab.ssh("w2", f"docker run -d --name own --restart always --network demo {IMAGE}")
+    lab.vagrant("halt")
+    lab.up("up")
+    await_all_ready(lab)
+    await_mesh(3)
+    until(
+        lambda: "-on-" in lab.ssh("w2", "docker exec own timeout 20 wget -qO- web", check=False),
+        "own reaches web",
+    )
+    assert "Unable to locate plugin" not in lab.ssh("w2", "sudo journalctl -b -u docker")
+    assert "-P FORWARD DROP" in lab.ssh("w2", "sudo iptables -S FORWARD"), (
+        "the Engine still restricts forwarding"
+    )
+
+
+def test_a_reloaded_machine_is_back(lab: VagrantLab) -> None:
+    boot = lab.ssh("w1", "cat /proc/sys/kernel/random/boot_id")
+    lab.up("reload", "w1")
+    assert lab.ssh("w1", "cat /proc/sys/kernel/random/boot_id") != boot
+    await_all_ready(lab)
+    await_mesh(3)
+
+
+def test_uninstalling_keeps_the_volumes(lab: VagrantLab) -> None:
+    assert "swarmpy leave" in lab.ssh("w2", "sudo swarmpy uninstall 2>&1", check=False)
+    lab.ssh("w2", "docker volume create kept && docker rm -f own && swarmpy leave && sudo swarmpy uninstall")
+    assert lab.ssh("w2", "docker volume ls -q") == "kept"
+    left = lab.ssh(
+        "w2", "sudo find /etc /run /var/lib /root /home -xdev -iname '*swarmpy*' -o -name daemon.json"
+    )
+    assert left == "/etc/default/swarmpy", "only what Vagrant's provisioning wrote"
+    assert "swarmpy" not in lab.ssh("w2", "docker context ls -q && sudo docker context ls -q")
+
+
+def test_vagrant_destroy_leaves_no_machine(lab: VagrantLab) -> None:
+    lab.vagrant("destroy", "--force")
+    listed = subprocess.run(
+        ["virsh", "-q", "-c", "qemu:///system", "list", "--all"], capture_output=True, text=True, check=True
+    )
+    assert listed.stdout.strip() == ""

@@ -1,0 +1,118 @@
+"""The project's Vagrantfile, driven as a user would, in a copy of the working tree."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.vagrant.box import ROOT
+
+ADDRESSES = {"m1": "192.168.56.11", "w1": "192.168.56.21", "w2": "192.168.56.22"}
+OLD_KERNEL = "w1"
+"""The machine that boots Debian 11's kernel."""
+NAT_GATEWAY = "10.0.2.1"
+# Under emulation, reading another clock stops all CPUs, and translated code is reused only at the same address.
+KERNEL_ARGUMENTS = (
+    "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off tsc=reliable clocksource=tsc "
+    "rcupdate.rcu_expedited=1 norandmaps nokaslr cryptomgr.notests"
+)
+USER_VAGRANTFILE = """
+# What a user's ~/.vagrant.d/Vagrantfile would say of their own libvirt. The box has no boot loader.
+Vagrant.configure("2") do |config|
+  config.ssh.connect_timeout = 120
+  config.vm.graceful_halt_timeout = 300
+  {machines}.each do |name, suffix|
+    config.vm.define name do |machine|
+      machine.vm.provider "libvirt" do |libvirt|
+        libvirt.driver = "{driver}"
+        libvirt.kernel = "{box}/kernel#{{suffix}}"
+        libvirt.initrd = "{box}/initrd#{{suffix}}"
+        libvirt.cmd_line = "{arguments}"
+        libvirt.disk_driver cache: "unsafe"
+        libvirt.graphics_type = "none"
+        libvirt.random model: "random"
+        libvirt.management_network_address = "10.0.2.0/24" # VirtualBox's NAT network
+        if libvirt.driver == "qemu"
+          libvirt.cpu_mode = "custom"
+          libvirt.cpu_model = "Westmere" # emulating AVX is slower than doing without
+        end
+      end
+    end
+  end
+end
+"""
+
+
+class VagrantLab:
+    """One manager and two workers."""
+
+    def __init__(self, scratch: Path, box: Path, driver: str) -> None:
+        self.tree, home = scratch / "swarmpy", scratch / "home"
+        self._ssh_config = scratch / "ssh-config"
+        self._began = time.monotonic()
+        self._environment = os.environ | {
+            "VAGRANT_HOME": str(home),
+            "VAGRANT_CHECKPOINT_DISABLE": "1",
+            "SWARMPY_BOX": "swarmpy-test",
+            "SWARMPY_MANAGERS": "1",
+            "SWARMPY_WORKERS": "2",
+        }
+        shutil.copytree(ROOT, self.tree, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
+        home.mkdir()
+        machines = json.dumps([[name, "-5.10" if name == OLD_KERNEL else ""] for name in ADDRESSES])
+        (home / "Vagrantfile").write_text(
+            USER_VAGRANTFILE.format(machines=machines, driver=driver, box=box, arguments=KERNEL_ARGUMENTS)
+        )
+        self.vagrant("box", "add", "--name", "swarmpy-test", str(box / "debian.box"))
+
+    def vagrant(self, *words: str) -> str:
+        """Its output, which is also printed as it comes. Fails if it does."""
+        print(f"\n$ vagrant {shlex.join(words)}", flush=True)
+        lines = []
+        with subprocess.Popen(
+            ["vagrant", *words], cwd=self.tree, env=self._environment, text=True, errors="replace",
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        ) as process:  # fmt: skip
+            for line in process.stdout:
+                if line.strip() and "Progress: " not in line:
+                    lines.append(line)
+                    print(f"[{time.monotonic() - self._began:5.0f} s] {line}", end="", flush=True)
+        assert process.returncode == 0, f"vagrant {words[0]} exited with {process.returncode}"
+        return "".join(lines)
+
+    def up(self, *words: str) -> str:
+        """`vagrant up` or another command after which the machines may have other addresses and keys."""
+        output = self.vagrant(*words)
+        shown = subprocess.run(
+            ["vagrant", "ssh-config"],
+            cwd=self.tree,
+            env=self._environment,
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        self._ssh_config.write_text(shown.stdout)
+        return output
+
+    def ssh(self, machine: str, command: str, *, check: bool = True) -> str:
+        """What a shell command prints, run as the user vagrant. Plain ssh is seconds faster than `vagrant ssh`."""
+        done = subprocess.run(
+            ["ssh", "-F", self._ssh_config, "-o", "ConnectTimeout=120", machine, command],
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=900, check=False,
+        )  # fmt: skip
+        assert not check or done.returncode == 0, f"{machine}: {command}\n{done.stdout}{done.stderr}"
+        return done.stdout.strip()
+
+
+def until(condition: Callable[[], object], what: str, seconds: float = 600) -> None:
+    """Polls slowly, because each poll takes CPU from the emulated machines."""
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline, f"not within {seconds:g} s: {what}"
+        time.sleep(3)
