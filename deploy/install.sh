@@ -196,6 +196,7 @@ build_release() {
 activate_release() {
     local previous folder
     previous=$(readlink "$COMMAND" || true)
+    [ -e "$COMMAND" ] || ln -sfn "$release/bin/swarmpy" "$COMMAND" # so that it can be run again if it fails
     say "Running swarmpy install"
     "$release/bin/swarmpy" install
     if [ "$previous" = "$release/bin/swarmpy" ]; then return; fi
@@ -211,6 +212,7 @@ main() {
         sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
         return
         ;;
+    --dry-run) refuse "this script has no dry run. Once swarmpy is installed, \`swarmpy install --dry-run\` prints the changes to the system." ;;
     -*) refuse "there is no option $1. See $0 --help." ;;
     esac
     [ $# -le 1 ] || refuse "name one checkout, wheel or git URL. See $0 --help."

@@ -10,11 +10,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import Client, Unreachable
+from swarmpy.cli.client import Client, Unreachable, socket_path
 from swarmpy.cli.output import out
 from swarmpy.cli.tables import CommandError, Parsed
 from swarmpy.host import checks, probe
-from swarmpy.host.installation import STATE_DIR
+from swarmpy.host.changes import InstallError
+from swarmpy.host.installation import DAEMON_JSON, STATE_DIR, engine_config
 
 ENGINE = "unix:///var/run/docker.sock"
 
@@ -37,6 +38,9 @@ def doctor(parsed: Parsed) -> int:
 def ask(host: str, path: str, who: str) -> tuple[dict[str, Any] | None, str]:
     """A server's JSON answer, or None and the reason."""
     client = Client(host)
+    socket = socket_path(client.host)
+    if os.path.exists(socket) and not os.access(socket, os.W_OK):
+        return None, f"{checks.DENIED} to {who} at {client.host}"
     try:
         answer = client.get(path)
     except Unreachable:
@@ -44,6 +48,15 @@ def ask(host: str, path: str, who: str) -> tuple[dict[str, Any] | None, str]:
     except CommandError as error:
         return None, f"cannot ask {who} at {client.host}: {error.message}"
     return (answer, "") if isinstance(answer, dict) else (None, f"what answers at {client.host} is not {who}")
+
+
+def _engine_config_error() -> str:
+    try:
+        if os.access(DAEMON_JSON, os.R_OK):
+            engine_config(probe.files([DAEMON_JSON]))
+    except InstallError as error:
+        return str(error)
+    return ""
 
 
 def _observe(parsed: Parsed) -> checks.Observed:
@@ -62,6 +75,7 @@ def _observe(parsed: Parsed) -> checks.Observed:
         libnftables=probe.has_libnftables(),
         engine=engine,
         engine_error=engine_error,
+        engine_config_error=_engine_config_error(),
         status=status,
         daemon_error=daemon_error,
         bound_ports=probe.bound_ports(),

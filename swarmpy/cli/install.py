@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import sys
+import time
 from collections.abc import Sequence
 from importlib import resources
 from pathlib import Path
@@ -19,6 +20,7 @@ from swarmpy.host.changes import Change, InstallError, Run, Write
 from swarmpy.host.installation import API, CONTEXT, STATE_DIR, Machine
 
 _ENGINE_OPTIONS = Path("/etc/default/docker")
+_RELOAD_SECONDS = 15.0
 _SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
 
 
@@ -32,6 +34,7 @@ def install(parsed: Parsed) -> int:
         raise CommandError(f"swarmpy install: {error}. Nothing was changed.") from None
     if not _carry_out("install", changes, dry_run=parsed.on("dry-run")):
         return 0
+    _await_live_restore()
     for user, endpoint in machine.contexts.items():
         if endpoint not in ("", API):
             warn(f"WARNING: {user} has a docker context named {CONTEXT} for {endpoint}; it was left alone.")
@@ -41,6 +44,19 @@ def install(parsed: Parsed) -> int:
     if machine.contexts:
         out(f"To make plain `docker service ls` work, type:\n\n    docker context use {CONTEXT}\n")
     return 0
+
+
+def _await_live_restore() -> None:
+    """The Engine reloads in the background, and only its log says that it rejected the file."""
+    deadline = time.monotonic() + _RELOAD_SECONDS
+    while not (ask(ENGINE, "/info", "the Docker Engine")[0] or {}).get("LiveRestoreEnabled"):
+        if time.monotonic() > deadline:
+            raise CommandError(
+                "swarmpy install: the daemon is running, but the Engine did not turn live-restore on. It "
+                f"may have rejected a key in {installation.DAEMON_JSON}, and would then fail at its next "
+                "start: see `journalctl -u docker`, correct the file and run `swarmpy install` again."
+            )
+        time.sleep(0.5)
 
 
 def uninstall(parsed: Parsed) -> int:
@@ -102,6 +118,7 @@ def _machine(parsed: Parsed) -> Machine:
         engine_running=running,
         engine_version=str((engine or {}).get("ServerVersion", "")),
         engine_in_swarm=checks.in_docker_swarm(engine) if engine else os.path.exists(_SWARM_STATE),
+        engine_live_restore=bool((engine or {}).get("LiveRestoreEnabled")),
         contexts=probe.docker_contexts(CONTEXT, users),
         in_cluster=status["node"]["state"] != "inactive"
         if status

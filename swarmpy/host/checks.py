@@ -22,6 +22,8 @@ DISK_NEEDED, DISK_ADVISED = 64 * MIB, 1024 * MIB
 RENEWAL_OVERDUE = 0.9
 """The share of a certificate's lifetime by which the node should long have renewed it."""
 
+DENIED = "no permission to connect"
+
 Json = Mapping[str, Any]
 
 
@@ -47,6 +49,7 @@ class Observed:
     engine: Json | None = None
     """The Engine's own /info, or None with `engine_error`."""
     engine_error: str = ""
+    engine_config_error: str = ""
     status: Json | None = None
     """The daemon's /swarmpy/v1/status, or None with `daemon_error`."""
     daemon_error: str = ""
@@ -69,13 +72,16 @@ def findings(seen: Observed) -> list[Finding]:
     return [finding for check in checks for finding in check(seen)]
 
 
+def _unanswered(check: str, error: str, fix: str) -> Finding:
+    return Finding(
+        check, "error", error, "Use sudo, or join the group docker." if error.startswith(DENIED) else fix
+    )
+
+
 def _daemon(seen: Observed) -> Iterator[Finding]:
     if seen.status is None:
-        fix = (
-            "Run `swarmpy install` as root if you have not. Otherwise see `journalctl -u swarmpy`, and check "
-            "that you are root or in the group docker."
-        )
-        yield Finding("daemon", "error", seen.daemon_error, fix)
+        fix = "Run `systemctl start swarmpy`, or `swarmpy install` if there is no such service."
+        yield _unanswered("daemon", seen.daemon_error, fix)
     elif seen.node["error"]:
         yield Finding("daemon", "error", seen.node["error"], "See `journalctl -u swarmpy` for the details.")
     else:
@@ -85,9 +91,15 @@ def _daemon(seen: Observed) -> Iterator[Finding]:
 
 
 def _engine(seen: Observed) -> Iterator[Finding]:
+    if seen.engine_config_error:
+        yield Finding(
+            "engine",
+            "error",
+            seen.engine_config_error,
+            "Do so before the Engine's next start, which would fail.",
+        )
     if seen.engine is None:
-        fix = "Start it (systemctl start docker), and check that you are root or in the group docker."
-        yield Finding("engine", "error", seen.engine_error, fix)
+        yield _unanswered("engine", seen.engine_error, "Run `systemctl start docker`.")
         return
     version = str(seen.engine.get("ServerVersion", ""))
     if problem := versions.engine_problem(version):
@@ -102,7 +114,8 @@ def _engine(seen: Observed) -> Iterator[Finding]:
         yield Finding("engine", "ok", f"Docker Engine {version}")
     if not seen.engine.get("LiveRestoreEnabled"):
         message = "live-restore is off, so restarting the Engine stops its containers"
-        yield Finding("engine", "warning", message, "Run `swarmpy install`, which turns it on.")
+        fix = "Run `swarmpy install`. If it stays off, `journalctl -u docker` says why."
+        yield Finding("engine", "warning", message, fix)
 
 
 def _docker_swarm(seen: Observed) -> Iterator[Finding]:

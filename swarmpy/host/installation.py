@@ -46,6 +46,7 @@ class Machine:
     engine_running: bool = False
     engine_version: str = ""
     engine_in_swarm: bool = False
+    engine_live_restore: bool = False
     contexts: Mapping[str, str] = field(default_factory=dict)
     """By user who should have the docker context: its present endpoint, or ""."""
     in_cluster: bool = False
@@ -75,6 +76,7 @@ def install(machine: Machine, packaged_unit: str) -> list[Change]:
     )
     unit = packaged_unit.replace(_PROGRAM, f"{_systemd_quoted(machine.python)} -P -m swarmpy")
     modules = "".join(f"{line}\n" for line in ("# Written by `swarmpy install`.", *machine.modules))
+    engine = _systemctl("reload" if machine.engine_running else "start", "docker.service")
     create = ("docker", "context", "create", CONTEXT, "--docker", f"host={API}")
     return [
         *_write(machine, RECORD, _json(asdict(record))),  # first, so that an interrupted run can be undone
@@ -85,7 +87,7 @@ def install(machine: Machine, packaged_unit: str) -> list[Change]:
         _systemctl("daemon-reload"),
         _systemctl("enable", "swarmpy.service"),
         _systemctl("restart", "swarmpy.service"),
-        _systemctl("reload" if machine.engine_running else "start", "docker.service"),
+        *([] if machine.engine_live_restore else [engine]),
         *(Run(create, user, optional=True) for user in users),
     ]
 
@@ -140,21 +142,17 @@ def _require_fit(machine: Machine) -> None:
             "the Docker Engine is part of a Docker swarm, where it cannot start with live-restore. "
             "Run `docker swarm leave` first"
         )
-    edited = re.search(
-        r"^ExecStart=.* daemon +(?!--group docker \$SWARMPY_OPTS$)(\S.*)",
-        machine.files.get(UNIT, ""),
-        re.MULTILINE,
-    )
-    if edited:
+    start = re.search(r"^ExecStart=.* daemon\b(.*)", machine.files.get(UNIT, ""), re.MULTILINE)
+    if start and (edited := start[1].replace("--group docker", "").replace("$SWARMPY_OPTS", "").strip()):
         raise InstallError(
-            f"{UNIT} would be replaced, but it gives the daemon options of your own ({edited[1]}). Move them "
+            f"{UNIT} would be replaced, but it gives the daemon options of your own ({edited}). Move them "
             'to SWARMPY_OPTS="..." in /etc/default/swarmpy and remove them from the unit'
         )
 
 
 def _enable_live_restore(machine: Machine) -> tuple[list[Change], str]:
     """The change, and what the setting was before it."""
-    config = _engine_config(machine)
+    config = engine_config(machine.files)
     # dockerd refuses to start if an option is both a flag and in the file.
     is_flag = re.search(rf"^[^#\n]*--{_LIVE_RESTORE}\b", machine.engine_unit, re.MULTILINE)
     if is_flag or config.get(_LIVE_RESTORE) is True:
@@ -164,7 +162,7 @@ def _enable_live_restore(machine: Machine) -> tuple[list[Change], str]:
 
 
 def _restore_live_restore(machine: Machine, was: str) -> list[Change]:
-    if not was or (config := _engine_config(machine)).get(_LIVE_RESTORE) is not True:
+    if not was or (config := engine_config(machine.files)).get(_LIVE_RESTORE) is not True:
         return []
     if was == "false":
         config[_LIVE_RESTORE] = False
@@ -175,9 +173,10 @@ def _restore_live_restore(machine: Machine, was: str) -> list[Change]:
     return _write(machine, DAEMON_JSON, _json(config))
 
 
-def _engine_config(machine: Machine) -> dict[str, Any]:
+def engine_config(files: Mapping[Path, str]) -> dict[str, Any]:
+    """The content of daemon.json. Raises InstallError."""
     try:
-        config = json.loads(machine.files.get(DAEMON_JSON, "").strip() or "{}")
+        config = json.loads(files.get(DAEMON_JSON, "").strip() or "{}")
     except (ValueError, RecursionError) as error:
         raise InstallError(f"{DAEMON_JSON} is not valid JSON ({error}). Correct it and try again") from None
     if not isinstance(config, dict):

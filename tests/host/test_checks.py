@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 from swarmpy.host import probe
-from swarmpy.host.checks import MIB, Observed, findings
+from swarmpy.host.checks import DENIED, MIB, Observed, findings
 
 ENGINE = {
     "ServerVersion": "26.1.5+dfsg1",
@@ -67,6 +67,8 @@ def test_a_fit_machine_passes_before_and_after_joining() -> None:
             "error",
             "leave",
         ),
+        (replace(OUTSIDE, engine=None, engine_error=DENIED), "engine", "error", "join the group docker"),
+        (replace(OUTSIDE, engine_config_error="not valid JSON"), "engine", "error", "next start"),
         (replace(OUTSIDE, kernel="4.19.0"), "kernel", "error", "5.10"),
         (replace(OUTSIDE, libnftables=False), "kernel", "error", "libnftables1"),
         (replace(OUTSIDE, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),

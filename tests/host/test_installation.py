@@ -52,15 +52,18 @@ def test_it_installs_the_unit_the_modules_live_restore_and_contexts() -> None:
     assert machine.files[MODULES].splitlines()[1:] == ["vxlan", "ip_vs"]
     assert json.loads(machine.files[DAEMON_JSON]) == {"live-restore": True}
     assert machine.contexts == {"root": API, "dev": API}
+    assert Run(("systemctl", "reload", "docker.service")) in install(BARE, PACKAGED)
 
 
 def test_an_upgrade_restarts_the_daemon_but_never_the_engine() -> None:
-    changes = install(replace(installed(BARE), python="/opt/100%/bin/python"), PACKAGED)
+    changes = install(
+        replace(installed(BARE), python="/opt/100%/bin/python", engine_live_restore=True), PACKAGED
+    )
     [unit] = [one for one in changes if isinstance(one, Write)]
     assert [line[:25] for line in unit.diff()] == ['-ExecStart="/opt/v/bin/py', '+ExecStart="/opt/100%%/bi']
     commands = [one.command[1:] for one in changes if isinstance(one, Run) and one.command[0] == "systemctl"]
     assert ("restart", "swarmpy.service") in commands
-    assert [one for one in commands if "docker.service" in one] == [("reload", "docker.service")]
+    assert [one for one in commands if "docker.service" in one] == []
 
 
 @pytest.mark.parametrize(
@@ -109,6 +112,7 @@ def test_a_users_own_context_of_that_name_is_left_alone() -> None:
             replace(BARE, files={UNIT: "ExecStart=/usr/bin/env swarmpy daemon --state-dir /srv/s\n"}),
             "--state-dir /srv/s",
         ),
+        (replace(BARE, files={UNIT: PACKAGED.replace("$SWARMPY_OPTS", "$SWARMPY_OPTS -x")}), r"own \(-x\)"),
         (replace(BARE, files={RECORD: "{"}), "is damaged"),
     ],
 )
