@@ -111,12 +111,12 @@ missing_packages() {
     fi
     if ! has dockerd && ! has docker; then
         echo docker.io
-        # Without its parser, an Engine on a kernel with AppArmor starts no container.
-        if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor; fi
     elif ! systemctl cat docker.service >/dev/null 2>&1; then
         refuse "Docker is installed, but there is no docker.service. Install the Engine that belongs to it" \
             "(docker.io or docker-ce; the snap is not supported)."
     fi
+    # Without its parser, an Engine on a kernel with AppArmor starts no container.
+    if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor; fi
     if [ "$kind" = git ] && ! has git; then printf '%s\n' git ca-certificates; fi
     has iptables || echo iptables
     has modprobe || echo kmod

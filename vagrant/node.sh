@@ -2,7 +2,7 @@
 # The cluster steps of the Vagrant lab, which plugin.rb runs on its machines.
 #
 #   node.sh is-member                        exits 0 if this machine is in a cluster
-#   node.sh init ADDRESS
+#   node.sh init ADDRESS HEARTBEAT
 #   node.sh join ADDRESS MANAGER TOKEN
 #   node.sh admit NAME ROLE                  on a manager: prints the token for a machine that is about to join
 #   node.sh sample NODES ADDRESS             on a manager: creates the sample service once all nodes have joined
@@ -32,6 +32,12 @@ retry() {
         sleep 2
     done
     "$@"
+}
+
+# The rest of the output has a join token in it.
+init() {
+    swarmpy init --advertise-addr "$1" --data-path-addr "$1" --default-addr-pool "$ADDRESS_POOL" \
+        --dispatcher-heartbeat "$2" | sed -n 1p
 }
 
 admit() {
@@ -72,7 +78,7 @@ END
 
 case "$1" in
 is-member) is_member ;;
-init) swarmpy init --advertise-addr "$2" --data-path-addr "$2" --default-addr-pool "$ADDRESS_POOL" | sed -n 1p ;;
+init) init "$2" "$3" ;;
 join) swarmpy join --token "$4" --advertise-addr "$2" --data-path-addr "$2" "$3:2377" ;;
 admit) admit "$2" "$3" ;;
 sample) sample "$2" "$3" ;;

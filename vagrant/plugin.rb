@@ -67,7 +67,7 @@ module SwarmpyLab
 
         return must("join", node.address, manager.address, output.strip)
       end
-      node == first && must("init", node.address)
+      node == first && must("init", node.address, "#{lab.heartbeat}s")
     end
 
     # The machine that completes the cluster has the sample service created, so that its replicas spread out.

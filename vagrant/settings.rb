@@ -4,12 +4,13 @@ module SwarmpyLab
   Node = Struct.new(:name, :role, :address)
 
   class Settings
-    attr_reader :box, :memory, :cpus, :balancer, :nodes
+    attr_reader :box, :memory, :cpus, :balancer, :heartbeat, :nodes
 
     def initialize(env)
       @env = env
       @box = text("SWARMPY_BOX", "debian/bookworm64", /\A\S+\z/, "the name of a Debian or Ubuntu box")
       @balancer = text("SWARMPY_BALANCER", "ipvs", /\A(ipvs|nftables|auto)\z/, "ipvs, nftables or auto")
+      @heartbeat = number("SWARMPY_HEARTBEAT", 5, 1..3600)
       @memory = number("SWARMPY_MEMORY", 1024, 512..1_048_576)
       @cpus = number("SWARMPY_CPUS", 1, 1..256)
       # VirtualBox allows host-only networks in 192.168.56.0/21 only, unless it is configured otherwise.

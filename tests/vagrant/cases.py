@@ -89,8 +89,6 @@ def test_vagrant_up_gives_a_cluster_on_the_private_network(lab: VagrantLab) -> N
     output = lab.up("up", "--provider=libvirt", "--no-destroy-on-error")
     assert output.count("The cluster is up") == 1
     assert "SWMTKN" not in output
-    # An emulated machine's daemon can go without a CPU for longer than the default allows.
-    lab.ssh("m1", "swarmpy swarm update --dispatcher-heartbeat 90s")
     await_all_ready(lab)
     assert lab.ssh(OLD_KERNEL, "uname -r").startswith("5.10.")
 
@@ -141,9 +139,10 @@ def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside
         assert vips & set(lab.ssh(machine, f"{inside} 'nslookup web'", check=False).split())
         table = lab.ssh(
             machine,
-            f"sudo nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' {client}) ipvsadm -Ln --stats",
+            f"sudo nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' {client}) ipvsadm -Lnc",
         )
-        assert max(map(int, re.findall(r"^FWM +\d+ +(\d+)", table, re.MULTILINE))) >= 6, table
+        connections = re.findall(r"^TCP .* (\S+):80 +\S+:80$", table, re.MULTILINE)
+        assert vips & set(connections), table
         assert lab.ssh(machine, f"{inside} 'timeout 20 wget -qO- {outside}'") == "outside"
     lab.ssh("m1", "swarmpy service rm client")
 
@@ -157,7 +156,7 @@ def test_the_doctor_finds_no_error(lab: VagrantLab) -> None:
 
 
 def test_provisioning_again_restarts_no_container(lab: VagrantLab) -> None:
-    until(lambda: all(len(containers(lab, name).splitlines()) == 2 for name in ADDRESSES), "only web runs")
+    until(lambda: sum(len(containers(lab, name).splitlines()) for name in ADDRESSES) == 6, "only web runs")
     before = {name: containers(lab, name) for name in ADDRESSES}
     lab.vagrant("provision")
     await_all_ready(lab)

@@ -20,7 +20,7 @@ NAT_GATEWAY = "10.0.2.1"
 # Under emulation, reading another clock stops all CPUs, and translated code is reused only at the same address.
 KERNEL_ARGUMENTS = (
     "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off tsc=reliable clocksource=tsc "
-    "rcupdate.rcu_expedited=1 norandmaps nokaslr cryptomgr.notests"
+    "rcupdate.rcu_expedited=1 norandmaps nokaslr cryptomgr.notests apparmor=0"
 )
 USER_VAGRANTFILE = """
 # What a user's ~/.vagrant.d/Vagrantfile would say of their own libvirt. The box has no boot loader.
@@ -62,6 +62,7 @@ class VagrantLab:
             "SWARMPY_BOX": "swarmpy-test",
             "SWARMPY_MANAGERS": "1",
             "SWARMPY_WORKERS": "2",
+            "SWARMPY_HEARTBEAT": "120",  # an emulated machine takes a minute to restart its daemon
         }
         shutil.copytree(ROOT, self.tree, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
         home.mkdir()
