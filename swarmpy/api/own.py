@@ -60,7 +60,7 @@ class Own:
             start, end = map(render.instant, view.certificate_validity)
             shown["node"]["certificate"] = {"not_before": start, "not_after": end}
         if self._site.state_dir is not None:
-            shown["paths"]["state"] = str(self._site.state_dir)
+            shown["paths"]["state"] = str(self._site.state_dir.absolute())
         try:
             said = await self._site.engine.ping()
             shown["engine"] = {"available": True, "api_version": said.get("Api-Version", ""), "error": ""}
