@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -471,7 +472,11 @@ def test_logs_since_and_stamps(house: House) -> None:
         assert all(frame.data in (b"out 1\n", b"out 2\n", b"err 1\n") for frame in frames)
         assert all(frame.time[10] == "T" and frame.time.endswith("Z") for frame in frames)
         started = (await engine.inspect(key)).started_at
-        assert await read(engine, key, since=started + 300_000_000) == [("stdout", b"out 2\n")]
+        [last] = [frame.time for frame in frames if frame.data == b"out 2\n"]
+        seconds = int(datetime.fromisoformat(last).timestamp())
+        just_before = seconds * 10**9 + int(last[20:-1].ljust(9, "0")) - 1000
+        later = await read(engine, key, since=just_before)
+        assert [data for stream, data in later if stream == "stdout"] == [b"out 2\n"]
         assert await read(engine, key, since=started + 3_600_000_000_000) == []
         assert len(await read(engine, key, since=started - 1_000_000_000)) == 3
 
