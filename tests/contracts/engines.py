@@ -145,7 +145,7 @@ server.serve_forever()
 """
 _STOPS = "trap 'exit 0' TERM; sleep 1000 & wait"
 _SCRIPTS = {
-    "serve": f"echo hello; {_STOPS}",
+    "serve": f"trap 'exit 0' TERM; echo hello; {_STOPS}",
     "stubborn": "trap '' TERM; while true; do sleep 1000; done",
     "job": "exit 0",
     "crash": "exit 3",

@@ -197,7 +197,7 @@ def test_a_life(house: House) -> None:
         assert running.state == "running"
         assert running.pid > 0
         assert running.started_at > 0
-        await asyncio.sleep(0.2)
+        await until(lambda: _has_lines(engine, key, 1))  # it handles SIGTERM by now
         await engine.stop(key, 10)
         await engine.stop(key, 10)
         ended = await engine.inspect(key)
