@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+SOURCES = Path("/etc/apt")
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
 
@@ -18,15 +19,14 @@ class DownloadError(Exception):
 
 def mirror() -> str:
     """The first Debian mirror that this machine's apt is configured to use. Raises DownloadError."""
-    sources = Path("/etc/apt")
-    for path in [sources / "sources.list", *sorted(sources.glob("sources.list.d/*"))]:
+    for path in [SOURCES / "sources.list", *sorted(SOURCES.glob("sources.list.d/*"))]:
         if path.suffix in (".list", ".sources") and path.exists():
             found = re.search(
                 r"^(?:URIs:|deb)\s.*?(\S+://\S+/debian)/?(?:\s|$)", path.read_text(), re.MULTILINE
             )
             if found:
                 return found[1]
-    raise DownloadError(f"{sources} names no Debian mirror (a URL that ends in /debian): run this on Debian")
+    raise DownloadError(f"{SOURCES} names no Debian mirror (a URL that ends in /debian): run this on Debian")
 
 
 class Suite:

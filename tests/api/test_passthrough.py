@@ -141,7 +141,7 @@ async def test_absent_engine_is_a_sentence(rig: Rig) -> None:
     assert body["Swarm"]["LocalNodeState"] == "active"
     assert "does not answer" in body["Warnings"][0]
     async with rig.session.head("http://docker/_ping") as reply:
-        assert (reply.status, reply.headers["Api-Version"]) == (200, "1.41")
+        assert (reply.status, reply.headers["Api-Version"]) == (200, "1.44")
 
 
 async def test_nonsense_and_endless_heads_are_refused(rig: Rig) -> None:

@@ -351,7 +351,7 @@ def test_init_starts_a_daemon_where_none_answers(
     try:
         assert (
             done.err == f"Started the swarmpy daemon (process {process}); its log is {tmp_path}/daemon.log. "
-            "After a reboot nothing starts it: for that, install deploy/swarmpy.service\n"
+            "After a reboot nothing starts it: for that, run `swarmpy install`\n"
         )
         assert os.getsid(process) == process  # a session of its own: it outlives this terminal
         assert swarmpy("-H", host, "node", "ls").code == 0

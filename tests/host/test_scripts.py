@@ -70,7 +70,12 @@ def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str)
             "apt-get install python3.11-venv",
         ),
         ("ID=debian", "PYTHON=/bin/false", [], "PYTHON=/bin/false is not"),
-        ("ID=pop\nID_LIKE='ubuntu debian'", "suitable_python() { true; }; id() { echo 1000; }", [], "Run it with sudo"),
+        (
+            "ID=pop\nID_LIKE='ubuntu debian'",
+            "suitable_python() { true; }; id() { echo 1000; }",
+            [],
+            "Run it with sudo",
+        ),
         ("ID=debian", "", ["/usr"], "/usr is not a checkout"),
         ("ID=debian", "", ["/no/such.whl"], "there is no file"),
         ("ID=debian", "", ["swarmpy-2"], "neither a folder"),

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import debian
 from tests.qemu import __main__ as command
 from tests.qemu import image, machine
 from tests.qemu.errors import MachineError
@@ -16,14 +17,14 @@ def test_where_the_machine_cannot_be_made_nothing_was_shown(
 ) -> None:
     """The programs are there, the disk is not, and there is no source to make it from."""
     monkeypatch.setattr(machine, "_NEEDED", ())
-    monkeypatch.setattr(image, "_SOURCES", tmp_path)
+    monkeypatch.setattr(debian, "SOURCES", tmp_path)
     monkeypatch.setattr(image, "_PYTHON", image.sys.version_info[:2])
     monkeypatch.setattr(image.os, "geteuid", lambda: 0)
     monkeypatch.setenv("SWARMPY_QEMU_CACHE", str(tmp_path / "none"))
     assert command.main([]) == 2
     said = capsys.readouterr().err
     assert "NOTHING WAS SHOWN: the machine cannot run." in said
-    assert f"{tmp_path} names no source of them" in said
+    assert f"{tmp_path} names no Debian mirror" in said
     assert not (tmp_path / "none").exists()
 
 
@@ -46,7 +47,7 @@ def test_all_cases_it_names_are_there() -> None:
     ("text", "found"),
     [
         ("Types: deb\nURIs: http://mirror.example/debian\nSuites: x\n", "http://mirror.example/debian"),
-        ("# deb http://old.example/debian x\ndeb [trusted=yes] http://a.example/debian/ x main\n", "http://a.example/debian/"),
+        ("# deb http://old.example/debian x\ndeb [trusted=yes] http://a.example/debian/ x main\n", "http://a.example/debian"),
         ("deb http://a.example/other x main\n", None),
     ],
 )  # fmt: skip
@@ -55,9 +56,9 @@ def test_the_source_of_packages_is_the_machines_own(
 ) -> None:
     (tmp_path / "sources.list.d").mkdir()
     (tmp_path / "sources.list.d" / "own.sources").write_text(text)
-    monkeypatch.setattr(image, "_SOURCES", tmp_path)
+    monkeypatch.setattr(debian, "SOURCES", tmp_path)
     if found:
-        assert image._mirror() == found
+        assert debian.mirror() == found
     else:
-        with pytest.raises(MachineError, match="names no source"):
-            image._mirror()
+        with pytest.raises(debian.DownloadError, match="names no Debian mirror"):
+            debian.mirror()
