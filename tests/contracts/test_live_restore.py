@@ -7,7 +7,7 @@ import json
 import os
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -134,9 +134,14 @@ async def test_health_checks_go_on_after_a_restart_of_the_engine(
     house.kill()
     house.revive()
     (Path("/proc") / str((await engine.inspect(key)).pid) / "root/tmp/ok").touch()
-    watching = asyncio.create_task(
-        anext(one async for one in engine.events() if one.action == "health_status")
-    )
+
+    async def watch() -> None:
+        """Health checks are kept going for as long as the event stream is open."""
+        async with aclosing(engine.events()) as events:
+            async for _ in events:
+                pass
+
+    watching = asyncio.create_task(watch())
 
     async def healthy() -> bool:
         seen = await engine.inspect(key)
