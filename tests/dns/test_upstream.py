@@ -209,7 +209,7 @@ async def test_a_network_leaves_the_others_half_of_the_questions(table, others, 
     await names.serve("modest", OWN, [modest])
     waiting = [asyncio.create_task(ask(greedy, f"a{n}.org", source=address())) for n in range(12)]
     async with asyncio.timeout(10):
-        while sum(task.done() for task in waiting) < 6:
+        while sum(task.done() for task in waiting) < 6 or len(silent.seen) < 6:
             await asyncio.sleep(0.01)
     assert len(silent.seen) == 6
     assert (await ask(greedy, "good.org")).rcode() == dns.rcode.SERVFAIL
