@@ -340,6 +340,7 @@ def _as_daemon(monkeypatch: pytest.MonkeyPatch, *, fails: bool) -> None:
     monkeypatch.setattr(starting, "COMMAND", (sys.executable, "-c", script))
 
 
+@pytest.mark.root
 def test_init_starts_a_daemon_where_none_answers(
     swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -360,6 +361,7 @@ def test_init_starts_a_daemon_where_none_answers(
         os.waitpid(process, 0)
 
 
+@pytest.mark.root
 def test_a_daemon_that_does_not_start(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _as_daemon(monkeypatch, fails=True)
     done = swarmpy("-H", f"unix://{tmp_path}/new.sock", "join", "--token", "x", "10.0.0.9:2377")
@@ -368,6 +370,7 @@ def test_a_daemon_that_does_not_start(swarmpy: Run, tmp_path: Path, monkeypatch:
         f"its last words in {tmp_path}/daemon.log: no Engine answers at unix:///nope\n")  # fmt: skip
 
 
+@pytest.mark.root
 def test_a_daemon_that_never_answers(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(starting, "COMMAND", (sys.executable, "-c", "import signal; signal.pause()"))
     monkeypatch.setattr(starting, "PATIENCE", 0.2)
@@ -384,6 +387,7 @@ def test_only_root_starts_a_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("works", [True, False])
+@pytest.mark.root
 def test_systemd_starts_its_unit(
     works: bool, daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
