@@ -21,6 +21,7 @@ def test_an_interface_that_is_called_like_one_of_the_engine_can_be_named_but_is_
     assert advertise("", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.2", 2377)
 
 
+@pytest.mark.root
 def test_the_machine_tells_every_interface() -> None:
     script = 'ip link add br-up type bridge; ip address add 192.0.2.1/24 dev br-up; exec "$0" -c "$1"'
     ask = "from swarmpy.adapters.interfaces import interfaces; print(interfaces())"

@@ -67,6 +67,7 @@ def test_who_is_cut_off_while_forgetting_has_left(tmp_path: Path, monkeypatch: p
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.root
 def test_who_keeps_the_log_on_a_disk_of_its_own_can_leave_and_join_again(tmp_path: Path) -> None:
     """The folder cannot be removed while a disk is mounted on it, and the machine could never join again."""
     tools = RealTools(tmp_path, "unix:///nowhere")
