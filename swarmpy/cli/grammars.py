@@ -11,10 +11,9 @@ import re
 from typing import Any
 
 from swarmpy.cli.tables import Kind
-from swarmpy.cli.values import boolean, decimal, ip_address, size
-from swarmpy.model.limits import MAX_PORTS
+from swarmpy.cli.values import boolean, decimal
+from swarmpy.model.grammar import host_address, short_port, size
 
-_HOST_PORT = re.compile(r"(?:(\[.*\]|[^:\[]*):)?([^:]*)")
 _LONG_PORT = re.compile(r"\w=\w")  # Docker searches for \w+=\w+(,\w+=\w+)*: the same, but in linear time
 _MOUNT_SWITCHES = frozenset(("readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src"))
 _RECURSIVE = {
@@ -30,7 +29,6 @@ _ULIMITS = frozenset(
 _HIGHEST_PORT = 65535
 _LONGEST = 1000
 """Digits of a number, leading zeros included: beyond that it is no slip of the hand."""
-_RANGE = re.compile(r"([0-9]{1,1000})(?:-([0-9]{1,1000}))?")
 
 
 def _fields(text: str) -> list[str]:
@@ -233,7 +231,7 @@ def network(text: str) -> dict[str, Any]:
 def port(text: str) -> list[dict[str, Any]]:
     """`[PUBLISHED:]TARGET[/PROTOCOL]` with ranges, or `published=,target=,protocol=,mode=`, and beyond Docker
     `host_ip=` and `source=`, or what `host_ip` takes before the first form, an IPv6 address in brackets."""
-    return [_long_port(text)] if _LONG_PORT.search(text) else _short_port(text)
+    return [_long_port(text)] if _LONG_PORT.search(text) else short_port(text)
 
 
 def _number(text: str, what: str) -> int:
@@ -277,7 +275,7 @@ def _long_port(text: str) -> dict[str, Any]:
                 raise ValueError(problem.format(value))
             result[name] = value
         elif key == "host_ip":
-            result["HostIP"] = _place(field.partition("=")[2])  # interfaces' names have both cases
+            result["HostIP"] = host_address(field.partition("=")[2])  # interfaces' names have both cases
         elif key in ("target", "published"):
             result["TargetPort" if key == "target" else "PublishedPort"] = _number(value, key)
         else:
@@ -287,59 +285,6 @@ def _long_port(text: str) -> dict[str, Any]:
     if not result["PublishedPort"]:
         del result["PublishedPort"]
     return result
-
-
-def _range(text: str, what: str) -> range:
-    match = _RANGE.fullmatch(text)
-    if match is None:
-        raise ValueError(f"invalid {what}: {text}")
-    low, high = int(match[1]), int(match[2] or match[1])
-    if low > high or high > _HIGHEST_PORT:
-        raise ValueError(f"invalid {what}: {text}")
-    return range(low, high + 1)
-
-
-def _short_port(text: str) -> list[dict[str, Any]]:
-    body, _, protocol = text.partition("/")
-    protocol = protocol or "tcp"
-    host, _, target = body.rpartition(":")
-    if not target:
-        raise ValueError(f"no port specified: {text}<empty>")
-    targets = _range(target, "containerPort")
-    split = _HOST_PORT.fullmatch(host)
-    if split is None:
-        raise ValueError(
-            f"invalid port {text}: an IPv6 address is put in brackets, as in [2001:db8::1]:8080:80"
-        )
-    host = split[2]
-    where = {"HostIP": _place(split[1])} if split[1] else {}
-    published = _range(host, "hostPort") if host else range(0)
-    if protocol.lower() not in ("tcp", "udp", "sctp"):
-        raise ValueError(f"invalid proto: {protocol}")
-    if max(len(published), len(targets)) > MAX_PORTS:
-        raise ValueError(
-            f"{max(len(published), len(targets))} ports are more than one service can publish ({MAX_PORTS}): "
-            "each is a rule on every node; publish fewer, or give the service the host network"
-        )
-    if published and len(published) != len(targets) and len(targets) > 1:
-        raise ValueError(f"invalid ranges specified for container and host Ports: {target} and {host}")
-    if published and len(targets) == 1:
-        pairs = [(targets[0], number) for number in published]
-    else:
-        pairs = list(zip(targets, published or [0] * len(targets), strict=True))
-    return [
-        {"Protocol": protocol.lower(), "TargetPort": inner, **({"PublishedPort": outer} if outer else {}),
-         "PublishMode": "ingress", **where}
-        for inner, outer in pairs
-    ]  # fmt: skip
-
-
-def _place(text: str) -> str:
-    """Where a port is published: an address, an IPv6 one in brackets or not, or a network interface."""
-    from swarmpy.model.addressing import is_interface
-
-    bracketed = text.startswith("[") and text.endswith("]") and ":" in text
-    return text if is_interface(text) else ip_address(text[1:-1] if bracketed else text)
 
 
 def ulimit(text: str) -> dict[str, Any]:

@@ -17,6 +17,8 @@ from swarmpy.cli.service_flags import create_flags
 from swarmpy.cli.spec import Spec, apply_fields, put
 from swarmpy.cli.tables import CommandError, Parsed
 from swarmpy.cli.values import pairs
+from swarmpy.model.grammar import capabilities
+from swarmpy.model.grammar import capability as capability  # noqa: PLC0414 - re-exported for service_update
 
 HEALTH = ("health-cmd", "health-interval", "health-timeout", "health-start-period", "health-start-interval",
           "health-retries")  # fmt: skip
@@ -212,20 +214,3 @@ def resources(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
         if kinds.count(kind) > 1:
             raise CommandError(f"generic-resource `{kind}` is given more than once")
     return found
-
-
-def capability(word: str) -> str:
-    """A capability's full name: net_admin is CAP_NET_ADMIN."""
-    word = word.strip().upper()
-    return word if word in ("ALL", "RESET") or word.startswith("CAP_") else f"CAP_{word}"
-
-
-def capabilities(add: list[str], drop: list[str]) -> tuple[list[str], list[str]]:
-    """What to add and to drop, sorted; ALL stands for every other, and adding wins over dropping."""
-    adds = {capability(word) for word in add}
-    drops = {capability(word) for word in drop}
-    if "ALL" in adds:
-        adds = {"ALL"}
-    if "ALL" in drops:
-        drops = {"ALL"}
-    return sorted(adds), sorted(drops - (adds if "ALL" not in drops else set()))

@@ -12,14 +12,12 @@ import re
 
 from swarmpy.cli.tables import Kind
 from swarmpy.model.durations import duration
+from swarmpy.model.grammar import ip_address, nano_cpus, size
 
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)*) ?([kKmMgGtTpP])?[iI]?[bB]?\Z")
 _FLOAT = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
-_RATIONAL = re.compile(r"[+-]?(?:[0-9]+/[0-9]+|[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0-9]{1,3})?)")
 _LONGEST = 1000
 """Digits of a number, leading zeros included: beyond that it is no slip of the hand, and slow to read."""
 _INT64 = 2**63
-_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _TRUE = frozenset(("1", "t", "T", "TRUE", "true", "True"))
 _FALSE = frozenset(("0", "f", "F", "FALSE", "false", "False"))
 _DOMAIN = re.compile(
@@ -101,38 +99,9 @@ def positive_duration(text: str) -> int:
     return value
 
 
-def size(text: str) -> int:
-    """Bytes in powers of 1024: `512m`, `1.5GiB`, `64`."""
-    match = _SIZE.match(text)
-    if match is None or match[1].count(".") > 1:
-        raise ValueError(f"invalid size: '{text}'")
-    number = float(match[1]) * 1024 ** _POWERS[(match[2] or "").lower()]
-    if number >= _INT64:
-        raise ValueError(f"invalid size: '{text}': larger than any machine")
-    return int(number)
-
-
 def swap_size(text: str) -> int:
     """Bytes, or -1 for no limit."""
     return -1 if text == "-1" else size(text)
-
-
-def nano_cpus(text: str) -> int:
-    """CPUs (`0.5`, `2`, `1/4`) as nano-CPUs."""
-    from fractions import Fraction
-
-    try:
-        # Short exponents only: 1e999999999 would be written out.
-        if len(text) > _LONGEST or not _RATIONAL.fullmatch(text):
-            raise ValueError(text)
-        cpus = Fraction(text) * 10**9
-    except (ValueError, ZeroDivisionError):
-        raise ValueError(f"failed to parse {text} as a rational number") from None
-    if cpus.denominator != 1:
-        raise ValueError("value is too precise")
-    if abs(cpus) >= _INT64:
-        raise ValueError(f"failed to parse {text}: more CPUs than any machine has")
-    return int(cpus)
 
 
 def label(text: str) -> str:
@@ -150,16 +119,6 @@ def variable(text: str) -> str:
     if not equals and key in os.environ:
         return f"{key}={os.environ[key]}"
     return text
-
-
-def ip_address(text: str) -> str:
-    """An IPv4 or IPv6 address."""
-    from ipaddress import ip_address as read
-
-    try:
-        return str(read(text.strip()))
-    except ValueError:
-        raise ValueError(f"IP address is not correctly formatted: {text}") from None
 
 
 def dns_search(text: str) -> str:

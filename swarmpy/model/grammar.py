@@ -1,0 +1,131 @@
+"""Parsers for values that command-line flags and Compose files share: sizes, CPUs, ports, capabilities.
+
+Each raises ValueError with the message of the docker CLI. Slow imports are deferred, so the CLI starts fast.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from swarmpy.model.limits import MAX_PORTS
+
+_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)*) ?([kKmMgGtTpP])?[iI]?[bB]?\Z")
+_RATIONAL = re.compile(r"[+-]?(?:[0-9]+/[0-9]+|[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0-9]{1,3})?)")
+_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
+_HOST_PORT = re.compile(r"(?:(\[.*\]|[^:\[]*):)?([^:]*)")
+_RANGE = re.compile(r"([0-9]{1,1000})(?:-([0-9]{1,1000}))?")
+_HIGHEST_PORT = 65535
+_INT64 = 2**63
+_LONGEST = 1000
+"""Maximum length of a number, in characters. Longer ones are slow to parse."""
+
+
+def size(text: str) -> int:
+    """Bytes in powers of 1024: `512m`, `1.5GiB`, `64`."""
+    match = _SIZE.match(text)
+    if match is None or match[1].count(".") > 1:
+        raise ValueError(f"invalid size: '{text}'")
+    number = float(match[1]) * 1024 ** _POWERS[(match[2] or "").lower()]
+    if number >= _INT64:
+        raise ValueError(f"invalid size: '{text}': larger than any machine")
+    return int(number)
+
+
+def nano_cpus(text: str) -> int:
+    """CPUs (`0.5`, `2`, `1/4`) as nano-CPUs."""
+    from fractions import Fraction
+
+    try:
+        # Short exponents only: 1e999999999 would be written out.
+        if len(text) > _LONGEST or not _RATIONAL.fullmatch(text):
+            raise ValueError(text)
+        cpus = Fraction(text) * 10**9
+    except (ValueError, ZeroDivisionError):
+        raise ValueError(f"failed to parse {text} as a rational number") from None
+    if cpus.denominator != 1:
+        raise ValueError("value is too precise")
+    if abs(cpus) >= _INT64:
+        raise ValueError(f"failed to parse {text}: more CPUs than any machine has")
+    return int(cpus)
+
+
+def ip_address(text: str) -> str:
+    """An IPv4 or IPv6 address."""
+    from ipaddress import ip_address as read
+
+    try:
+        return str(read(text.strip()))
+    except ValueError:
+        raise ValueError(f"IP address is not correctly formatted: {text}") from None
+
+
+def _range(text: str, what: str) -> range:
+    match = _RANGE.fullmatch(text)
+    if match is None:
+        raise ValueError(f"invalid {what}: {text}")
+    low, high = int(match[1]), int(match[2] or match[1])
+    if low > high or high > _HIGHEST_PORT:
+        raise ValueError(f"invalid {what}: {text}")
+    return range(low, high + 1)
+
+
+def short_port(text: str) -> list[dict[str, Any]]:
+    """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges, as one API PortConfig per port."""
+    body, _, protocol = text.partition("/")
+    protocol = protocol or "tcp"
+    host, _, target = body.rpartition(":")
+    if not target:
+        raise ValueError(f"no port specified: {text}<empty>")
+    targets = _range(target, "containerPort")
+    split = _HOST_PORT.fullmatch(host)
+    if split is None:
+        raise ValueError(
+            f"invalid port {text}: an IPv6 address is put in brackets, as in [2001:db8::1]:8080:80"
+        )
+    host = split[2]
+    where = {"HostIP": host_address(split[1])} if split[1] else {}
+    published = _range(host, "hostPort") if host else range(0)
+    if protocol.lower() not in ("tcp", "udp", "sctp"):
+        raise ValueError(f"invalid proto: {protocol}")
+    if max(len(published), len(targets)) > MAX_PORTS:
+        raise ValueError(
+            f"{max(len(published), len(targets))} ports are more than one service can publish ({MAX_PORTS}): "
+            "each is a rule on every node; publish fewer, or give the service the host network"
+        )
+    if published and len(published) != len(targets) and len(targets) > 1:
+        raise ValueError(f"invalid ranges specified for container and host Ports: {target} and {host}")
+    if published and len(targets) == 1:
+        pairs = [(targets[0], number) for number in published]
+    else:
+        pairs = list(zip(targets, published or [0] * len(targets), strict=True))
+    return [
+        {"Protocol": protocol.lower(), "TargetPort": inner, **({"PublishedPort": outer} if outer else {}),
+         "PublishMode": "ingress", **where}
+        for inner, outer in pairs
+    ]  # fmt: skip
+
+
+def host_address(text: str) -> str:
+    """Where a port is published: an address, an IPv6 one in brackets or not, or a network interface."""
+    from swarmpy.model.addressing import is_interface
+
+    bracketed = text.startswith("[") and text.endswith("]") and ":" in text
+    return text if is_interface(text) else ip_address(text[1:-1] if bracketed else text)
+
+
+def capability(word: str) -> str:
+    """A capability's full name: net_admin is CAP_NET_ADMIN."""
+    word = word.strip().upper()
+    return word if word in ("ALL", "RESET") or word.startswith("CAP_") else f"CAP_{word}"
+
+
+def capabilities(add: list[str], drop: list[str]) -> tuple[list[str], list[str]]:
+    """What to add and to drop, sorted; ALL stands for every other, and adding wins over dropping."""
+    adds = {capability(word) for word in add}
+    drops = {capability(word) for word in drop}
+    if "ALL" in adds:
+        adds = {"ALL"}
+    if "ALL" in drops:
+        drops = {"ALL"}
+    return sorted(adds), sorted(drops - (adds if "ALL" not in drops else set()))
