@@ -1,0 +1,93 @@
+"""State shared while loading: variables, warnings, bounded file reads and the limits on total work."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from swarmpy.compose.errors import ComposeError, message
+
+MAX_FILE_BYTES = 2 * 1024 * 1024
+MAX_VALUES = 200_000
+MAX_TEXT = 16 * 1024 * 1024
+"""MAX_VALUES and MAX_TEXT count all files of one load, after aliases, `extends` and variables expand."""
+
+
+def read_bytes(path: str, where: str, limit: int) -> bytes:
+    """Read at most `limit` + 1 bytes of a file, so that the caller can tell that it is too large."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(limit + 1)
+    except (OSError, ValueError) as error:
+        reason = getattr(error, "strerror", None) or "invalid file name"
+        raise ComposeError(where, f"cannot read {path}: {reason}; check the path") from None
+
+
+@dataclass
+class Budget:
+    """Counts values and characters, to refuse input that expands without bound."""
+
+    values: int = 0
+    text: int = 0
+
+    def spend(self, where: str, values: int, text: int = 0) -> None:
+        """Count more input. Raises ComposeError past a limit."""
+        self.values += values
+        self.text += text
+        if self.values > MAX_VALUES or self.text > MAX_TEXT:
+            limit = f"{MAX_VALUES:,} values" if self.values > MAX_VALUES else f"{MAX_TEXT >> 20} MiB of text"
+            raise ComposeError(
+                where,
+                f"the stack expands to more than {limit}; use fewer aliases, includes or variables, "
+                "or split the stack",
+            )
+
+
+@dataclass
+class Context:
+    """What is needed to read one file. Copies for other files share the warnings and the budget."""
+
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    directory: str = "/"
+    interpolate: bool = True
+    warnings: dict[str, None] = field(default_factory=dict)
+    """An ordered set: a line that is used through several aliases is reported once."""
+    unresolved: list[str] = field(default_factory=list)
+    """Locations of values that were left unparsed because interpolation is off."""
+    budget: Budget = field(default_factory=Budget)
+
+    def warn(self, where: str, text: str) -> None:
+        """Record a warning."""
+        self.warnings[message(where, text)] = None
+
+    def path(self, text: str) -> str:
+        """Make a path absolute, relative to the project directory. A leading `~` is $HOME."""
+        if text.startswith("~") and "HOME" in self.variables:
+            text = self.variables["HOME"] + text[1:]
+        if text.startswith("/") or (text.startswith("$") and not self.interpolate):
+            return text
+        return os.path.normpath(os.path.join(self.directory, text))
+
+    def read(self, path: str, where: str) -> str:
+        """Read a UTF-8 file, or standard input for "-". A byte order mark and CRLF are normalised."""
+        name = display_name(path)
+        if path == "-":
+            data = sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
+        else:
+            data = read_bytes(path, where, MAX_FILE_BYTES)
+        if len(data) > MAX_FILE_BYTES:
+            raise ComposeError(f"{name}:1", f"the file is larger than {MAX_FILE_BYTES >> 20} MiB; split it")
+        self.budget.spend(where or f"{name}:1", 20, len(data))
+        try:
+            text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8")
+        except UnicodeDecodeError as error:
+            line = data.count(b"\n", 0, error.start) + 1
+            raise ComposeError(f"{name}:{line}", "the file is not valid UTF-8; save it as UTF-8") from None
+        return text.removeprefix("\ufeff").replace("\r\n", "\n")
+
+
+def display_name(path: str) -> str:
+    """A file's name in messages: relative to the working directory if it is below it."""
+    return "<stdin>" if path == "-" else path.removeprefix(os.getcwd().rstrip("/") + "/")

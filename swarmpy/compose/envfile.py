@@ -1,0 +1,105 @@
+"""Two readers for env files: Docker's literal `KEY=VALUE` lines, and Compose's dotenv syntax.
+
+Messages name lines and variables but never show values.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import ChainMap
+from contextlib import suppress
+from dataclasses import replace
+
+from swarmpy.compose.context import Context
+from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.interpolation import interpolate
+
+_KEY = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[ \t]*(?:([=:])[ \t]*|(?=\n)|\Z)")
+_QUOTED = re.compile(r""""((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)'""", re.DOTALL)
+_BLANK = re.compile(r"(?:\s+|#[^\n]*)*+")
+_REST = re.compile(r"[^\n]*")
+_ESCAPES = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
+
+
+def read_dotenv(text: str, name: str, context: Context) -> dict[str, str]:
+    """Read as Compose does: quotes, escapes, comments, `export`, multi-line values and variables."""
+    result: dict[str, str] = {}
+    scope = replace(context, variables=ChainMap(context.variables, result))  # type: ignore[arg-type]  # read only
+    position, counted, line = 0, 0, 1
+    while (position := _end(_BLANK, text, position)) < len(text):
+        line += text.count("\n", counted, position)
+        counted, where = position, f"{name}:{line}"
+        context.budget.spend(where, 1)
+        key = _KEY.match(text, position)
+        if key is None:
+            raise ComposeError(where, "invalid line in an env file; write NAME=VALUE, with no spaces in NAME")
+        position = key.end()
+        if key[2]:
+            result[key[1]], position = _value(text, position, where, scope)
+        elif key[1] in context.variables:
+            result[key[1]] = context.variables[key[1]]
+    return result
+
+
+def _end(pattern: re.Pattern[str], text: str, position: int) -> int:
+    match = pattern.match(text, position)
+    return match.end() if match else position
+
+
+def _value(text: str, position: int, where: str, context: Context) -> tuple[str, int]:
+    """The value that starts at `position`, and the position after it."""
+    if not text.startswith(("'", '"'), position):
+        end = _end(_REST, text, position)
+        return interpolate(text[position:end].partition(" #")[0].rstrip(), where, context), end
+    match = _QUOTED.match(text, position)
+    if match is None:
+        raise ComposeError(where, "a quoted value is not closed; add the closing quote")
+    if match[1] is None:
+        return match[2].replace("\\'", "'"), match.end()
+    value = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[0]), match[1])
+    return interpolate(value, where, context), match.end()
+
+
+def read_literal(text: str, name: str, context: Context) -> dict[str, tuple[str, int]] | int:
+    """Read as Docker does. Returns each variable's value and line, or the first line Docker rejects."""
+    result: dict[str, tuple[str, int]] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        key, equals, value = line.lstrip().partition("=")
+        if key.startswith("#") or not (key or equals):
+            continue
+        if not key or " " in key or "\t" in key:
+            return number
+        context.budget.spend(f"{name}:{number}", 1)
+        if equals:
+            result[key] = value, number
+        elif key in context.variables:
+            result[key] = context.variables[key], number
+    return result
+
+
+def read_env_file(text: str, name: str, syntax: str, context: Context) -> dict[str, str]:
+    """Read a service's `env_file`. `syntax` is `compose`, `raw`, or `auto` for the short form."""
+    if syntax == "compose":
+        return read_dotenv(text, name, context)
+    literal = read_literal(text, name, context)
+    if isinstance(literal, int):
+        if syntax == "raw":
+            raise ComposeError(f"{name}:{literal}", "invalid variable name; write NAME=VALUE without spaces")
+        return read_dotenv(text, name, context)
+    if syntax == "auto":
+        _warn_of_differences(literal, name, context)
+    return {key: value for key, (value, _) in literal.items()}
+
+
+def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context: Context) -> None:
+    quiet = replace(context, warnings={})
+    for key, (value, line) in literal.items():
+        other = None
+        with suppress(ComposeError):
+            other = _value(value.lstrip(" \t"), 0, name, quiet)[0]
+        if other != value:
+            context.warn(
+                f"{name}:{line}",
+                f"the value of {quote(key)} is taken literally, as `docker stack deploy` does; Compose treats "
+                "its quotes, comment, spaces or `$` differently, as does `env_file: [{path: FILE}]`",
+            )

@@ -1,0 +1,54 @@
+"""The loaded project: the merged, normalised Compose model, and its serialisation as YAML."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import yaml
+
+from swarmpy.compose.merge import KINDS
+from swarmpy.compose.readers import Section
+from swarmpy.compose.schema import Variable
+
+
+class _Dumper(yaml.SafeDumper):
+    """Quotes strings that this loader or Docker's would read as numbers, such as `1e3` and `089`."""
+
+    def represent_text(self, text: str) -> yaml.ScalarNode:
+        """Choose the style of one string."""
+        style = '"' if text[:1] in "+-.0123456789" or not text.isprintable() else None
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+
+
+@dataclass
+class Project:
+    """The result of `load`. Profiles, `include`, `extends` and env files are already applied."""
+
+    model: Section = field(repr=False)
+    warnings: list[str]
+    interpolated: bool = True
+    unresolved: list[str] = field(default_factory=list)
+    """Locations of values that were left unparsed because interpolation was off."""
+
+    @property
+    def name(self) -> str:
+        """The top-level `name`, or an empty string."""
+        return str(self.model.get("name", ""))
+
+    def dump(self) -> str:
+        """YAML that loads to the same specs. Secrets appear as their source, never as their value."""
+        document = {key: self._plain(self.model[key]) for key in ("name", *KINDS) if self.model.get(key)}
+        return yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=2**30)
+
+    def _plain(self, value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: self._plain(value[key]) for key in sorted(value)}
+        if isinstance(value, list):
+            return [self._plain(item) for item in value]
+        if isinstance(value, Variable):
+            value = value.name
+        return value.replace("$", "$$") if isinstance(value, str) and self.interpolated else value

@@ -1,0 +1,344 @@
+"""The Compose schema as a table of readers: every key is normalised, ignored with a warning, or refused.
+
+The result uses long forms and absolute paths only, and is itself a valid Compose file.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarmpy.compose import shortforms
+from swarmpy.compose.context import Context
+from swarmpy.compose.document import Node
+from swarmpy.compose.errors import ComposeError
+from swarmpy.compose.readers import (
+    Reader,
+    Section,
+    boolean,
+    choice,
+    cpus,
+    duration,
+    ignored,
+    integer,
+    named,
+    pairs,
+    parsed,
+    ratio,
+    record,
+    refused,
+    sequence,
+    short_or_long,
+    shorthand,
+    size,
+    string,
+)
+from swarmpy.model import grammar
+
+_UNSUPPORTED = "Swarm services do not support it"
+_strings = sequence(string)
+_one_or_more = sequence(string, single=True)
+_count = integer()
+_limit = integer(-1)
+
+
+@dataclass(frozen=True)
+class Variable:
+    """The `environment` source of a secret or config. Only its name is ever printed."""
+
+    name: str
+    value: str | None = field(repr=False)
+
+
+def _variable(node: Node, path: str, context: Context) -> Variable:
+    name = string(node, path, context)
+    return Variable(name, context.variables.get(name))
+
+
+def _path(node: Node, path: str, context: Context) -> str:
+    return context.path(string(node, path, context))
+
+
+def _restart_text(text: str) -> str:
+    if not re.fullmatch(r"|no|false|always|unless-stopped|on-failure(?::[0-9]{1,9})?", text):
+        raise ValueError(text)
+    return text
+
+
+def _restart(node: Node, path: str, context: Context) -> Any:
+    value = parsed(_restart_text, "use no, always, unless-stopped or on-failure[:N]")(node, path, context)
+    if value in ("", "no", "false"):
+        context.warn(node.where, f"{path} is ignored: set deploy.restart_policy.condition to none instead")
+    else:
+        context.warn(node.where, f"{path} applies only if deploy.restart_policy is not set; use that instead")
+    return value
+
+
+_long_port = record(
+    {
+        "target": integer(1, 65535),
+        "published": parsed(shortforms.port_range, "use a port up to 65535, or a range such as 8000-8010"),
+        "protocol": choice("tcp", "udp", "sctp", fold=True),
+        "mode": choice("ingress", "host"),
+        "host_ip": parsed(lambda text: text and grammar.host_address(text), "use an IP address"),
+        **ignored("name app_protocol", "it only describes the port"),
+    },
+    "target",
+)
+
+
+def _port(node: Node, path: str, context: Context) -> list[Any]:
+    if isinstance(node.value, dict):
+        ports = [_long_port(node, path, context)]
+        if isinstance(published := ports[0].get("published"), range):
+            ports = [Section(node.where, **{**ports[0], "published": number}) for number in published]
+    else:
+        ports = shortforms.port(node, path, context)
+    context.budget.spend(node.where, len(ports))
+    for port in ports:
+        if isinstance(port, Section) and port.get("host_ip") in ("0.0.0.0", "::"):  # noqa: S104 - not a bind
+            del port["host_ip"]
+    return ports
+
+
+def _ports(node: Node, path: str, context: Context) -> list[Any]:
+    return [port for ports in sequence(_port)(node, path, context) for port in ports]
+
+
+_long_mount = record(
+    {
+        "type": choice("volume", "bind", "tmpfs", "npipe", "cluster", "image"),
+        "source": string,
+        "target": string,
+        "read_only": boolean,
+        "consistency": string,
+        "bind": record(
+            {
+                "propagation": choice(*shortforms.PROPAGATIONS),
+                **ignored("create_host_path", "the path must exist on the node"),
+                **ignored("selinux recursive", "use `swarmpy service create --mount` for such options"),
+            }
+        ),
+        "volume": record(
+            {"nocopy": boolean, "subpath": string, **ignored("labels", "set them on the top-level volume")}
+        ),
+        "tmpfs": record({"size": size, "mode": shortforms.file_mode}),
+        "image": record({"subpath": string}),
+    },
+    "target",
+)
+
+
+def _mount(node: Node, path: str, context: Context) -> Any:
+    mount = short_or_long(shortforms.volume, _long_mount)(node, path, context)
+    if isinstance(mount, Section) and mount.get("type") == "bind" and mount.get("source"):
+        mount["source"] = context.path(mount["source"])
+    return mount
+
+
+_attachment = record(
+    {
+        "aliases": _strings,
+        "driver_opts": pairs(),
+        **ignored("ipv4_address ipv6_address link_local_ips mac_address", "the cluster assigns addresses"),
+        **ignored("priority gw_priority interface_name", _UNSUPPORTED),
+    }
+)
+
+
+def _attachments(node: Node, path: str, context: Context) -> Any:
+    if isinstance(node.value, list):
+        names = {string(item, path, context): Node(None, item.where) for item in node.value}
+        node = Node(names, node.where)
+    return named(_attachment)(node, path, context)
+
+
+def _short_env_file(node: Node, path: str, context: Context) -> Section:
+    return Section(node.where, path=_path(node, path, context), format="auto")
+
+
+def _ulimit(node: Node, path: str, context: Context) -> Any:
+    if not isinstance(node.value, dict):
+        node = Node({"soft": node, "hard": node}, node.where)
+    return record({"soft": _limit, "hard": _limit}, "soft", "hard")(node, path, context)
+
+
+_file_reference = shorthand(
+    "source",
+    record(
+        {"source": string, "target": string, "uid": string, "gid": string, "mode": shortforms.file_mode},
+        "source",
+    ),
+)
+_rollout = record(
+    {
+        "parallelism": _count,
+        "delay": duration,
+        "failure_action": choice("pause", "continue", "rollback"),
+        "monitor": duration,
+        "max_failure_ratio": ratio,
+        "order": choice("stop-first", "start-first"),
+    }
+)
+_generic_resource = record(
+    {"discrete_resource_spec": record({"kind": string, "value": _count}, "kind", "value")},
+    "discrete_resource_spec",
+)
+_reservations = record(
+    {
+        "cpus": cpus,
+        "memory": size,
+        "generic_resources": sequence(_generic_resource),
+        **ignored("devices", "use generic_resources"),
+    }
+)
+_deploy = record(
+    {
+        "mode": choice("replicated", "global", "replicated-job", "global-job"),
+        "replicas": _count,
+        "labels": pairs(),
+        "endpoint_mode": choice("vip", "dnsrr", fold=True),
+        "update_config": _rollout,
+        "rollback_config": _rollout,
+        "resources": record(
+            {"limits": record({"cpus": cpus, "memory": size, "pids": _limit}), "reservations": _reservations}
+        ),
+        "restart_policy": record(
+            {
+                "condition": choice("none", "on-failure", "any"),
+                "delay": duration,
+                "max_attempts": _count,
+                "window": duration,
+            }
+        ),
+        "placement": record(
+            {
+                "constraints": _strings,
+                "preferences": sequence(record({"spread": string}, "spread")),
+                "max_replicas_per_node": _count,
+            }
+        ),
+    }
+)
+_healthcheck = record(
+    {
+        "test": shortforms.health_test,
+        "disable": boolean,
+        "retries": _count,
+        **dict.fromkeys(("interval", "timeout", "start_period", "start_interval"), duration),
+    }
+)
+_env_file = record({"path": _path, "required": boolean, "format": choice("raw")}, "path")
+
+SERVICE_FIELDS: dict[str, Reader] = {
+    **dict.fromkeys(("image", "hostname", "user", "working_dir", "stop_signal", "isolation"), string),
+    **dict.fromkeys(("init", "read_only", "stdin_open", "tty"), boolean),
+    **dict.fromkeys(("cap_add", "cap_drop", "profiles"), _strings),
+    **dict.fromkeys(("dns", "dns_search"), _one_or_more),
+    **dict.fromkeys(("mem_limit", "mem_reservation", "shm_size"), size),
+    **dict.fromkeys(("command", "entrypoint"), shortforms.command),
+    **dict.fromkeys(("labels", "sysctls"), pairs()),
+    **dict.fromkeys(("secrets", "configs"), sequence(_file_reference)),
+    "cpus": cpus,
+    "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
+    "deploy": _deploy,
+    "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
+    "environment": pairs(None),
+    "extends": shorthand("service", record({"service": string, "file": _path}, "service")),
+    "extra_hosts": shortforms.extra_hosts,
+    "healthcheck": _healthcheck,
+    "logging": record({"driver": string, "options": pairs()}),
+    "networks": _attachments,
+    "oom_score_adj": integer(-1000, 1000),
+    "pids_limit": _limit,
+    "ports": _ports,
+    "restart": _restart,
+    "stop_grace_period": duration,
+    "ulimits": named(_ulimit),
+    "volumes": sequence(_mount),
+    **ignored("build", "build and push the image before deploying"),
+    **ignored("container_name", "containers are named after their tasks"),
+    **ignored("depends_on", "start order is not enforced; a task that fails is restarted"),
+    **ignored("expose links external_links", "services on one network reach each other by name on all ports"),
+    **ignored("network_mode", "use `networks`; for the host network, an external network named host"),
+    **ignored("privileged", "use cap_add"),
+    **ignored("scale", "use deploy.replicas"),
+    **ignored("tmpfs", "use `volumes` with `type: tmpfs`"),
+    **ignored("label_file", "use `labels`"),
+    **ignored("cpu_count cpu_percent cpu_period cpu_quota cpu_shares", "use deploy.resources"),
+    **ignored(
+        "annotations attach blkio_config cgroup cgroup_parent cgroupns_mode cpu_rt_period cpu_rt_runtime "
+        "cpuset develop device_cgroup_rules devices dns_opt domainname gpus group_add ipc mac_address "
+        "mem_swappiness memswap_limit models oom_kill_disable pid platform post_start pre_start pre_stop "
+        "provider pull_policy pull_refresh_after runtime security_opt storage_opt use_api_socket userns_mode "
+        "uts volume_driver volumes_from",
+        _UNSUPPORTED,
+    ),
+}
+service = record(SERVICE_FIELDS)
+
+_COMMON: dict[str, Reader] = {
+    "name": string,
+    "labels": pairs(),
+    "external": short_or_long(boolean, record({"name": string})),
+}
+_DRIVER: dict[str, Reader] = {"driver": string, "driver_opts": pairs()}
+_pool = record({"subnet": string, **ignored("gateway ip_range aux_addresses", "only `subnet` is used")})
+_network = record(
+    {
+        **_COMMON,
+        **_DRIVER,
+        "internal": boolean,
+        "attachable": boolean,
+        "ipam": record({"driver": string, "config": sequence(_pool), **ignored("options", _UNSUPPORTED)}),
+        **ignored("enable_ipv4 enable_ipv6", "create the network first and declare it external"),
+    }
+)
+_volume = record({**_COMMON, **_DRIVER, **ignored("spec", "cluster volumes are not supported")})
+_FILE_OBJECT: dict[str, Reader] = {
+    **_COMMON,
+    "file": _path,
+    "environment": _variable,
+    "template_driver": choice("golang"),
+}
+_secret = record(
+    {
+        **_FILE_OBJECT,
+        **refused("driver", "swarmpy has no secret plugins; use `file` or `environment`"),
+        **ignored("driver_opts", "swarmpy has no secret plugins"),
+    }
+)
+_include = record(
+    {
+        "path": sequence(_path, single=True),
+        "env_file": sequence(_path, single=True),
+        "project_directory": _path,
+    },
+    "path",
+)
+
+
+def _services(node: Node, path: str, context: Context) -> Any:
+    services = named(service)(node, path, context)
+    for name in services:
+        if not re.fullmatch(r"[a-zA-Z0-9._-]+", name):
+            raise ComposeError(
+                services.at(name), "invalid service name; use letters, digits, `.`, `_` and `-`"
+            )
+    return services
+
+
+compose_file = record(
+    {
+        "version": lambda *_: None,
+        "name": string,
+        "include": sequence(shorthand("path", _include)),
+        "services": _services,
+        "networks": named(_network),
+        "volumes": named(_volume),
+        "secrets": named(_secret),
+        "configs": named(record({**_FILE_OBJECT, "content": string})),
+        **ignored("models", _UNSUPPORTED),
+    }
+)

@@ -1,0 +1,294 @@
+"""Conversion of one normalised Compose service to the ServiceSpec that docker CLI 28 sends."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.readers import Section
+from swarmpy.compose.scope import IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
+from swarmpy.model import durations, grammar
+
+Json = dict[str, Any]
+_PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
+
+
+def service_spec(name: str, service: Section, scope: Scope) -> Json:
+    """The spec of a service. Networks, secrets and configs are referred to by name."""
+    deploy = service.get("deploy", Section(service.where))
+    placement = deploy.get("placement", {})
+    logging = service.get("logging")
+    task = omit_none(
+        ContainerSpec=_container(service, scope),
+        Resources=_resources(service, deploy.get("resources", {})),
+        RestartPolicy=_restart_policy(service.get("restart", ""), deploy.get("restart_policy")),
+        Placement=omit_empty(
+            Constraints=list(placement.get("constraints", ())),
+            Preferences=[
+                {"Spread": {"SpreadDescriptor": one["spread"]}} for one in placement.get("preferences", ())
+            ],
+            MaxReplicas=placement.get("max_replicas_per_node"),
+        ),
+        Networks=_attachments(name, service, scope),
+        LogDriver=None if logging is None else _driver(logging.get("driver"), logging.get("options")),
+        ForceUpdate=0,
+    )
+    return omit_none(
+        Name=f"{scope.namespace}_{name}",
+        Labels=scope.labels(deploy) | {IMAGE_LABEL: service["image"]},
+        TaskTemplate=task,
+        Mode=_mode(deploy),
+        UpdateConfig=_rollout(deploy.get("update_config")),
+        RollbackConfig=_rollout(deploy.get("rollback_config")),
+        EndpointSpec=omit_empty(Mode=deploy.get("endpoint_mode"), Ports=_ports(service)),
+    )
+
+
+def service_networks(service: Section) -> Section:
+    """The networks that a service joins, by their key in the file."""
+    return service.get("networks") or Section(service.where, default=Section(service.where))
+
+
+def _driver(name: str | None, options: Json | None) -> Json:
+    return omit_empty(Name=name, Options=dict(options or {}))
+
+
+def _nanoseconds(text: str | None) -> int | None:
+    return None if text is None else durations.duration(text)
+
+
+def _container(service: Section, scope: Scope) -> Json:
+    add, drop = grammar.capabilities(service.get("cap_add", []), service.get("cap_drop", []))
+    environment = service.get("environment", {})
+    hosts = (entry.partition(":") for entry in service.get("extra_hosts", ()))
+    return omit_empty(
+        Image=service["image"],
+        Labels=scope.labels(service),
+        Command=list(service.get("entrypoint", ())),
+        Args=list(service.get("command", ())),
+        Hostname=service.get("hostname"),
+        Env=sorted(key if value is None else f"{key}={value}" for key, value in environment.items()),
+        Dir=service.get("working_dir"),
+        User=service.get("user"),
+        Privileges={
+            "CredentialSpec": _credentials(service),
+            "SELinuxContext": None,
+            "NoNewPrivileges": False,
+        },
+        StopSignal=service.get("stop_signal"),
+        TTY=service.get("tty"),
+        OpenStdin=service.get("stdin_open"),
+        ReadOnly=service.get("read_only"),
+        Mounts=_mounts(service, scope),
+        Hosts=[f"{address} {host}" for host, _, address in hosts],
+        DNSConfig=omit_empty(
+            Nameservers=list(service.get("dns", ())), Search=list(service.get("dns_search", ()))
+        ),
+        Secrets=_references(service, "secrets", "SecretName", scope),
+        Configs=_references(service, "configs", "ConfigName", scope),
+        Isolation=service.get("isolation"),
+        Sysctls=dict(service.get("sysctls", {})),
+        CapabilityAdd=add,
+        CapabilityDrop=drop,
+        Ulimits=[
+            {"Name": name, "Hard": limit["hard"], "Soft": limit["soft"]}
+            for name, limit in sorted(service.get("ulimits", {}).items())
+        ],
+        OomScoreAdj=service.get("oom_score_adj"),
+    ) | omit_none(
+        Init=service.get("init"),
+        StopGracePeriod=_nanoseconds(service.get("stop_grace_period")),
+        Healthcheck=_healthcheck(service.get("healthcheck")),
+    )
+
+
+def _credentials(service: Section) -> Json | None:
+    spec = service.get("credential_spec", {})
+    if spec.get("file") and spec.get("registry"):
+        raise ComposeError(spec.where, "credential_spec has both `file` and `registry`; keep one")
+    if not any(spec.values()):
+        return None
+    return {"Config": "", "File": spec.get("file", ""), "Registry": spec.get("registry", "")}
+
+
+def _healthcheck(check: Section | None) -> Json | None:
+    if check is None:
+        return None
+    if check.get("disable"):
+        if check.get("test"):
+            raise ComposeError(check.at("disable"), "healthcheck has both `test` and `disable`; keep one")
+        return {"Test": ["NONE"]}
+    return omit_empty(
+        Test=list(check.get("test", ())),
+        Interval=_nanoseconds(check.get("interval")),
+        Timeout=_nanoseconds(check.get("timeout")),
+        StartPeriod=_nanoseconds(check.get("start_period")),
+        StartInterval=_nanoseconds(check.get("start_interval")),
+        Retries=check.get("retries"),
+    )
+
+
+def _mounts(service: Section, scope: Scope) -> list[Json]:
+    mounts = [_mount(mount, scope) for mount in service.get("volumes", ())]
+    if service.get("shm_size"):
+        target = "/dev/shm"  # noqa: S108 - a path in the container
+        # Files written for Swarm often have both `shm_size` and their own mount there. The mount wins.
+        if not any(mount["Target"].rstrip("/") == target for mount in mounts):
+            options = {"SizeBytes": service["shm_size"], "Mode": 0o1777}
+            mounts.append({"Type": "tmpfs", "Target": target, "TmpfsOptions": options})
+    return mounts
+
+
+def _mount(mount: Section, scope: Scope) -> Json:
+    kind, source = mount.get("type") or "volume", mount.get("source")
+    for options in ("bind", "volume", "tmpfs", "image"):
+        if options in mount and options != kind:
+            raise ComposeError(mount.where, f"{options} options do not apply to a {kind} mount; remove them")
+    if kind == "tmpfs" and source:
+        raise ComposeError(mount.where, "a tmpfs mount cannot have a `source`; remove it")
+    if kind not in ("volume", "tmpfs") and not source:
+        raise ComposeError(mount.where, f"a {kind} mount needs a `source`; add it")
+    result = omit_empty(
+        Type=kind,
+        Source=source,
+        Target=mount["target"],
+        ReadOnly=mount.get("read_only"),
+        Consistency=mount.get("consistency"),
+    )
+    options = mount.get(kind, {})
+    if kind == "volume" and source:
+        volume = scope.definition("volumes", source, mount.where)
+        result["Source"] = scope.name(source, volume)
+        result["VolumeOptions"] = omit_empty(NoCopy=options.get("nocopy"), Subpath=options.get("subpath"))
+        if not is_external(volume):
+            driver = _driver(volume.get("driver"), volume.get("driver_opts"))
+            result["VolumeOptions"] |= omit_empty(Labels=scope.labels(volume), DriverConfig=driver)
+    elif kind in mount and kind != "volume":
+        result[f"{kind.capitalize()}Options"] = omit_empty(
+            Propagation=options.get("propagation"),
+            SizeBytes=options.get("size"),
+            Mode=options.get("mode"),
+            Subpath=options.get("subpath"),
+        )
+    return result
+
+
+def _references(service: Section, kind: str, name_field: str, scope: Scope) -> list[Json]:
+    """The service's references to secrets or configs, sorted by name."""
+    by_target: dict[str, Json] = {}
+    for reference in service.get(kind, ()):
+        source = reference["source"]
+        target = reference.get("target") or source
+        if target in by_target:
+            raise ComposeError(reference.where, f"two {kind} have the target {quote(target)}; change one")
+        by_target[target] = {
+            "File": {
+                "Name": target,
+                "UID": reference.get("uid") or "0",
+                "GID": reference.get("gid") or "0",
+                "Mode": reference.get("mode", 0o444),
+            },
+            name_field: scope.name(source, scope.definition(kind, source, reference.where)),
+        }
+    return sorted(by_target.values(), key=lambda one: one[name_field])
+
+
+def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
+    result = []
+    for key, attachment in service_networks(service).items():
+        target = scope.name(key, scope.definition("networks", key, attachment.where))
+        aliases = [*attachment.get("aliases", ()), *([] if target in _PREDEFINED_NETWORKS else [name])]
+        result.append(
+            omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))
+        )
+    return sorted(result, key=lambda one: one.get("Target", ""))
+
+
+def _ports(service: Section) -> list[Json]:
+    return [
+        omit_empty(
+            Protocol=port.get("protocol"),
+            TargetPort=port["target"],
+            PublishedPort=port.get("published"),
+            PublishMode=port.get("mode"),
+            HostIP=port.get("host_ip"),
+        )
+        for port in sorted(service.get("ports", ()), key=lambda port: port.get("published", 0))
+    ]
+
+
+def _resources(service: Section, resources: Json) -> Json:
+    """`deploy.resources`, completed by the service-level keys that mean the same."""
+
+    def amount(section: str, key: str, shortcut: str = "") -> int:
+        values = {resources.get(section, {}).get(key), service.get(shortcut)} - {None, ""}
+        amounts = {grammar.nano_cpus(value) if key == "cpus" else max(value, 0) for value in values}
+        if len(amounts) > 1:
+            raise ComposeError(
+                service.at(shortcut), f"{shortcut} and deploy.resources.{section}.{key} differ; keep one"
+            )
+        return max(amounts, default=0)
+
+    generic = (
+        one["discrete_resource_spec"]
+        for one in resources.get("reservations", {}).get("generic_resources", ())
+    )
+    limits = omit_empty(
+        NanoCPUs=amount("limits", "cpus", "cpus"),
+        MemoryBytes=amount("limits", "memory", "mem_limit"),
+        Pids=amount("limits", "pids", "pids_limit"),
+    )
+    reservations = omit_empty(
+        NanoCPUs=amount("reservations", "cpus"),
+        MemoryBytes=amount("reservations", "memory", "mem_reservation"),
+        GenericResources=[
+            {"DiscreteResourceSpec": omit_empty(Kind=one["kind"], Value=one["value"])} for one in generic
+        ],
+    )
+    return omit_none(
+        Limits=limits if limits or "limits" in resources else None,
+        Reservations=reservations if reservations or "reservations" in resources else None,
+    )
+
+
+def _restart_policy(restart: str, policy: Section | None) -> Json | None:
+    if policy is not None:
+        return omit_none(
+            Condition=policy.get("condition") or None,
+            Delay=_nanoseconds(policy.get("delay")),
+            MaxAttempts=policy.get("max_attempts"),
+            Window=_nanoseconds(policy.get("window")),
+        )
+    condition, _, attempts = restart.partition(":")
+    if condition == "on-failure":
+        return {"Condition": condition, "MaxAttempts": int(attempts or 0)}
+    return {"Condition": "any"} if condition in ("always", "unless-stopped") else None
+
+
+def _rollout(config: Section | None) -> Json | None:
+    if config is None:
+        return None
+    return {
+        "Parallelism": config.get("parallelism", 1),
+        **omit_empty(
+            Delay=_nanoseconds(config.get("delay")),
+            FailureAction=config.get("failure_action"),
+            Monitor=_nanoseconds(config.get("monitor")),
+        ),
+        "MaxFailureRatio": config.get("max_failure_ratio", 0),
+        "Order": config.get("order", ""),
+    }
+
+
+def _mode(deploy: Section) -> Json:
+    mode, replicas = deploy.get("mode") or "replicated", deploy.get("replicas")
+    if mode == "replicated":
+        return {"Replicated": omit_none(Replicas=replicas)}
+    if mode == "replicated-job":
+        return {"ReplicatedJob": omit_none(MaxConcurrent=replicas, TotalCompletions=replicas)}
+    if replicas is not None:
+        raise ComposeError(
+            deploy.at("replicas"),
+            f"`replicas` cannot be used with mode {mode}, which runs one task per node; remove it",
+        )
+    return {"Global" if mode == "global" else "GlobalJob": {}}

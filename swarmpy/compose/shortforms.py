@@ -1,0 +1,140 @@
+"""Parsers for the short forms of Compose values: ports, volumes, commands, hosts and file modes."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from swarmpy.compose import readers
+from swarmpy.compose.context import Context
+from swarmpy.compose.document import Node
+from swarmpy.compose.errors import ComposeError, quote
+from swarmpy.compose.readers import Section, is_unresolved, string
+from swarmpy.model import grammar
+from swarmpy.model.limits import MAX_PORTS
+
+PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
+_PORT_KEYS = {"TargetPort": "target", "PublishedPort": "published", "Protocol": "protocol",
+              "PublishMode": "mode", "HostIP": "host_ip"}  # fmt: skip
+_WORD_PART = re.compile(r"""([^ \t\r\n'"\\]+)|\\(.)|'([^']*)'|"((?:[^"\\]|\\.)*+)\"""", re.DOTALL)
+_SEPARATOR = re.compile(r"(?:[ \t\r\n]+|#[^\n]*)*+")
+_strings = readers.sequence(string)
+
+
+def port(node: Node, path: str, context: Context) -> list[Any]:
+    """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per port."""
+    text = string(node, path, context)
+    if is_unresolved(text, node, context):
+        return [text]
+    try:
+        ports = grammar.short_port(text)
+    except ValueError as error:
+        raise ComposeError(
+            node.where, f"{path}: {str(error)[:200]}; write [[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]"
+        ) from None
+    ports.sort(key=lambda one: f"{one['TargetPort']}/")  # Docker orders a range as text
+    return [Section(node.where, **{_PORT_KEYS[key]: value for key, value in one.items()}) for one in ports]
+
+
+def port_range(text: str) -> range:
+    """The long form's `published`: a port, a range, or empty."""
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text or "0")
+    ports = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
+    if not 0 < len(ports) <= MAX_PORTS or ports[-1] > 65535:
+        raise ValueError(text)
+    return ports
+
+
+def volume(node: Node, path: str, context: Context) -> Section | str:
+    """`[SOURCE:]TARGET[:OPTIONS]` as a long-form mount."""
+    text = string(node, path, context)
+    if is_unresolved(text, node, context):
+        return text
+    parts = text.split(":")
+    if len(parts) > 3 or not all(parts):
+        raise ComposeError(
+            node.where, f"invalid mount {quote(text)} in {path}; write [SOURCE:]TARGET[:OPTIONS]"
+        )
+    if len(parts) == 1:
+        return Section(node.where, type="volume", target=text)
+    kind = "bind" if text[0] in "./~" else "volume"
+    result = Section(node.where, type=kind, source=parts[0], target=parts[1])
+    for option in parts[2].split(",") if len(parts) == 3 else ():
+        if option in ("ro", "rw"):
+            result["read_only"] = option == "ro"
+        elif option == "nocopy":
+            result["volume"] = Section(node.where, nocopy=True)
+        elif option in PROPAGATIONS:
+            result["bind"] = Section(node.where, propagation=option)
+        else:
+            context.warn(node.where, f"mount option {quote(option)} is ignored: services do not support it")
+    return result
+
+
+def split_words(text: str) -> list[str]:
+    """Split a command line as Docker does. Unlike in `shlex`, `#` starts a comment only before a word."""
+    words: list[str] = []
+    position = 0
+    while (gap := _SEPARATOR.match(text, position)) and (position := gap.end()) < len(text):
+        parts = []
+        while match := _WORD_PART.match(text, position):
+            part = match[match.lastindex or 0]
+            parts.append(re.sub(r"(?s)\\(.)", r"\1", part) if match.lastindex == 4 else part)
+            position = match.end()
+        if text[position : position + 1] not in " \t\r\n":
+            raise ValueError("a quote or backslash is not closed")
+        words.append("".join(parts))
+    return words
+
+
+def command(node: Node, path: str, context: Context) -> list[str] | str:
+    """A list of arguments, or a string that is split into one."""
+    if isinstance(node.value, list):
+        return list(_strings(node, path, context))
+    text = string(node, path, context)
+    try:
+        return text if is_unresolved(text, node, context) else split_words(text)
+    except ValueError as error:
+        raise ComposeError(node.where, f"{path}: {error}; close it, or write the command as a list") from None
+
+
+def health_test(node: Node, path: str, context: Context) -> list[str]:
+    """A health check's command. A string is run by the shell."""
+    if isinstance(node.value, list):
+        return list(_strings(node, path, context))
+    return ["CMD-SHELL", string(node, path, context)]
+
+
+def extra_hosts(node: Node, path: str, context: Context) -> list[str]:
+    """A list of `HOST:ADDRESS` or `HOST=ADDRESS`, or a mapping, as a list of `HOST:ADDRESS`."""
+    if isinstance(node.value, dict):
+        hosts = readers.named(readers.sequence(string, single=True))(node, path, context)
+        entries = sorted(f"{host}:{address}" for host, addresses in hosts.items() for address in addresses)
+    else:
+        entries = _strings(node, path, context)
+    result = []
+    for entry in entries:
+        host, _, address = entry.partition("=" if "=" in entry else ":")
+        if is_unresolved(entry, node, context):
+            result.append(entry)
+        elif host and address:
+            result.append(f"{host}:{address.removeprefix('[').removesuffix(']')}")
+        else:
+            context.warn(node.where, f"{quote(entry)} in {path} is ignored: write HOST:ADDRESS")
+    return result
+
+
+def file_mode(node: Node, path: str, context: Context) -> int | str:
+    """Permission bits. Text is octal; a YAML number is octal only with a leading `0` or `0o`."""
+    text = string(node, path, context)
+    if is_unresolved(text, node, context):
+        return text
+    if type(node.value) is int and 0 <= node.value < 2**32:
+        if node.value > 7 and not text.startswith("0"):
+            context.warn(node.where, f"{path} is decimal and means 0{node.value:o}; write 0{text} for octal")
+        return node.value
+    if not re.fullmatch(r"(?:0o)?[0-7]{1,5}", text):
+        raise ComposeError(
+            node.where, f"invalid value {quote(text)} for {path}; use an octal mode such as 0440"
+        )
+    return int(text, 8)

@@ -1,0 +1,123 @@
+"""Conversion of a project to the API objects of a stack: networks, secrets, configs and services."""
+
+from __future__ import annotations
+
+import base64
+import os
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarmpy.compose.context import read_bytes
+from swarmpy.compose.errors import ComposeError, message, quote
+from swarmpy.compose.merge import KINDS
+from swarmpy.compose.project import Project
+from swarmpy.compose.readers import Section
+from swarmpy.compose.scope import Scope, is_external, omit_empty
+from swarmpy.compose.service import service_networks, service_spec
+
+MAX_BYTES = {"secret": 511_999, "config": 1_023_999}
+
+
+@dataclass
+class Stack:
+    """Request bodies for the objects of a stack, each list sorted by name. External objects are left out."""
+
+    networks: list[dict[str, Any]] = field(default_factory=list)
+    secrets: list[dict[str, Any]] = field(default_factory=list, repr=False)
+    configs: list[dict[str, Any]] = field(default_factory=list)
+    services: list[dict[str, Any]] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    """The project's warnings, followed by those of the conversion."""
+    locations: dict[str, str] = field(default_factory=dict)
+    """`KIND/NAME` to `FILE:LINE`, for external objects too."""
+
+
+def convert(project: Project, namespace: str) -> Stack:
+    """Build the specs of the stack `namespace`. Reads the files of secrets and configs."""
+    if project.unresolved:
+        raise ComposeError(project.unresolved[0], "this value has a variable; load with interpolation")
+    scope = Scope(project.model, namespace)
+    stack = Stack(warnings=list(project.warnings))
+    networks: dict[str, Section] = {}
+    for name, service in project.model["services"].items():
+        stack.services.append(service_spec(name, service, scope))
+        stack.locations[f"service/{namespace}_{name}"] = service.where
+        for key, attachment in service_networks(service).items():
+            networks.setdefault(key, scope.definition("networks", key, attachment.where))
+    for kind, bodies, definitions in (
+        ("network", stack.networks, networks),
+        ("secret", stack.secrets, project.model.get("secrets", {})),
+        ("config", stack.configs, project.model.get("configs", {})),
+    ):
+        created: dict[str, dict[str, Any]] = {}
+        for key, definition in definitions.items():
+            name = scope.name(key, definition)
+            first = stack.locations.setdefault(f"{kind}/{name}", definition.where)
+            if is_external(definition):
+                continue
+            body = {"Name": name, "Labels": scope.labels(definition)}
+            body |= _network(key, definition, stack) if kind == "network" else _payload(kind, key, definition)
+            if created.setdefault(name, body) != body:
+                raise ComposeError(
+                    definition.where, f"{kind} {quote(name)} is also defined at {first}; rename one"
+                )
+        bodies.extend(body for _, body in sorted(created.items()))
+    stack.services.sort(key=lambda spec: spec["Name"])
+    stack.warnings += _external_warnings(project.model)
+    return stack
+
+
+def _external_warnings(model: Section) -> list[str]:
+    return [
+        message(definition.at(key), f"{kind}.{name}.{key} is ignored: the {kind[:-1]} is external")
+        for kind in KINDS[1:]
+        for name, definition in model.get(kind, {}).items()
+        if is_external(definition)
+        for key in definition
+        if key not in ("name", "external")
+    ]
+
+
+def _network(key: str, network: Section, stack: Stack) -> dict[str, Any]:
+    driver = network.get("driver") or "overlay"
+    if driver == "bridge":
+        driver = "overlay"
+        text = f"network {quote(key)} is created as an overlay: a bridge cannot connect tasks across nodes"
+        stack.warnings.append(message(network.at("driver"), text))
+    ipam = network.get("ipam", {})
+    pools = [{"Subnet": pool["subnet"]} for pool in ipam.get("config", ()) if pool.get("subnet")]
+    return omit_empty(
+        Driver=driver,
+        Options=dict(network.get("driver_opts", {})),
+        Internal=network.get("internal"),
+        Attachable=network.get("attachable"),
+        IPAM=omit_empty(Driver=ipam.get("driver"), Config=pools),
+    )
+
+
+def _payload(kind: str, key: str, definition: Section) -> dict[str, Any]:
+    """The `Data` and `Templating` of a secret or config."""
+    what, limit = f"{kind} {quote(key)}", MAX_BYTES[kind]
+    valid = ("file", "environment", "content") if kind == "config" else ("file", "environment")
+    sources = [source for source in valid if source in definition]
+    if len(sources) != 1:
+        raise ComposeError(
+            definition.where, f"{what} needs exactly one source; set one of: {', '.join(valid)}, external"
+        )
+    where = definition.at(sources[0])
+    if "file" in definition:
+        data = read_bytes(definition["file"], where, limit)
+    elif "content" in definition:
+        data = os.fsencode(definition["content"])
+    elif (variable := definition["environment"]).value is None:
+        raise ComposeError(
+            where, f"variable {quote(variable.name)} of {what} is not set; set it in the environment or .env"
+        )
+    else:
+        data = os.fsencode(variable.value)
+    if not 0 < len(data) <= limit:
+        raise ComposeError(
+            where, f"{what} is {'too large' if data else 'empty'}; it must be 1 to {limit:,} bytes"
+        )
+    templating = omit_empty(Name=definition.get("template_driver"))
+    return omit_empty(Data=base64.b64encode(data).decode(), Templating=templating)
