@@ -17,6 +17,7 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, quote
 
 MAX_DEPTH = 64
+_TOO_DEEP = f"values are nested more than {MAX_DEPTH} levels deep; flatten them"
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _STANDARD = "tag:yaml.org,2002:"
 _TAGS = {None, "!", "!reset", "!override"} | {
@@ -75,7 +76,7 @@ class _Builder:
         """The node that starts with `event`."""
         where = f"{self.name}:{event.start_mark.line + 1}"
         if depth > MAX_DEPTH:
-            raise ComposeError(where, f"values are nested more than {MAX_DEPTH} levels deep; flatten them")
+            raise ComposeError(where, _TOO_DEEP)
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self.anchors:
                 raise ComposeError(
@@ -142,6 +143,8 @@ def parse(text: str, name: str, context: Context) -> Node:
             context.warn(f"{name}:{line}", "only the first YAML document of a file is read")
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
+        if "nesting depth" in str(error.problem):  # libyaml looks ahead and can reach its own limit first
+            raise ComposeError(f"{name}:{line}", _TOO_DEEP) from None
         problem = " ".join(filter(None, (error.problem, error.context)))
         raise ComposeError(
             f"{name}:{line}", f"invalid YAML: {problem}; check the quotes and indent with spaces"

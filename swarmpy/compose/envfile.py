@@ -100,6 +100,6 @@ def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context
         if other != value:
             context.warn(
                 f"{name}:{line}",
-                f"the value of {quote(key)} is taken literally, as `docker stack deploy` does; Compose treats "
+                f"the value of {quote(key)} is taken literally, as in `docker stack deploy`; Compose reads "
                 "its quotes, comment, spaces or `$` differently, as does `env_file: [{path: FILE}]`",
             )

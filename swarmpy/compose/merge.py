@@ -5,6 +5,7 @@ Mappings merge by key and lists are appended, except as listed below. Inputs are
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable
 from typing import Any
 
@@ -13,8 +14,18 @@ from swarmpy.compose.readers import Section
 
 KINDS = ("services", "networks", "volumes", "secrets", "configs")
 _REPLACED = {("command",), ("entrypoint",), ("healthcheck", "test")}
-_FREE_FORM = {"environment", "labels", "sysctls", "options", "driver_opts"}
+_FREE_FORM = {"labels", "sysctls", "options", "driver_opts"}
 _ZERO_COUNTS = {"replicas", "parallelism", "max_attempts", "retries"}
+_DURATIONS = {
+    "stop_grace_period",
+    "interval",
+    "timeout",
+    "start_period",
+    "start_interval",
+    "delay",
+    "monitor",
+    "window",
+}
 _IDENTITY: dict[tuple[str, ...], Callable[[Section], Hashable]] = {
     ("ports",): lambda port: (
         port.get("published") or ("target", port["target"]),
@@ -58,15 +69,24 @@ def _replaces(path: tuple[str, ...], base: Any, override: Any) -> bool:
     return path in _REPLACED or (len(path) == 2 and path[0] == "ulimits")
 
 
+def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
+    """Whether Docker takes this value of an override file for unset."""
+    if isinstance(value, Section):
+        return False
+    if path[0] == "environment":
+        return not value and not context.variables.get(path[-1])
+    if _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:
+        return False
+    return not value or (path[-1] in _DURATIONS and re.fullmatch(r"[0.a-z]+", value) is not None)
+
+
 def merge_service(base: Section, override: Section, context: Context, *, extends: bool = False) -> Section:
     """Merge two definitions of a service. Between files, as in Docker, empty values override nothing."""
 
     def section(old: Section, new: Section, parent: tuple[str, ...]) -> Section:
         def combine(key: str, first: Any, second: Any) -> Any:
             path = (*parent, key)
-            if parent and parent[-1] in _FREE_FORM and parent != ("networks",):
-                return second
-            if not (second or extends or key in _ZERO_COUNTS or isinstance(second, Section)):
+            if not extends and _is_skipped(path, second, context):
                 if first and (path in _REPLACED or not isinstance(first, list)):
                     context.warn(
                         new.at(key),
@@ -74,7 +94,7 @@ def merge_service(base: Section, override: Section, context: Context, *, extends
                         "`docker stack deploy`; tag it with !override",
                     )
                 return first
-            if _replaces(path, first, second):
+            if _replaces(path, first, second) or (not extends and path[::2] == ("networks", "aliases")):
                 return second
             if isinstance(first, Section):
                 return section(first, second, path)

@@ -46,7 +46,10 @@ class Project:
 
     def _plain(self, value: Any) -> Any:
         if isinstance(value, dict):
-            return {key: self._plain(value[key]) for key in sorted(value)}
+            result = {key: self._plain(value[key]) for key in sorted(value)}
+            if isinstance(result.get("memory"), int):
+                result["memory"] = str(result["memory"])  # Docker's schema accepts only a string here
+            return result
         if isinstance(value, list):
             return [self._plain(item) for item in value]
         if isinstance(value, Variable):

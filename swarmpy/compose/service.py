@@ -88,8 +88,8 @@ def _container(service: Section, scope: Scope) -> Json:
         Configs=_references(service, "configs", "ConfigName", scope),
         Isolation=service.get("isolation"),
         Sysctls=dict(service.get("sysctls", {})),
-        CapabilityAdd=add,
-        CapabilityDrop=drop,
+        CapabilityAdd=[name for name in add if name != "RESET"],
+        CapabilityDrop=[name for name in drop if name not in ("RESET", *add)],
         Ulimits=[
             {"Name": name, "Hard": limit["hard"], "Soft": limit["soft"]}
             for name, limit in sorted(service.get("ulimits", {}).items())

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import json
 import math
+import shlex
+import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import msgpack
@@ -34,6 +37,8 @@ from swarmpy.api.passthrough import closing, is_ours
 from swarmpy.api.site import parse_version
 from swarmpy.cli import grammars, values
 from swarmpy.cli.tables import Kind
+from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
+from swarmpy.compose.context import Context
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import codec, messages
@@ -589,3 +594,76 @@ def rule_sets(text: str) -> None:
         family, table, name = chain.split(" ")
         assert f"table {family} {table} {{" in text
         assert f"chain {name} {{" in text
+
+
+# ------------------------------------------------------------ Compose files
+
+
+def _joined(*pieces: str) -> st.SearchStrategy[str]:
+    return st.lists(st.sampled_from(pieces) | st.text(max_size=2), max_size=20).map("".join)
+
+
+@target(_joined("$", "${", "}", "{", "V", "U", ":-", "-", ":?", "+", "$$"))
+def compose_interpolation(text: str) -> None:
+    context = Context({"V": "v"})
+    assert interpolation.interpolate(text.replace("$", "$$"), "f:1", context) == text
+    try:
+        interpolation.interpolate(text, "f:1", context)
+    except ComposeError as error:
+        assert str(error).isprintable()
+
+
+@target(_joined("A", "=", "export ", "\n", '"', "'", "\\", " #", "$A", "${", " "))
+def compose_env_files(text: str) -> None:
+    for syntax in ("auto", "compose", "raw"):
+        try:
+            assert all(envfile.read_env_file(text, "f", syntax, Context()))
+        except ComposeError as error:
+            assert str(error).startswith("f:")
+
+
+@target(st.lists(st.text(max_size=8), max_size=5))
+def compose_commands_round_trip(words: list[str]) -> None:
+    assert shortforms.split_words(shlex.join(words)) == words
+
+
+_COMPOSE_KEYS = st.sampled_from(
+    ["target", "source", "published", "type", "mode", "test", "disable", "replicas", "resources", "limits",
+     "cpus", "soft", "hard", "service", "default", "aliases", "driver", "options", "tmpfs", "size", "<<"]
+)  # fmt: skip
+_COMPOSE_VALUES = st.recursive(
+    st.sampled_from(
+        ["", "a", "0", "-1", "80", "1e3", "0440", "true", "~", "1s", "80:80", "/a:/b:ro", "$$V", "$V", "a=b",
+         "tmpfs", "global", "&x a", "*x", "!reset a", "!override []", "''", "h:1", "2024-01-02"]
+    )
+    | st.text(max_size=4).map(json.dumps),
+    lambda inner: st.lists(inner, max_size=3).map(lambda items: f"[{', '.join(items)}]")
+    | st.dictionaries(_COMPOSE_KEYS, inner, max_size=3).map(
+        lambda items: "{" + ", ".join(f"{key}: {value}" for key, value in items.items()) + "}"
+    ),
+    max_leaves=5,
+)  # fmt: skip
+
+
+@target(
+    st.tuples(
+        st.sampled_from([key for key in schema.SERVICE_FIELDS if key != "env_file"]),
+        st.lists(_COMPOSE_VALUES, min_size=1, max_size=2),
+    )
+)
+def compose_files(case: tuple[str, list[str]]) -> None:
+    """Files are refused with a location, or their merged dump loads to the same specs."""
+    key, texts = case
+    with tempfile.TemporaryDirectory() as directory:
+        paths = [Path(directory, f"{index}.yaml") for index in range(len(texts))]
+        for path, text in zip(paths, texts, strict=True):
+            path.write_text(f"services:\n  a:\n    image: i\n    {key}: {text}\n")
+        try:
+            project = load(list(map(str, paths)), environ={})
+            stack = convert(project, "s")
+        except ComposeError as error:
+            assert ".yaml:" in str(error)
+            assert str(error).isprintable()
+            return
+        paths[0].write_text(project.dump(), encoding="utf-8")
+        assert convert(load([str(paths[0])], environ={}), "s").services == stack.services
