@@ -71,7 +71,7 @@ class Context:
         return os.path.normpath(os.path.join(self.directory, text))
 
     def read(self, path: str, where: str) -> str:
-        """Read a UTF-8 file, or standard input for "-". A byte order mark and CRLF are normalised."""
+        """Read a UTF-8 file, or standard input for "-". A byte order mark and line ends are normalised."""
         name = display_name(path)
         if path == "-":
             data = sys.stdin.buffer.read(MAX_FILE_BYTES + 1)
@@ -85,7 +85,7 @@ class Context:
         except UnicodeDecodeError as error:
             line = data.count(b"\n", 0, error.start) + 1
             raise ComposeError(f"{name}:{line}", "the file is not valid UTF-8; save it as UTF-8") from None
-        return text.removeprefix("\ufeff").replace("\r\n", "\n")
+        return text.removeprefix("\ufeff").replace("\r\n" if "\n" in text else "\r", "\n")
 
 
 def display_name(path: str) -> str:

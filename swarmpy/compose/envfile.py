@@ -101,5 +101,6 @@ def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context
             context.warn(
                 f"{name}:{line}",
                 f"the value of {quote(key)} is taken literally, as in `docker stack deploy`; Compose reads "
-                "its quotes, comment, spaces or `$` differently, as does `env_file: [{path: FILE}]`",
+                "its quotes, comment, spaces or `$` differently. "
+                "For Compose syntax, write `env_file: [{path: FILE}]`",
             )

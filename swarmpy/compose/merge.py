@@ -106,14 +106,16 @@ def merge_service(base: Section, override: Section, context: Context, *, extends
 
 
 def _override_service(base: Section, override: Section, context: Context) -> Section:
-    if (
-        override.get("env_file")
-        and "environment" in base
-        and not {"env_file", "environment"} & {*override.tags}
-    ):
+    tagged = {"env_file", "environment"} & {*override.tags} or getattr(
+        override.get("environment"), "tags", None
+    )
+    if override.get("env_file") and "environment" in base and not tagged:
         # In Docker, a later file's env_file wins over an earlier file's environment.
         base = base.clone()
-        base["env_file"] = [*base.get("env_file", []), Section(base.where, values=base.pop("environment"))]
+        earlier = base["environment"]
+        base["env_file"] = [*base.get("env_file", []), Section(base.where, values=earlier)]
+        shared = {key: earlier[key] for key in override.get("environment", ()) if key in earlier}
+        base["environment"] = Section(earlier.where, **shared)
     result = merge_service(base, override, context)
     if base.get("volumes") and "volumes" not in override.tags:
         # Docker sorts merged mounts. A different order would restart tasks when the other tool deploys.

@@ -56,6 +56,12 @@ def test_dotenv_syntax() -> None:
     }  # fmt: skip
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_env_file_line_ends(newline: str) -> None:
+    write("a.env", f"A=1{newline}B=2{newline}")
+    assert container(stack_of(service("env_file: a.env")))["Env"] == ["A=1", "B=2"]
+
+
 def test_variable_precedence() -> None:
     name = write("app/compose.yaml", service("user: $A-$B\nenvironment: [B]"))
     write("app/.env", "\ufeffA=dot\r\nB=dot\r\n")
