@@ -40,12 +40,13 @@ from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.sandboxes import MountWatch
 from swarmpy.adapters.sockets import ProcSockets
 from swarmpy.adapters.systemd import Readiness
+from swarmpy.adapters.task_mounts import Accept, TmpfsMounts
 from swarmpy.adapters.trials import KernelTrials
 from swarmpy.adapters.wire import TlsWire
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.listener import bind
 from swarmpy.adapters.xfrm import KernelCipher
-from swarmpy.api.server import ApiServer
+from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.usage import Parser
 from swarmpy.node import record
 from swarmpy.node.node import Node
@@ -75,8 +76,11 @@ BALANCERS: dict[str, Callable[[], Balancer]] = {
 class RealTools:
     """node.toolbox.Toolbox over the real world."""
 
-    def __init__(self, state_dir: Path, engine_url: str, balancer: str = "auto") -> None:
-        self._state_dir = state_dir
+    def __init__(
+        self, state_dir: Path, engine_url: str, balancer: str = "auto", task_api: Accept | None = None
+    ) -> None:
+        self._state_dir, self._engine_url = state_dir, engine_url
+        self._task_api: Accept = task_api or (lambda _access: asyncio.Protocol())
         self.clock = SystemClock()
         self.entropy = SystemEntropy()
         self.disk = FileDisk(state_dir)
@@ -100,6 +104,10 @@ class RealTools:
             prober=UdpProber(),
             trials=KernelTrials(),
         )
+
+    def mounts(self, node_id: str) -> TmpfsMounts:
+        """On a tmpfs under /run."""
+        return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url))
 
     def interfaces(self) -> Sequence[Interface]:
         """By netlink."""
@@ -219,7 +227,11 @@ async def serve(
             "PrivateMounts and the like out of its unit"
         )
     loop.set_exception_handler(unheard)
-    tools = RealTools(state_dir, engine_url, balancer)
+
+    def task_api(access: str) -> asyncio.BaseProtocol:
+        return api.accept(access)
+
+    tools = RealTools(state_dir, engine_url, balancer, task_api)
     node = Node(tools)
     api = ApiServer(node, engine_url, entropy=tools.entropy, clock=tools.clock, state_dir=state_dir)
     try:

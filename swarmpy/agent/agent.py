@@ -39,6 +39,7 @@ from swarmpy.ports import (
     FabricPorts,
     NodeClock,
     Sockets,
+    TaskMounts,
     Wire,
 )
 
@@ -82,6 +83,7 @@ class Agent:
         cluster_id: str,
         engine: Engine,
         sockets: Sockets,
+        mounts: TaskMounts,
         wire: Wire,
         disk: Disk,
         clock: NodeClock,
@@ -97,7 +99,8 @@ class Agent:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed = on_cluster, on_removed
         self.description = Description()
-        self._worker = Worker(cluster_id, engine, sockets, disk, clock, self._facts, self._reported)
+        self._worker = Worker(cluster_id, engine, sockets, disk, clock, self._facts, self._reported, mounts)
+        self._mounts, self._stalled = mounts, ""
         self._session = Session(
             node_id,
             wire,
@@ -139,6 +142,13 @@ class Agent:
         """The node's own manager is at this TCP port from now on: no published port is taken in its place."""
         self._fabric.listening |= {port}
         self._fabric.changed()
+
+    def manager_stalled(self, why: str) -> None:
+        """Report why this node's manager has stopped applying the Raft log; "" when it applies it again."""
+        self._stalled = why
+        if self._described.is_set() and self.description.stalled != why:
+            self.description = replace(self.description, stalled=why)
+            self._session.describe_again()
 
     @property
     def connected(self) -> bool:
@@ -204,6 +214,7 @@ class Agent:
             self._described.set()
         # Before all else: the Engine may ask for it as soon as it restarts a container.
         await self._fabric.ports.driver.start(AgentPlumber(self._fabric))
+        await self._mounts.restore()
         self._worker.remember(memory)
         if memory.managers:
             known = [(one.node_id, one.address) for one in memory.managers]
@@ -236,6 +247,7 @@ class Agent:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        self._mounts.close()
         await self._logs.stop()
         await self._fabric.ports.driver.stop()
         await self._fabric.ports.names.stop()
@@ -253,6 +265,7 @@ class Agent:
                 await self._worker.emptied()
         except TimeoutError:
             await ended(self._engine, self._cluster_id, self._node_id)
+        await self._mounts.retain(frozenset())
         await self.guests.wipe()
         await self._fabric.wipe()
         await remove_all(self._engine)
@@ -280,6 +293,8 @@ class Agent:
             case m.Assignments():
                 self._worker.assign(message)
                 self._fabric.tasks_changed()
+            case m.Payloads():
+                self._worker.receive(message)
             case m.Networks():
                 self._tables_came(self._fabric, message)
             case m.Welcome() | m.Cluster():
@@ -295,6 +310,7 @@ class Agent:
                 self._doctor.begin(message)
 
     def _welcomed(self, message: m.Welcome) -> None:
+        self._worker.payloads.clear()  # each session sends those that are still needed
         self._fabric.begin_session(message.probe_key)
         self._probing.know(message.probe_key)
 
@@ -331,7 +347,7 @@ class Agent:
         with suppress(FabricError):  # it is asked again at the next description
             if local:  # in a thread: the kernel lets nobody read links while it removes many
                 mtu = await asyncio.to_thread(self._fabric.ports.overlay.underlay_mtu, local)
-        return replace(about, mtu=mtu, features=tuple(sorted(self._features)))
+        return replace(about, mtu=mtu, features=tuple(sorted(self._features)), stalled=self._stalled)
 
     async def _learn(self) -> None:
         await self._described.wait()

@@ -10,6 +10,7 @@ from typing import Any
 
 from swarmpy import __version__
 from swarmpy.model.objects import Description, Resource
+from swarmpy.plan.features import LEVEL
 
 
 def description_of(info: Mapping[str, Any]) -> Description:
@@ -34,6 +35,7 @@ def description_of(info: Mapping[str, Any]) -> Description:
         engine_labels=labels,
         plugins=tuple(plugins),
         swarmpy_version=__version__,
+        feature_level=LEVEL,
     )
 
 

@@ -66,16 +66,16 @@ class EngineNetworks:
         """Have the network of a container that is about to be made. Raises EngineError."""
         async with self._removing:
             try:
-                await self._engine.ensure_network(place.network, place.network_id)
+                await self._engine.ensure_network(place.network, place.network_id, place.engine_config)
             except EngineError as error:
-                if error.conflict and await self._is_leaving(place.network):
+                if error.conflict and await self._is_leaving(place):
                     raise EngineGoneError(str(error)) from None  # the container waits: its turn will come
                 raise
 
-    async def _is_leaving(self, name: str) -> bool:
+    async def _is_leaving(self, place: Connection) -> bool:
         """Whether the name is still that of a network which is gone, while its last containers end."""
-        known = (await self._engine.networks()).get(name)
-        return known is not None and known not in self._local_networks()
+        known = (await self._engine.networks()).get(place.network)
+        return known not in (None, place.network_id)
 
     def _is_used(self, name: str) -> bool:
         """Whether a user's own container may be on it. That can be in doubt again at any time."""

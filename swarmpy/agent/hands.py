@@ -16,8 +16,9 @@ from swarmpy.agent.pulls import Pulls
 from swarmpy.agent.turns import PATIENCE, Turns
 from swarmpy.plan.agent import publishing
 from swarmpy.plan.agent.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
+from swarmpy.plan.agent.mounts import Mounts, Sources, with_mounts
 from swarmpy.plan.agent.node import Create, EngineAction, Pull, Remove, Start, Stop
-from swarmpy.ports import Engine, EngineError, NameTakenError, Sockets
+from swarmpy.ports import Engine, EngineError, NameTakenError, Sockets, TaskMounts
 
 STARTS = 2
 """Starts in flight: about the cores of a small host; more only make every start slower."""
@@ -37,7 +38,10 @@ class MadeAlreadyError(Exception):
 class Hands:
     """`networks` makes the Engine know those that a container is connected to."""
 
-    def __init__(self, engine: Engine, networks: EngineNetworks, sockets: Sockets) -> None:
+    def __init__(
+        self, engine: Engine, networks: EngineNetworks, sockets: Sockets, mounts: TaskMounts
+    ) -> None:
+        self._mounts = mounts
         self._engine, self._networks, self._sockets = engine, networks, sockets
         self._creates, self._starts, self._pulls = Turns(CREATES, HANGS), Turns(STARTS), Pulls(engine)
         self.hanging: set[str] = set()
@@ -57,6 +61,8 @@ class Hands:
                     return await self._create(action)
             case Start():
                 async with self._starts.turn():
+                    if action.mounts is not None:
+                        await self._prepare(action.key, action.mounts)
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)
@@ -68,6 +74,8 @@ class Hands:
         """Create it, and connect it to its further networks: the Engine takes one with the request. Where
         that fails half-way the container goes, so that the next one begins anew."""
         config = await self._published(action.config)
+        if action.mounts is not None:
+            config = with_mounts(config, action.mounts, await self._prepare(action.key, action.mounts))
         for place in action.connections:
             await self._networks.ensure(place)
         late = asyncio.get_running_loop().call_later(PATIENCE, self.hanging.add, action.key)
@@ -82,11 +90,17 @@ class Hands:
             self.hanging.discard(action.key)
         try:
             for place in action.connections[1:]:
-                await self._engine.connect(container_id, place.network, place.options)
+                await self._engine.connect(container_id, place.network, place.options, place.aliases)
         except EngineError:
             await self._engine.remove(container_id)
             raise
         return container_id
+
+    async def _prepare(self, task_id: str, mounts: Mounts) -> Sources:
+        try:
+            return await self._mounts.prepare(task_id, mounts)
+        except OSError as error:
+            raise EngineError(f"cannot set up the task's secrets, configs or API socket: {error}") from None
 
     async def _is_there(self, action: Create) -> bool:
         """Whether the name is taken by the task's own container: a request that was given up, by this life of

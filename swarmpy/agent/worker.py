@@ -24,7 +24,7 @@ from swarmpy.agent.setbacks import Setbacks
 from swarmpy.agent.sight import Sandbox, made, sandboxes, seen
 from swarmpy.agent.silence import noticed
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.messages import Assignments, Manager
+from swarmpy.model.messages import Assignments, Manager, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent import tasks as p
 from swarmpy.plan.agent.connections import LocalNetwork
@@ -46,7 +46,7 @@ from swarmpy.plan.agent.node import (
     Stop,
 )
 from swarmpy.plan.template import NodeFacts
-from swarmpy.ports import Disk, Engine, EngineError, EngineGoneError, NodeClock, Sockets
+from swarmpy.ports import Disk, Engine, EngineError, EngineGoneError, NodeClock, Sockets, TaskMounts
 
 logger = logging.getLogger(__name__)
 
@@ -73,7 +73,11 @@ class Worker:
         clock: NodeClock,
         facts: Callable[[], NodeFacts],
         report: Heard,
+        mounts: TaskMounts,
     ) -> None:
+        self._mounts = mounts
+        self.payloads: dict[str, Payload] = {}
+        """The secrets and configs of this node's tasks, by ID. Never written to the journal."""
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._facts, self._report = facts, report
         self.tasks: dict[str, LocalTask] = {}
@@ -98,7 +102,7 @@ class Worker:
             lambda: self.local_networks(),  # noqa: PLW0108  it is set later
             self.wake,
         )
-        self._hands = Hands(engine, self.networks, sockets)
+        self._hands = Hands(engine, self.networks, sockets, mounts)
         self.is_wired: Callable[[str], bool] = lambda _task_id: True
         """Whether a task's running container is connected as it should be."""
         self.severed: Callable[[str], str] = lambda _task_id: ""
@@ -133,6 +137,13 @@ class Worker:
         for key in gone:
             self._release(key)
         self._unsaved = True
+        self._wake.set()
+
+    def receive(self, message: Payloads) -> None:
+        """Take over secrets and configs."""
+        for key in message.removed:
+            self.payloads.pop(key, None)
+        self.payloads.update((one.id, one) for one in message.added)
         self._wake.set()
 
     def abandon(self) -> None:
@@ -186,6 +197,7 @@ class Worker:
                     await self._observe()
                 if self._containers is not None:
                     self._turn(self._containers)
+                    await self._mounts.retain(self._unfinished(self._containers))
                     if self._idle and not self._stale:
                         self._empty.set()
                     if self.networks.stale:
@@ -267,9 +279,15 @@ class Worker:
         return replace(one, wired=self.is_wired(one.task_id), severed=self.severed(one.task_id))
 
     def _needed(self) -> set[str]:
-        """Networks for which a container is being made."""
+        """Networks for which a container is being made, and the node-local ones of tasks."""
         made = [action for _, action in self._busy.values() if isinstance(action, Create)]
-        return {place.network_id for action in made for place in action.connections}
+        node_local = {one.id for local in self.tasks.values() for one in local.assigned.node_networks}
+        return node_local | {place.network_id for action in made for place in action.connections}
+
+    def _unfinished(self, containers: tuple[Container, ...]) -> set[str]:
+        """Tasks that run, or may yet."""
+        wanted = {key for key, local in self.tasks.items() if local.status.state not in TERMINAL}
+        return wanted | self._busy.keys() | {one.task_id for one in containers if one.alive}
 
     def _attached(self, task_id: str) -> bool:
         local = self.tasks.get(task_id)
@@ -296,6 +314,7 @@ class Worker:
                 ),
                 networks=self.local_networks(),
                 booted=self._clock.booted(),
+                payloads=self.payloads,
             )
             actions = p.plan(self._clock.now(), world)
             for action in actions:
@@ -316,7 +335,7 @@ class Worker:
                     logger.warning("task %s runs, but %s", local.assigned.name, action.remark)
                 self._report(action.key, action.status)
             case Forget():
-                del self.tasks[action.key]
+                self.networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
                 self._unsaved = True
             case Cancel():
                 self._busy[action.key][0].cancel()

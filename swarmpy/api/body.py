@@ -45,6 +45,16 @@ async def read_object(request: web.Request) -> dict[str, Any]:
     return parse_object(data)
 
 
+async def read_large_object(request: web.Request, limit: int) -> dict[str, Any]:
+    """The JSON object in a body of at most `limit` bytes, for requests that may exceed MAX_BODY."""
+    data = bytearray()
+    async for chunk in request.content.iter_any():
+        data += chunk
+        if len(data) > limit:
+            raise HttpError(413, f"the request's body is too large: it is limited to {limit >> 20} MiB")
+    return parse_object(bytes(data) or b"{}")
+
+
 def parse_object(data: bytes) -> dict[str, Any]:
     """Decode a JSON object. Refuses what cannot be stored: NaN, numbers beyond 64 bits, broken Unicode, and
     what is nested deeper than anybody means it."""
@@ -144,7 +154,11 @@ def loose_flag(request: web.Request, name: str) -> bool:
 
 def registry_auth(request: web.Request) -> str:
     """The X-Registry-Auth header as sent ("" for none), checked to be base64 of a JSON object."""
-    text = request.headers.get(AUTH_HEADER, "")
+    return checked_auth(request.headers.get(AUTH_HEADER, ""))
+
+
+def checked_auth(text: str) -> str:
+    """A value of that header, unchanged. Raises HttpError."""
     if not text:
         return ""
     refusal = HttpError(400, f"invalid {AUTH_HEADER} header: it must be base64url of a JSON object")

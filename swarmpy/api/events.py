@@ -25,11 +25,13 @@ from swarmpy.api.errors import HttpError, log
 from swarmpy.api.info import ENGINE_AWAY
 from swarmpy.api.site import Route, Site
 from swarmpy.model.errors import Refusal
-from swarmpy.model.objects import Network, Node, Object, Service
+from swarmpy.model.kinds import REGISTRY, Kind
+from swarmpy.model.objects import Node, Object, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.services.modes import mode_of
 from swarmpy.ports import Control
 from swarmpy.state.snapshot import Snapshot
-from swarmpy.state.table import Table, differing
+from swarmpy.state.table import differing
 
 Lines = AsyncGenerator[bytes, None]
 Event = dict[str, Any]
@@ -140,34 +142,34 @@ class SwarmEvents:
 
 def differences(old: Snapshot, new: Snapshot) -> Iterator[Event]:
     """The events that lead from one world to a later one, nodes first, by id."""
-    yield from _table("node", old.nodes, new.nodes, new.at)
-    yield from _table("service", old.services, new.services, new.at)
-    yield from _table("network", old.networks, new.networks, new.at)
+    for kind in REGISTRY.values():
+        if kind.events:
+            yield from _of_kind(kind, old, new)
 
 
-def _table(kind: str, old: Table[Any], new: Table[Any], at: int) -> Iterator[Event]:
-    touched = sorted(differing(old, new))
-    for key in touched:
-        before, item = old.get(key), new.get(key)
+def _of_kind(kind: Kind[Any], old: Snapshot, new: Snapshot) -> Iterator[Event]:
+    removed: list[Event] = []
+    for key in sorted(differing(old.table(kind), new.table(kind))):
+        before, item = _listed(kind, old, key), _listed(kind, new, key)
         if item is None:
-            continue
-        if before is None:
+            if before is not None:
+                removed.append(_event(kind, "remove", before, new.at, {}))
+        elif before is None and kind.revision(item) == 1:
             yield _event(kind, "create", item, item.created_at, {})
-        elif (
-            before.version != item.version and kind != "network"
-        ):  # of those, only what is given away changes
+        elif "update" in kind.events and (before is None or before.version != item.version):
             yield _event(kind, "update", item, item.updated_at, _changes(before, item))
-    for key in touched:
-        if key not in new and (gone := old.get(key)) is not None:
-            yield _event(kind, "remove", gone, at, {})
+    yield from removed
 
 
-def _event(kind: str, action: str, item: Object, at: int, more: Mapping[str, str]) -> Event:
-    name = item.name if isinstance(item, Service | Network) else ""
-    if isinstance(item, Node):
-        name = item.view.name or item.description.hostname
+def _listed(kind: Kind[Any], world: Snapshot, key: str) -> Any:
+    item = world.table(kind).get(key)
+    return item if item is not None and world.is_listed(kind, item) else None
+
+
+def _event(kind: Kind[Any], action: str, item: Object, at: int, more: Mapping[str, str]) -> Event:
+    name = (item.view.name or item.description.hostname) if isinstance(item, Node) else kind.name_of(item)
     return {
-        "Type": kind,
+        "Type": kind.name,
         "Action": action,
         "Actor": {"ID": item.id, "Attributes": {**more, "name": name}},
         "scope": "swarm",
@@ -176,7 +178,7 @@ def _event(kind: str, action: str, item: Object, at: int, more: Mapping[str, str
     }
 
 
-def _changes(old: Object, new: Object) -> dict[str, str]:
+def _changes(old: Object | None, new: Object) -> dict[str, str]:
     """`x.old` and `x.new` for what Docker reports of an update."""
     if isinstance(old, Node) and isinstance(new, Node):
         pairs = {
@@ -187,8 +189,7 @@ def _changes(old: Object, new: Object) -> dict[str, str]:
     elif isinstance(old, Service) and isinstance(new, Service):
         before, after = old.view, new.view
         pairs = {"image": (before.task_template.container.image, after.task_template.container.image)}
-        if not after.is_global:
-            pairs["replicas"] = (str(before.replicas), str(after.replicas))
+        pairs["replicas"] = (str(mode_of(old).replicas(old)), str(mode_of(new).replicas(new)))
         if new.update is not None:
             pairs["updatestate"] = (old.update.state if old.update else "", new.update.state)
     else:

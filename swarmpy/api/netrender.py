@@ -27,24 +27,29 @@ def network(item: Network, containers: Mapping[str, Any], *, whole: bool = True)
         "Id": item.id,
         "Created": instant(item.created_at),
         "Scope": "swarm",
-        "Driver": "overlay",
+        "Driver": spec.driver or "overlay",
         "EnableIPv4": True,
         "EnableIPv6": spec.enable_ipv6,
         "IPAM": {
             "Driver": spec.ipam.driver or "default",
             "Options": spec.ipam.options or None,
-            "Config": [_subnet(one, _given(item, one)) for one in item.subnets],
+            "Config": [_subnet(one, _given(item, one)) for one in item.subnets]
+            or [{"Subnet": one.subnet, "Gateway": one.gateway} for one in spec.ipam.config],
         },
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
-        "ConfigFrom": {"Network": ""},
+        "ConfigFrom": {"Network": spec.config_from.network if spec.config_from else ""},
         "ConfigOnly": False,
         "Containers": dict(containers) if whole else None,
-        "Options": {VNI_OPTION: str(item.vni), **spec.options},
+        "Options": {**_vni(item), **spec.options},
         "Labels": spec.labels or None,
     }
     return shown
+
+
+def _vni(item: Network) -> dict[str, str]:
+    return {VNI_OPTION: str(item.vni)} if item.vni else {}
 
 
 def _given(item: Network, subnet: Subnet) -> IPAMConfig:
@@ -156,11 +161,15 @@ def examination(world: Snapshot, found: Examination) -> Json:
 
 
 def attachments(world: Snapshot, items: tuple[Attachment, ...]) -> list[Json]:
-    """NetworksAttachments of a task; a network that is gone is left out."""
+    """NetworksAttachments of a task; a network that is gone is left out. As in Swarm, the ingress network
+    comes first and has its IPv4 address only: Prometheus makes a target of each address."""
     shown: list[Json] = []
     for attachment in items:
         item = world.networks.get(attachment.network_id)
-        if item is not None:
+        if item is not None and item.view.ingress:
+            ipv4 = [address for address in attachment.addresses if ":" not in address]
+            shown.insert(0, {"Network": _brief(item), "Addresses": ipv4})
+        elif item is not None:
             shown.append({"Network": _brief(item), "Addresses": list(attachment.addresses)})
     return shown
 
@@ -180,13 +189,13 @@ def _brief(item: Network) -> Json:
             "Name": item.name,
             **kept,
             **options,
-            "DriverConfiguration": {"Name": "overlay", "Options": dict(spec.options)},
+            "DriverConfiguration": {"Name": spec.driver or "overlay", "Options": dict(spec.options)},
             **({"Internal": True} if spec.internal else {}),
             **({"Attachable": True} if spec.attachable else {}),
             **({"Ingress": True} if spec.ingress else {}),
             "IPAMOptions": {"Driver": {"Name": spec.ipam.driver or "default"}},
             "Scope": "swarm",
         },
-        "DriverState": {"Name": "overlay", "Options": {VNI_OPTION: str(item.vni)}},
+        "DriverState": {"Name": spec.driver or "overlay", "Options": _vni(item)},
         "IPAMOptions": ipam,
     }

@@ -21,12 +21,14 @@ from swarmpy.api.engine import EngineAbsentError, Reply
 from swarmpy.api.errors import HttpError, plain
 from swarmpy.api.forward import handed_on, passed, seen
 from swarmpy.api.site import NO_SWARM, Route, Site, api_version
-from swarmpy.model.commands import CreateNetwork, RemoveNetwork
-from swarmpy.model.errors import FailedPrecondition, NotFound
+from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Network
 from swarmpy.model.specs import NetworkSpec, compact, network_view, spelled
-from swarmpy.plan.admission.network import PREDEFINED, is_being_left
+from swarmpy.plan.admission.network import PREDEFINED, is_being_left, without_removed
+from swarmpy.plan.admission.network import create as create_network
 from swarmpy.plan.agent.guests import GONE
 from swarmpy.plan.attachments import USABLE
 from swarmpy.state.snapshot import Snapshot
@@ -39,8 +41,8 @@ _WITH_STATUS = (1, 52)
 """The API version from which an inspected network has address counts."""
 _NO = ("0", "false")
 LEAVING_SECONDS = 20.0
-"""How long the removal of a network waits for tasks that are stopping: whoever removes services and then
-their network, as `docker stack rm` does at once, means to wait for them. Docker's bound for such a call."""
+"""How long a request waits for stopping tasks to free a removed network's subnet, or for a node that is down
+to confirm that they have ended. Docker's timeout for such a call."""
 FREED_SECONDS = 3 * GONE
 """How long who needs the place of a container in a network waits for it: the container may have been removed
 just now, and its node looks twice before it gives the place up."""
@@ -71,14 +73,16 @@ class Networks:
         if world is not None:
             ours = [
                 netrender.network(item, {}, whole=False)
-                for item in world.networks
-                if _chosen(asked, item.id, item.name, item.view.labels, partial(_used, world, item))
+                for item in world.listed(NETWORK)
+                if asked.exact("driver", item.view.driver or "overlay")
+                and _chosen(asked, item.id, item.name, item.view.labels, partial(_used, world, item))
             ]
         else:
             known = [_from_below(one) for one in await counterparts(self._site)]
             ours = [
                 one for one in known
-                if _chosen(asked, one["Id"], one["Name"], one["Labels"] or {}, lambda: True)
+                if asked.exact("driver", one["Driver"])
+                and _chosen(asked, one["Id"], one["Name"], one["Labels"] or {}, lambda: True)
             ]  # fmt: skip
         reply = await self._engine(request)
         if reply.status != 200 and (reply.status < 500 or not ours):
@@ -101,6 +105,8 @@ class Networks:
             if _asks_elsewhere(request):
                 raise HttpError(404, f"network {request.match_info['id']} not found")
             item = world.networks.get(found["Labels"][LABEL]) if world is not None else None
+            if item is not None and item.view.removed:
+                raise HttpError(404, f"network {request.match_info['id']} not found")
             if item is None:
                 return render.respond(_from_below(found))
         if world is None:
@@ -142,12 +148,15 @@ class Networks:
                 500,
                 NO_SWARM,
             )
-        if self._site.control() is not None and name and await self._engine_has(name):
-            raise HttpError(409, f"network with name {name} already exists")
+        self._site.control()
+        await check_name_free(self._site, name)
         command = CreateNetwork(
             request_id=self._site.request_id(request), id=self._site.fresh_id(), spec=compact(raw)
         )
-        result = await self._site.submit(command)
+        try:
+            result = await submit_network(self._site, command)
+        except AlreadyExists as refusal:  # Swarm gives this one without the "rpc error" prefix
+            raise HttpError(409, refusal.message) from None
         return render.respond({"Id": result.id, "Warning": "; ".join(result.warnings)}, 201)
 
     async def remove(self, request: web.Request) -> web.Response:
@@ -193,7 +202,11 @@ class Networks:
         shown = msgspec.json.decode(reply.body, type=Json)
         gone: list[str] = list(shown.get("NetworksDeleted") or [])
         world = await self._world()
-        idle = [one for one in world.networks if _prunable(asked, world, one)] if world is not None else []
+        idle = (
+            [one for one in world.listed(NETWORK) if _prunable(asked, world, one)]
+            if world is not None
+            else []
+        )
         for item in idle:
             try:
                 await self._site.submit(RemoveNetwork(network=item.id))
@@ -219,10 +232,10 @@ class Networks:
         try:
             found = refs.network(world, reference)
         except HttpError as error:
-            if not ours_only and (error.status == 404 or await self._engine_has(reference)):
+            if not ours_only and (error.status == 404 or await _engine_has(self._site, reference)):
                 return None
             raise
-        if ours_only or reference in (found.id, found.name) or not await self._engine_has(reference):
+        if ours_only or reference in (found.id, found.name) or not await _engine_has(self._site, reference):
             return found
         return None
 
@@ -242,18 +255,40 @@ class Networks:
 
     # ------------------------------------------------------------ the Engine's
 
-    async def _engine_has(self, name: str) -> bool:
-        """Whether this node's Engine has a network of that name which is no counterpart of ours."""
-        try:
-            reply = await self._site.engine.request("GET", f"/networks/{quote(name, safe='')}")
-        except EngineAbsentError:
-            return False
-        if reply.status != 200 or _labelled(reply) is not None:
-            return False
-        return str(msgspec.json.decode(reply.body, type=Json).get("Name")) == name
-
     async def _engine(self, request: web.Request, data: bytes = b"", path: str = "") -> Reply:
         return await handed_on(self._site, request, data, await self._site.engine_path(request, path))
+
+
+async def _engine_has(site: Site, name: str) -> bool:
+    """Whether this node's Engine has a network of that name which is no counterpart of ours."""
+    try:
+        reply = await site.engine.request("GET", f"/networks/{quote(name, safe='')}")
+    except EngineAbsentError:
+        return False
+    if reply.status != 200 or _labelled(reply) is not None:
+        return False
+    return str(msgspec.json.decode(reply.body, type=Json).get("Name")) == name
+
+
+async def check_name_free(site: Site, name: str) -> None:
+    """Raises HttpError if a network of this node's Engine has the name."""
+    if name and await _engine_has(site, name):
+        raise HttpError(409, f"network with name {name} already exists")
+
+
+async def submit_network(site: Site, command: CreateNetwork) -> Result:
+    """Create a network. If a removed one still holds its subnet or VXLAN ID, wait until that is deleted."""
+    deadline = asyncio.get_running_loop().time() + LEAVING_SECONDS
+    while True:
+        try:
+            return await site.submit(command)
+        except InvalidArgument:
+            world, left = await site.control().world(), deadline - asyncio.get_running_loop().time()
+            if left <= 0:
+                raise
+            create_network(world.at, without_removed(world), command)  # raises if waiting cannot help
+            if any(one.view.removed for one in world.networks):
+                await site.control().changed(world.version, timeout=left)
 
 
 def _asks_elsewhere(request: web.Request) -> bool:
@@ -311,8 +346,7 @@ def _chosen(
     """Whether the filters let this network of ours pass."""
     words, dangling = asked.get("type"), asked.get("dangling")
     return (
-        asked.exact("driver", "overlay")
-        and asked.exact("scope", "swarm")
+        asked.exact("scope", "swarm")
         and asked.prefix("id", key)
         and (not asked.get("name") or any(_names(one, name) for one in asked.get("name")))
         and asked.labels("label", labels)
@@ -333,5 +367,6 @@ def _names(asked: str, name: str) -> bool:
 def _from_below(found: Json) -> Json:
     """A network of ours as a worker's Engine knows it, under its own name and id."""
     labels = {key: value for key, value in (found.get("Labels") or {}).items() if key != LABEL}
-    known = {"Id": found["Labels"][LABEL], "Scope": "swarm", "Driver": "overlay", "Labels": labels or None}
+    driver = "overlay" if found.get("Driver") == "swarmpy" else found.get("Driver")
+    known = {"Id": found["Labels"][LABEL], "Scope": "swarm", "Driver": driver, "Labels": labels or None}
     return {**found, **known}

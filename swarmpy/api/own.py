@@ -17,6 +17,7 @@ from swarmpy.api.site import Route, Site
 from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import Refusal
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.plan.services.modes import is_completion
 
 
 class _Pools(msgspec.Struct, frozen=True, rename="pascal"):
@@ -126,6 +127,7 @@ class Own:
                 "version": service.version,
                 "desired": render.service_status(world, service)["DesiredTasks"],
                 "running": sum(task.status.state == TaskState.RUNNING for task in wanted),
+                "completed": sum(is_completion(service, task) for task in current),
                 "leaving": sum(
                     task.desired > TaskState.COMPLETE and task.status.state <= TaskState.RUNNING
                     for task in tasks

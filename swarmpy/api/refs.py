@@ -8,6 +8,7 @@ from __future__ import annotations
 from swarmpy.api.errors import plain
 from swarmpy.plan import references
 
+find = plain()(references.find)
 service = plain()(references.service)
 network = plain()(references.network)
 node = plain()(references.node)

@@ -19,8 +19,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Cluster, Node, Resource, Service, Task
+from swarmpy.model.objects import Cluster, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
+from swarmpy.plan.features import why_stalled
+from swarmpy.plan.services.modes import is_completion, mode_of
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import Snapshot
 
@@ -46,7 +48,8 @@ def instant(nanoseconds: int) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}{digits}Z"
 
 
-def _head(item: Cluster | Node | Service | Task) -> Json:
+def head(item: Object) -> Json:
+    """The fields that all objects have."""
     return {
         "ID": item.id,
         "Version": {"Index": item.version},
@@ -64,7 +67,7 @@ def _raw(text: str) -> msgspec.Raw:
 
 def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
     """A service; `defaults` fills in what GET ?insertDefaults=true shows."""
-    shown = _head(item)
+    shown = head(item)
     shown["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
     if item.previous_spec:
         shown["PreviousSpec"] = _raw(item.previous_spec)
@@ -76,6 +79,9 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
         if item.update.completed_at:
             update["CompletedAt"] = instant(item.update.completed_at)
         shown["UpdateStatus"] = {**update, "Message": item.update.message}
+    if item.last_execution:
+        iteration = {"Index": item.spec_version}
+        shown["JobStatus"] = {"JobIteration": iteration, "LastExecution": instant(item.last_execution)}
     if status is not None:
         shown["ServiceStatus"] = status
     return shown
@@ -110,13 +116,12 @@ def service_status(world: Snapshot, item: Service) -> Json:
     A task whose node is lost keeps its last state but is no longer wanted: it does not count as running.
     """
     tasks = world.tasks_of(item.id)
-    wanted = sum(task.desired == TaskState.RUNNING for task in tasks)
     return {
         "RunningTasks": sum(
             task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING for task in tasks
         ),
-        "DesiredTasks": wanted if item.view.is_global else item.view.replicas,
-        "CompletedTasks": 0,
+        "DesiredTasks": mode_of(item).desired(item, tasks),
+        "CompletedTasks": sum(is_completion(item, task) for task in tasks),
     }
 
 
@@ -133,7 +138,8 @@ def with_defaults(spec: Json) -> Json:
     restart.setdefault("Delay", 5 * SECOND)
     restart.setdefault("MaxAttempts", 0)
     task.setdefault("Placement", {})
-    for key in ("UpdateConfig", "RollbackConfig"):
+    is_job = not spec.get("Mode", {}).keys().isdisjoint(("ReplicatedJob", "GlobalJob"))
+    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # sent back, a job's would be refused
         config = spec.setdefault(key, {"Parallelism": 1})
         config.setdefault("Parallelism", 0)
         config.setdefault("FailureAction", "pause")
@@ -147,9 +153,17 @@ def with_defaults(spec: Json) -> Json:
 # ---------------------------------------------------------------- tasks
 
 
+def desired_state(item: Task) -> TaskState:
+    """As in Swarm, a job's task is desired "complete" while it is wanted and after it has succeeded."""
+    succeeded = (item.desired, item.status.state) == (TaskState.SHUTDOWN, TaskState.COMPLETE)
+    return (
+        TaskState.COMPLETE if item.job and (succeeded or item.desired == TaskState.RUNNING) else item.desired
+    )
+
+
 def task(item: Task) -> Json:
     """A task."""
-    shown = _head(item)
+    shown = head(item)
     shown["Labels"] = item.labels
     shown["Spec"] = _raw(item.template)
     shown["ServiceID"] = item.service_id
@@ -178,7 +192,9 @@ def task(item: Task) -> Json:
     ]
     seen["PortStatus"] = {"Ports": ports} if ports else {}
     shown["Status"] = seen
-    shown["DesiredState"] = item.desired.word
+    shown["DesiredState"] = desired_state(item).word
+    if item.job:
+        shown["JobIteration"] = {"Index": item.spec_version}
     if item.generic:
         # The first is its name in Docker's reference, the second in what Docker sends.
         shown["AssignedGenericResources"] = shown["GenericResources"] = _generic(item.generic)
@@ -197,7 +213,7 @@ def _parsed(spec: str) -> Mapping[str, Any]:
 
 def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     """A node. Its manager status is there while it has a seat in the raft group."""
-    shown = _head(item)
+    shown = head(item)
     view = item.view
     shown["Spec"] = {"Labels": {}, **_parsed(item.spec), "Role": view.role, "Availability": view.availability}
     shown["Description"] = _description(item, cluster)
@@ -207,8 +223,9 @@ def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     shown["Status"] = {**status, "Addr": item.status.address}
     if item.manager_address:
         leads = item.id == managers.leader
-        reachable = leads or item.id in managers.reachable
-        seat: Json = {"Leader": True} if leads else {}
+        stalled = "" if leads else why_stalled(cluster.feature_level if cluster else 0, item.description)
+        reachable = leads or (item.id in managers.reachable and not stalled)
+        seat: Json = {"Leader": True} if leads else {"Stalled": stalled} if stalled else {}
         seat["Reachability"] = "reachable" if reachable else "unreachable"
         shown["ManagerStatus"] = {**seat, "Addr": item.manager_address}
     return shown
@@ -247,7 +264,7 @@ def _generic(resources: Iterable[Resource]) -> list[Json]:
 
 def cluster(item: Cluster) -> Json:
     """The cluster without its tokens and keys: what /info shows."""
-    shown = _head(item)
+    shown = head(item)
     shown["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
     shown["TLSInfo"] = tls_info(item.root_cert)
     shown["RootRotationInProgress"] = False

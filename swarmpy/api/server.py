@@ -9,7 +9,6 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -20,19 +19,23 @@ from swarmpy.api.containers import Containers
 from swarmpy.api.engine import EngineClient
 from swarmpy.api.errors import ClientsFaults, refusals
 from swarmpy.api.events import Events, SwarmEvents
+from swarmpy.api.files import Files
 from swarmpy.api.info import Info
-from swarmpy.api.later import Later
 from swarmpy.api.logs import Logs
 from swarmpy.api.networks import Networks
 from swarmpy.api.nodes import Nodes
 from swarmpy.api.own import Own
 from swarmpy.api.passthrough import LINGER_SECONDS, MAX_HEAD, FrontDoor
+from swarmpy.api.progress import Progress
+from swarmpy.api.read_only import ReadOnlyApi
 from swarmpy.api.routes import Request, Routes
 from swarmpy.api.services import Services
 from swarmpy.api.site import Route, Site
+from swarmpy.api.stacks import Stacks
 from swarmpy.api.swarm import Swarm
 from swarmpy.api.system import System, versioned
 from swarmpy.api.tasks import Tasks
+from swarmpy.plan.agent.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 
 log = logging.getLogger("swarmpy.api")
@@ -44,6 +47,13 @@ PROBE_SECONDS = 0.5
 
 class AddressInUseError(OSError):
     """Another server answers on the socket."""
+
+
+class _HangUp(asyncio.Protocol):
+    """For connections that arrive while the daemon stops."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
 
 
 def engine_path(url: str) -> str:
@@ -70,6 +80,7 @@ class ApiServer:
         self._events = SwarmEvents()
         self._site = Site(local, self._engine, clock, entropy, self._events.watch, state_dir)
         self._http: web.Server | None = None
+        self._read_only: web.Server | None = None
         self._door: FrontDoor | None = None
         self._server: asyncio.AbstractServer | None = None
         self._path: Path | None = None
@@ -96,11 +107,24 @@ class ApiServer:
             keepalive_timeout=0,  # a connection carries one request, which is there
             tcp_keepalive=False,
         )
+        self._read_only = web.Server(
+            partial(refusals, handler=ReadOnlyApi(self._site, self.routes).serve),
+            request_factory=partial(Request, loop=loop),
+            handler_cancellation=True,
+            access_log=None,
+            logger=ClientsFaults(log),
+            auto_decompress=False,
+        )
         door = FrontDoor(self._engine.path, http)
         self._server = await loop.create_unix_server(door, sock=_listen(path, group))
         self._http, self._door, self._path = http, door, path
         if self._site.local.control is not None:
             self._events.watch(self._site.local.control)
+
+    def accept(self, access: str) -> asyncio.BaseProtocol:
+        """The protocol for a connection to a task's socket. Unless `access` is "cluster", it is read-only."""
+        serve = self._door if access == CLUSTER else self._read_only
+        return serve() if serve is not None else _HangUp()
 
     async def stop(self) -> None:
         """Stop listening, end all streams and tunnels, and remove the socket. Idempotent."""
@@ -114,20 +138,22 @@ class ApiServer:
         if self._door is not None:
             await self._door.close()
             self._door = None
+        if (read_only := self._read_only) is not None:
+            self._read_only = None
+            await read_only.shutdown(STOP_SECONDS)
         if self._http is not None:
             await self._http.shutdown(STOP_SECONDS)
             self._http = None
         await self._engine.close()
 
     def _routes(self) -> list[Route]:
-        makers: list[
-            Callable[
-                [Site],
-                Swarm | Nodes | Services | Networks | Containers | Tasks | Info | System | Later | Logs | Own,
-            ]
-        ]
-        makers = [Swarm, Nodes, Services, Networks, Containers, Tasks, Info, System, Later, Logs, Own]
-        routes: list[Route] = [route for make in makers for route in make(self._site).routes()]
+        site = self._site
+        handlers = (
+            Swarm(site), Nodes(site), Services(site), Networks(site), Containers(site), Tasks(site),
+            Files(site, "secret"), Files(site, "config"), Stacks(site), Progress(site), Info(site),
+            System(site), Logs(site), Own(site),
+        )  # fmt: skip
+        routes = [route for one in handlers for route in one.routes()]
         routes += Events(self._site, self._events).routes()
         return [(method, path, versioned(self._site, handler)) for method, path, handler in routes]
 

@@ -18,6 +18,7 @@ from swarmpy.api.engine import EngineClient
 from swarmpy.api.errors import HttpError
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import fresh
+from swarmpy.plan import features
 from swarmpy.ports import Clock, Control, Entropy, LocalNode
 
 REQUEST_ID = "X-Swarmpy-Request-Id"
@@ -80,7 +81,10 @@ class Site:
 
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. A client that hangs up does not stop what it asked for."""
-        return await finished(self.control().submit(command))
+        control = self.control()
+        if needed := features.of_command(command):  # an older leader could not name the nodes to upgrade
+            features.require(await control.world(), needed)
+        return await finished(control.submit(command))
 
     async def engine_prefix(self, request: web.Request) -> str:
         """The request's API version as a path prefix, lowered to the Engine's newest; "" if it has none."""

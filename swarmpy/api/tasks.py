@@ -37,7 +37,7 @@ class Tasks:
             item
             for item in _candidates(world, services, nodes)
             if (not nodes or item.node_id in nodes)
-            and (not states or item.desired in states)
+            and (not states or render.desired_state(item) in states)
             and asked.prefix("id", item.id)
             and asked.prefix("name", item.name)
             and asked.exact("runtime", "container", "")
@@ -68,9 +68,9 @@ def _candidates(world: Snapshot, services: set[str], nodes: set[str]) -> Iterabl
 
 
 def _labels(world: Snapshot, item: Task) -> dict[str, str]:
-    """A task is found by its service's labels; its own are a copy from when it was made."""
+    """A task is found by its service's labels; once that is removed, by its container's."""
     service = world.services.get(item.service_id)
-    return {**(service.view.labels if service is not None else {}), **item.labels}
+    return {**(service.view.labels if service is not None else item.view.container.labels), **item.labels}
 
 
 def _up_to_date(world: Snapshot, item: Task) -> bool:

@@ -63,6 +63,7 @@ class CertificateService:
                     availability=_text(body, "availability", "active"),
                     data_address=_data_address(_text(body, "data_address", "")),
                     listen_port=_port(body.get("listen_port", 0)),
+                    feature_level=_level(body.get("feature_level", 0)),
                 )
             )
         return {
@@ -123,6 +124,13 @@ def _data_address(text: str) -> str:
     if text and not usable_address(text):
         raise RefusedError("InvalidArgument", f"invalid data path address {text[:64]!r}: an IP is expected")
     return usable_address(text)
+
+
+def _level(value: object) -> int:
+    """A feature level; nodes of version 0.1 send none. Raises RefusedError."""
+    if type(value) is not int or not 0 <= value < 2**31:
+        raise RefusedError("InvalidArgument", "feature_level must be a number from 0")
+    return value
 
 
 def _port(value: object) -> int:

@@ -319,6 +319,7 @@ class Dispatcher:
         fresh = sorted(key for key, one in wanted.items() if differs(one, told.get(key)))
         removed = tuple(sorted(told.keys() - wanted.keys()))
         session.told = wanted
+        await session.send_payloads(world)
         if full or fresh or removed:
             await session.assign(full=full, tasks=[wanted[key] for key in fresh], removed=removed)
         return min(waits, default=None)

@@ -66,7 +66,7 @@ class NetDoctor:
         unknown = [one for one in networks if one not in before.networks]
         if unknown:
             raise NotFound(f"network {unknown[0]} not found")
-        asked = networks or tuple(network.id for network in before.networks)
+        asked = networks or tuple(network.id for network in before.networks if not network.view.node_local)
         nodes = doctor.patients(before, asked, all_nodes=not networks)
         key = fresh(self._entropy.token)
         case = self._open[key] = _Case(set(nodes))

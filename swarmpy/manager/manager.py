@@ -61,7 +61,7 @@ UNBEGUN = (
 
 class Manager:
     """`seat` is this manager's id in the log, `address()` (HOST:PORT) how others dial it; `store` is the
-    machine that `log` drives."""
+    machine that `log` drives. `on_stalled` is told why it has stopped at an entry that it cannot read."""
 
     def __init__(
         self,
@@ -72,7 +72,9 @@ class Manager:
         wire: Wire,
         clock: Clock,
         entropy: Entropy,
+        on_stalled: Callable[[str], None] = lambda _why: None,
     ) -> None:
+        self._on_stalled = on_stalled
         self._log, self._store, self._wire = log, store, wire
         self._calls: dict[str, CallHandler] = {}
         self.leader = Leader(seat, address, log, wire, self._calls)
@@ -177,7 +179,11 @@ class Manager:
                 await self._follow_log()
             except LogError as error:
                 logger.warning("this manager does not take part: %s", error)
-                await self._restart_log(str(error))
+                self._on_stalled(str(error) if self._log.outdated else "")
+                try:
+                    await self._restart_log(str(error))
+                finally:
+                    self._on_stalled("")
 
     async def _follow_log(self) -> None:
         """Follow the leadership until the log stops. Raises LogError then."""

@@ -12,8 +12,10 @@ from dataclasses import dataclass, field
 from swarmpy.manager.tables import Told
 from swarmpy.model import codec
 from swarmpy.model import messages as m
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.kinds import REGISTRY, Reference
+from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import template_view
 from swarmpy.ports import Channel
 from swarmpy.state.snapshot import Snapshot
 
@@ -26,8 +28,13 @@ UNRECORDED = 10
 (agent/session.UNDER_WAY)."""
 
 
-def assigned(task: Task, service: Service | None) -> m.Assigned:
+def assigned(task: Task, service: Service | None, world: Snapshot) -> m.Assigned:
     """The task as its agent needs to know it; its service may be gone."""
+    node_local = (
+        m.NodeNetwork(id=network.id, spec=network.spec, aliases=one.aliases, driver_opts=one.driver_opts)
+        for one in task.networks
+        if not one.addresses and (network := world.networks.get(one.network_id)) is not None
+    )
     return m.Assigned(
         id=task.id,
         service_id=task.service_id,
@@ -40,8 +47,10 @@ def assigned(task: Task, service: Service | None) -> m.Assigned:
         auth=task.auth,
         service_labels=service.view.labels if service else {},
         state=task.status.state,
-        networks=task.networks,
+        networks=tuple(one for one in task.networks if one.addresses),
         generic=task.generic,
+        job=bool(task.job),
+        node_networks=tuple(node_local),
     )
 
 
@@ -56,6 +65,8 @@ class Session:
     told: dict[str, m.Assigned] = field(default_factory=dict)
     made: dict[str, tuple[Task, Service | None, m.Assigned]] = field(default_factory=dict)
     """What was made of each task and its service, when they were looked at last."""
+    payloads: set[Reference] = field(default_factory=set)
+    """The secrets and configs that the agent was sent."""
     seq: int = 0
     period: float = 0.0
     """The heartbeat period, in seconds, that it keeps to: its welcome's, until a beat confirms another."""
@@ -79,7 +90,7 @@ class Session:
             if task.status.state >= TaskState.ASSIGNED:
                 service, known = world.services.get(task.service_id), self.made.get(key)
                 if known is None or known[0] is not task or known[1] is not service:
-                    known = (task, service, assigned(task, service))
+                    known = (task, service, assigned(task, service, world))
                 made[key] = known
         self.made = made
         return {key: known[2] for key, known in made.items()}
@@ -88,6 +99,23 @@ class Session:
         """Send one message, whole, in order. Raises WireError."""
         async with self.outbox:
             await self.channel.send(m.to_body(message))
+
+    async def send_payloads(self, world: Snapshot) -> None:
+        """Send the secrets and configs that the unfinished tasks in `made` use, and withdraw all others. One
+        per message, so that other messages can pass between large ones. Raises WireError."""
+        templates = {task.template for task, _, _ in self.made.values() if task.status.state not in TERMINAL}
+        needed = {(one.kind, one.id) for text in templates for one in template_view(text).container.files}
+        sent, self.payloads = self.payloads, needed
+        if withdrawn := sorted(key for _, key in sent - needed):
+            await self.send(m.Payloads(removed=tuple(withdrawn)))
+        for kind, key in sorted(needed - sent):
+            item = world.table(REGISTRY[kind]).get(key)
+            payload = (
+                m.Payload(id=key, data=item.data, templated=item.view.templated)
+                if item
+                else m.Payload(id=key)
+            )
+            await self.send(m.Payloads(added=(payload,)))
 
     async def assign(self, *, full: bool, tasks: Sequence[m.Assigned], removed: tuple[str, ...]) -> None:
         """Send changes of what the node should run, in as many messages as they need. Raises WireError."""

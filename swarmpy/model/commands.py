@@ -7,6 +7,8 @@ What does not belong here: how they are carried out (plan/), HTTP (api/).
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from swarmpy.model import codec
@@ -93,6 +95,45 @@ class RemoveNetwork(Command, frozen=True, kw_only=True, tag="remove-network"):
     network: str
 
 
+class FileCommand(Command, frozen=True, kw_only=True):
+    """Base of the commands on secrets and configs."""
+
+    kind: Literal["secret", "config"]
+    id: str
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(kind={self.kind!r}, id={self.id!r})"
+
+
+class CreateFile(FileCommand, frozen=True, kw_only=True, tag="create-file"):
+    """POST /secrets/create or /configs/create. `spec` is the body without its Data."""
+
+    spec: str
+    data: bytes
+
+
+class UpdateFile(FileCommand, frozen=True, kw_only=True, tag="update-file"):
+    """Docker's update, which may change labels only. `data` is empty or what is stored."""
+
+    version: int
+    spec: str
+    data: bytes = b""
+
+
+class ReviseFile(FileCommand, frozen=True, kw_only=True, tag="revise-file"):
+    """Store `data` as the next revision, under `new_id`, and update the services that use any older one,
+    except those in `skip` (IDs). An empty `spec` keeps the current one."""
+
+    new_id: str
+    data: bytes
+    spec: str = ""
+    skip: tuple[str, ...] = ()
+
+
+class RemoveFile(FileCommand, frozen=True, kw_only=True, tag="remove-file"):
+    """Remove all revisions of a secret or config."""
+
+
 class AttachContainer(Command, frozen=True, kw_only=True, tag="attach-container"):
     """A node's container takes places in networks, besides those that it has; what is said again changes
     nothing. `id` is the guest's, drawn by the node. `networks`: by id or as users name
@@ -142,6 +183,7 @@ class JoinNode(Command, frozen=True, kw_only=True, tag="join-node"):
     """Address of its VXLAN endpoint, "" for `address`."""
     listen_port: int = 0
     """Where its wire server listens, or would as a manager; 0 where the node did not say."""
+    feature_level: int = 0
 
 
 class RenewCertificate(Command, frozen=True, kw_only=True, tag="renew-certificate"):
@@ -219,6 +261,10 @@ AnyCommand = (
     | UpdateService
     | RemoveService
     | ReportTasks
+    | CreateFile
+    | UpdateFile
+    | ReviseFile
+    | RemoveFile
     | NetworkCommand
     | NodeCommand
 )

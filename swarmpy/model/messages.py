@@ -21,6 +21,15 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Attachment, Description, Resource, TaskStatus
 
 
+class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
+    """A task's attachment to a node-local network, which the agent creates in the Engine from `spec`."""
+
+    id: str
+    spec: str
+    aliases: tuple[str, ...] = ()
+    driver_opts: dict[str, str] = {}
+
+
 class Assigned(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A task as its agent needs to know it."""
 
@@ -40,6 +49,8 @@ class Assigned(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its places in networks; their tables are sent before it."""
     generic: tuple[Resource, ...] = ()
     """What it has of the node's generic resources."""
+    job: bool = False
+    node_networks: tuple[NodeNetwork, ...] = ()
 
     @property
     def name(self) -> str:
@@ -123,6 +134,24 @@ class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):
     """The next Assignments go on with it, and nothing is to be done before the last of them is there."""
 
 
+class Payload(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of a secret or config; `data` is None if it was removed. Agents keep it in memory only."""
+
+    id: str
+    data: bytes | None = None
+    templated: bool = False
+
+    def __repr__(self) -> str:
+        return f"Payload(id={self.id!r})"
+
+
+class Payloads(msgspec.Struct, frozen=True, kw_only=True, tag="payloads"):
+    """Secrets and configs that the node's tasks begin or cease to need. Sent before those tasks."""
+
+    added: tuple[Payload, ...] = ()
+    removed: tuple[str, ...] = ()
+
+
 class Networks(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     """Changes of the tables of the node's networks; `full`: forget all others. Numbered with Assignments."""
 
@@ -186,7 +215,18 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
 
 
 Up = Beat | Applied | Statuses | Describe
-Down = Welcome | Assignments | Networks | Acknowledged | Cluster | LogsWanted | LogsDone | Examine | Goodbye
+Down = (
+    Welcome
+    | Assignments
+    | Payloads
+    | Networks
+    | Acknowledged
+    | Cluster
+    | LogsWanted
+    | LogsDone
+    | Examine
+    | Goodbye
+)
 
 
 def to_body(message: msgspec.Struct) -> dict[str, Any]:

@@ -10,12 +10,15 @@ earlier version leaves out what it does not know, and each new leader is told al
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 
 from swarmpy.model.codec import Whole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.specs import (
     EndpointSpec,
+    FileSpec,
     NetworkSpec,
     NodeSpec,
     Port,
@@ -23,6 +26,7 @@ from swarmpy.model.specs import (
     SwarmSpec,
     TaskTemplate,
     endpoint_view,
+    file_view,
     network_view,
     node_view,
     service_view,
@@ -89,6 +93,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     revoked: tuple[Revoked, ...] = ()
     longest_certificate_ns: int = 0
     """The longest life that node certificates had before the spec's present one."""
+    feature_level: int = 0
+    """The highest feature level that was ever used. A node below it cannot read the Raft log."""
 
     @property
     def view(self) -> SwarmSpec:
@@ -130,6 +136,10 @@ class Description(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What its kernel offers to networks: overlay, nftables, ipvs, encryption, sctp, ipv6; sorted."""
     swarmpy_version: str = ""
     """That of its daemon, "" where it does not say so yet."""
+    feature_level: int = 0
+    """What its daemon supports; read it with plan.features.level_of."""
+    stalled: str = ""
+    """Why its manager has stopped applying the Raft log, "" if it has not."""
 
 
 class Subnet(Whole, frozen=True, kw_only=True):
@@ -258,6 +268,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Its virtual addresses, in the order of its networks."""
     ports: tuple[Published, ...] = ()
     """Its published ports as they are: what the spec left open is chosen."""
+    last_execution: int = 0
+    """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
 
     @property
     def view(self) -> ServiceSpec:
@@ -316,6 +328,15 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Its places in networks, in the order of the template, the ingress network last."""
     generic: tuple[Resource, ...] = ()
     """What it got of its node's generic resources when it was placed."""
+    job: str = ""
+    """The mode of its service if that is a job. A job's task is stored with the desired state RUNNING, which
+    the API shows as "complete"."""
+
+    @property
+    def place(self) -> int | str:
+        """What identifies it and its replacements: a number from 1, or the node's ID in the global modes. The
+        slots of a replicated job begin at 0, as in Swarm."""
+        return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
 
     @property
     def view(self) -> TaskTemplate:
@@ -347,15 +368,34 @@ class Guest(Object, frozen=True, kw_only=True, tag="guest"):
     """Its places, by network id; never empty."""
 
 
-AnyObject = Cluster | Node | Service | Task | Network | Guest
-KINDS: dict[str, type[AnyObject]] = {
-    "cluster": Cluster,
-    "node": Node,
-    "service": Service,
-    "task": Task,
-    "network": Network,
-    "guest": Guest,
-}
+class StoredFile(Object, frozen=True, kw_only=True):
+    """One revision of a secret or config. Its content never changes: new content is a new object with the
+    same name, a new ID and the next revision, so that a rollback finds the old content under the old ID."""
+
+    name: str = ""
+    spec: str = "{}"
+    data: bytes = b""
+    revision: int = 0
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(id={self.id!r}, name={self.name!r}, revision={self.revision})"
+
+    @property
+    def view(self) -> FileSpec:
+        """Typed view of the spec, without the data."""
+        return file_view(self.spec)
+
+
+class Secret(StoredFile, frozen=True, kw_only=True, tag="secret"):
+    """A secret. Its data leaves the managers only for nodes whose tasks use it."""
+
+
+class Config(StoredFile, frozen=True, kw_only=True, tag="config"):
+    """A config. The API returns its data."""
+
+
+AnyObject = Cluster | Node | Service | Task | Network | Guest | Secret | Config
+KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 
 
 _KIND_OF: dict[type[Object], str] = {kind: name for name, kind in KINDS.items()}

@@ -16,6 +16,7 @@ from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.pki.tokens import make_token
 from swarmpy.plan.admission.cluster import checked_pools, validate_spec
 from swarmpy.plan.agent.probing import PORT as PROBES
+from swarmpy.plan.features import LEVEL
 from swarmpy.ports import Clock, Entropy, InitRequest
 
 AVAILABILITIES = ("active", "pause", "drain")
@@ -66,7 +67,7 @@ def command(
         address=address,
         manager_address=kept.advertise,
         certificate=made.identity.cert_pem.decode(),
-        description=Description(hostname=hostname),
+        description=Description(hostname=hostname, feature_level=LEVEL),
         availability=request.availability,
         data_address=data_address,
         listen_port=addresses.split(kept.listen, addresses.PORT)[1],

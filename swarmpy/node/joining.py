@@ -14,6 +14,7 @@ from swarmpy.node import addresses, fitness
 from swarmpy.node.record import Record
 from swarmpy.node.toolbox import Toolbox
 from swarmpy.pki.identity import NodeIdentity
+from swarmpy.plan.features import LEVEL
 from swarmpy.ports import Body, JoinRequest, RefusedError, WireError
 
 PATIENCE = 60.0
@@ -45,6 +46,7 @@ async def admitted(
         "availability": request.availability,
         "data_address": addresses.data_path(request.data_path_address, interfaces),
         "listen_port": listening[1],
+        "feature_level": LEVEL,
         "unfit": await fitness.unfit(tools, addresses.join(*listening)),
     }
     reply = await _ask_leader(tools, remote, bundle, body)

@@ -71,6 +71,7 @@ class Member:
             cluster_id=kept.cluster_id,
             engine=tools.engine,
             sockets=tools.sockets,
+            mounts=tools.mounts(kept.node_id),
             wire=self._wire,
             disk=tools.disk,
             clock=tools.clock,
@@ -252,6 +253,7 @@ class Member:
             self._wire,
             self._tools.clock,
             self._tools.entropy,
+            on_stalled=self._agent.manager_stalled,
         )
         manager.register()
         if not self._listening:

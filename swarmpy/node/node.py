@@ -130,7 +130,7 @@ class Node:
     async def init(self, request: InitRequest) -> str:
         """Begin a cluster."""
         async with self._busy:
-            if request.force_new_cluster:
+            if request.force_new_cluster and self.view().state != "inactive":
                 return await self._start_over()
             self._must_be_outside()
             listening = addresses.listen(request.listen_address, self._tools.interfaces)

@@ -13,7 +13,19 @@ from typing import Protocol
 from swarmpy.pki.identity import Identity
 from swarmpy.pki.rpc import Revoked
 from swarmpy.pki.seal import Sealing
-from swarmpy.ports import Body, Disk, Engine, Entropy, FabricPorts, Log, Machine, NodeClock, Sockets, Wire
+from swarmpy.ports import (
+    Body,
+    Disk,
+    Engine,
+    Entropy,
+    FabricPorts,
+    Log,
+    Machine,
+    NodeClock,
+    Sockets,
+    TaskMounts,
+    Wire,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +62,9 @@ class Toolbox(Protocol):
     @property
     def fabric(self) -> FabricPorts:
         """The node's network."""
+
+    def mounts(self, node_id: str) -> TaskMounts:
+        """The folders for the secrets, configs and API sockets of that node's tasks."""
 
     def interfaces(self) -> Sequence[Interface]:
         """The machine's global unicast addresses, those of the Engine's own bridges as well."""

@@ -244,6 +244,8 @@ def _pairs(world: Snapshot, network_id: str) -> list[tuple[str, int]]:
     network = world.networks.get(network_id)
     if network is None or network.view.ingress:
         return [(network_id, 4)]
+    if network.view.node_local:
+        return []
     return [(network_id, version) for version in sorted({4} | {_version(one) for one in network.subnets})]
 
 

@@ -25,13 +25,15 @@ class Networks:
 
     ingress: str = ""
     encrypted: frozenset[str] = frozenset()
+    node_local: frozenset[str] = frozenset()
 
 
 def networks_of(world: Snapshot) -> Networks:
     """The networks that exist."""
     ingress = world.ingress_network()
     encrypted = frozenset(one.id for one in world.networks.rows.values() if one.view.encrypted)
-    return Networks(ingress.id if ingress is not None else "", encrypted)
+    node_local = frozenset(one.id for one in world.networks.rows.values() if one.view.node_local)
+    return Networks(ingress.id if ingress is not None else "", encrypted, node_local)
 
 
 def meshed(endpoint: EndpointSpec) -> bool:

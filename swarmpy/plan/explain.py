@@ -16,6 +16,7 @@ from swarmpy.plan import liveness, published, references
 from swarmpy.plan.agent import listening
 from swarmpy.plan.scheduler.filters import info_of
 from swarmpy.plan.services import global_, rollout
+from swarmpy.plan.services.modes import is_completion, mode_of
 from swarmpy.plan.services.policy import occupants
 from swarmpy.plan.services.progress import progress
 from swarmpy.plan.services.promotion import patience, still_stopping, waiting
@@ -74,12 +75,12 @@ def explain(world: Snapshot, reference: str) -> Explanation:
 
 def of_service(world: Snapshot, service: Service) -> Explanation:
     """A service: what each of its wanted tasks waits for, and what holds the service as a whole."""
-    slots = slots_of(world, service)
+    slots, mode = slots_of(world, service), mode_of(service)
     reports = tuple(report(world, slot, task) for slot in slots for task in _shown(world, slot))
     open_task = next(
         (task for slot in slots for task in slot.live if task.status.state < TaskState.ASSIGNED), None
     )
-    if open_task is not None or not service.view.is_global:
+    if open_task is not None or not mode.per_node:
         sample = open_task or new_task(world.at, world, service, len(slots) + 1, why="explain")
         nodes = verdicts(world, sample)
     else:
@@ -87,6 +88,8 @@ def of_service(world: Snapshot, service: Service) -> Explanation:
     help_text = smallest_change(nodes) if open_task is not None else ""
     seen = progress(world, service)
     summary = f"{seen.running} of {seen.desired} tasks run"
+    if not mode.rolling:
+        summary = f"{seen.completed} of {seen.total} tasks have completed, {seen.running} run"
     if help_text:
         summary += f"; to place the rest: {help_text}"
     elif seen.converged:
@@ -126,11 +129,13 @@ def _of_slots(world: Snapshot, service: Service, slots: list[Slot]) -> list[str]
         if slot.live:
             continue
         for last in occupants(slot):
+            if is_completion(service, last):
+                continue
             policy = last.view.restart_policy
             limit = f" {policy.max_attempts} times" if policy.max_attempts else ""
             notes.append(f"{last.name} is {last.status.state.word} and is not replaced: "
                          f"its restart policy is {policy.condition}{limit}")  # fmt: skip
-    if service.view.is_global:
+    if mode_of(service).per_node:
         for node in world.nodes:
             unfit = global_.why_not(service, node)
             if unfit:

@@ -24,8 +24,9 @@ from swarmpy.plan.attachments import networks_of
 from swarmpy.plan.nodes import usable
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.waiting import Waiting
-from swarmpy.plan.services.roster import Roster, put, roster_of
-from swarmpy.plan.services.slots import SlotKey, replicas_of
+from swarmpy.plan.services.modes import mode_of
+from swarmpy.plan.services.roster import Roster, put
+from swarmpy.plan.services.slots import SlotKey
 from swarmpy.plan.types import Pair, Pairs, earliest
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot
@@ -39,7 +40,7 @@ class Known:
     """A service, or (None) what is left of one that was removed. What steps choose services by is read from
     its spec once."""
 
-    __slots__ = ("constrained", "linked", "lives", "replicas", "roster", "service")
+    __slots__ = ("constrained", "linked", "mode", "per_node", "roster", "service")
 
     def __init__(self, service: Service | None, roster: Roster) -> None:
         self.roster = roster
@@ -48,9 +49,8 @@ class Known:
     def become(self, service: Service | None) -> None:
         """The service is another one now."""
         self.service = service
-        self.lives = service is not None and not service.view.is_job
-        """Whether it is to have tasks, and these planners see to them."""
-        self.replicas = replicas_of(service) if service is not None else 0
+        self.mode = mode_of(service) if service is not None else None
+        self.per_node = self.mode is not None and self.mode.per_node
         self.constrained = service is not None and bool(service.view.task_template.placement.constraints)
         self.linked = service is not None and may_have_vips(service)
 
@@ -110,7 +110,7 @@ class Memory:
             task = change.item if isinstance(change, Put) else None
             if isinstance(task, Task):
                 roster = self.known[task.service_id].roster
-                if roster.place_of(task) not in roster.slots:
+                if task.place not in roster.slots:
                     found[task.id] = task
                     continue
             others.append(change)
@@ -124,7 +124,7 @@ class Memory:
         tasks, self._newcomers = self._newcomers.values(), {}
         self.node_set.waiting.remove(tasks)
         for service_id, siblings in groupby(tasks, attrgetter("service_id")):
-            self._once_more(service_id, map(self.known[service_id].roster.place_of, siblings))
+            self._once_more(service_id, (task.place for task in siblings))
 
     def end(self) -> int | None:
         """Nothing is looked at again but drafts and what was put off. Returns when to look again."""
@@ -204,7 +204,7 @@ class Memory:
             if known is not None and after is None:
                 self._orphan(key, known)
                 continue
-            if not (known and before and after) or before.view.is_global != after.view.is_global:
+            if not (known and before and after) or known.mode is not mode_of(after):
                 self._begin(key, after)
                 fresh.add(key)
                 continue
@@ -215,7 +215,7 @@ class Memory:
             self._stir(key, known, tuple(known.roster.unwanted) if judged else ())
             if other or (before.update is not None and after.update is None):
                 known.roster.unsurveyed = None
-                if after.view.is_global or after.view.task_template.placement.constraints:
+                if known.per_node or after.view.task_template.placement.constraints:
                     self._stir_all(key, known)
         return fresh
 
@@ -236,10 +236,8 @@ class Memory:
     def _begin(self, service_id: str, service: Service | None) -> None:
         """A service that was made, removed, or is not known; its tasks are to be enlisted."""
         self.alarms.drop(service_id)
-        self.known[service_id] = known = Known(
-            service, roster_of(self._world.bucket(service_id), service, self._usable)
-        )
-        self._stir(service_id, known, self._world.nodes.rows if known.roster.is_global else ())
+        self.known[service_id] = known = Known(service, Roster(self._usable))
+        self._stir(service_id, known, self._world.nodes.rows if known.per_node else ())
 
     def _enlist(self, service_id: str, changed: Pairs) -> Iterator[None]:
         """Put tasks into the roster, as they were and as they are."""
@@ -291,14 +289,14 @@ class Memory:
 
     def _follow_nodes(self, world: Snapshot, nodes: Collection[str]) -> Iterator[None]:
         """Nodes that changed matter to the services that have tasks on them, and to global ones."""
-        every = [(key, known) for key, known in self.known.items() if known.roster.is_global] if nodes else []
+        every = [(key, known) for key, known in self.known.items() if known.per_node] if nodes else []
         self._stir_nodes(nodes)
         for number, node_id in enumerate(nodes):
             if node_id not in world.nodes:
                 self.node_alarms.drop(node_id)
             for task in (world.bucket_on(node_id) or {}).values():
                 known = self.known[task.service_id]
-                place = known.roster.place_of(task)
+                place = task.place
                 known.roster.recheck(place)
                 self._stir(task.service_id, known, (place,))
             for service_id, known in every:
@@ -316,7 +314,7 @@ class Memory:
         known.roster.stir_all()
         self.stirred[service_id] = known
         self._once_more(service_id, known.roster.slots)
-        if known.roster.is_global:
+        if known.per_node:
             self._stir(service_id, known, list(self._world.nodes.rows))
 
     def _stir_nodes(self, nodes: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Set
 from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan import addresses, guests, keys, liveness
+from swarmpy.plan import addresses, garbage, guests, keys, liveness
 from swarmpy.plan.lacking import Lacking
 from swarmpy.plan.memory import Known, Memory
 from swarmpy.plan.scheduler import placement
@@ -40,19 +40,23 @@ OfSeveral = Callable[[int, Snapshot, Iterable[str], int], addresses.Several]
 
 
 def _living(known: Known) -> bool:
-    return known.lives
+    return known.service is not None
 
 
-def _is_replicated(known: Known) -> bool:
-    return known.lives and not known.roster.is_global
+def _scales(*, rolling: bool) -> Callable[[Known], bool]:
+    return lambda known: known.mode is not None and not known.per_node and known.mode.rolling == rolling
 
 
-def _is_global(known: Known) -> bool:
-    return known.lives and known.roster.is_global
+def _is_per_node(known: Known) -> bool:
+    return known.per_node
+
+
+def _rolls(known: Known) -> bool:
+    return known.mode is not None and known.mode.rolling
 
 
 def _is_constrained(known: Known) -> bool:
-    return known.lives and known.constrained and not known.roster.is_global
+    return known.constrained and not known.per_node
 
 
 def _is_linked(known: Known) -> bool:
@@ -102,12 +106,14 @@ def _slots(
     return Step(place=of_place, of=of, among=among)
 
 
-def _replicas(now: int, world: Snapshot, known: Known, most: int) -> Plan:
-    if known.service is None:
+def _discard(now: int, _world: Snapshot, known: Known, _most: int) -> Plan:
+    return known.mode.discard(now, known.service, known.roster) if known.mode and known.service else NOTHING
+
+
+def _scale(now: int, world: Snapshot, known: Known, most: int) -> Plan:
+    if known.mode is None or known.service is None:
         return NOTHING
-    return replicas.of_service(
-        now, world, known.service, known.roster, known.replicas, min(most, replicas.ADDED)
-    )
+    return known.mode.scale(now, world, known.service, known.roster, min(most, replicas.ADDED))
 
 
 def _removed(now: int, _world: Snapshot, known: Known, place: SlotKey) -> Plan:
@@ -117,8 +123,7 @@ def _removed(now: int, _world: Snapshot, known: Known, place: SlotKey) -> Plan:
 
 def _global(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
     slot = known.roster.slots.get(place)
-    held = slot if slot is not None and slot.tasks else None
-    return global_.of_place(now, world, known.service, str(place), held) if known.service else NOTHING
+    return global_.of_place(now, world, known.service, str(place), slot) if known.service else NOTHING
 
 
 def _rollout(now: int, world: Snapshot, known: Known, most: int) -> Plan:
@@ -138,11 +143,13 @@ STEPS = (
     Step(world=guests.plan),
     _slots(enforcer.of_slot, _is_constrained),
     Step(node=enforcer.of_node),
-    Step(service=_replicas, of=_is_replicated),
+    Step(service=_discard, of=lambda known: _living(known) and not _rolls(known)),
+    Step(service=_scale, of=_scales(rolling=True)),
     Step(place=_removed, of=_is_removed),
-    Step(place=_global, of=_is_global),
+    Step(place=_global, of=_is_per_node),
     _slots(restart.of_slot, among=lambda roster: roster.broken),
-    Step(service=_rollout),
+    Step(service=_scale, of=_scales(rolling=False)),  # restarts decide which slots of a job have ended
+    Step(service=_rollout, of=_rolls),
     _slots(promotion.of_slot, among=lambda roster: roster.preparing),
     Step(services=addresses.of_services, of=_is_linked),
     Step(nodes=addresses.of_nodes),
@@ -150,6 +157,7 @@ STEPS = (
     Step(node_set=placement.steps, apart=True),
     Step(place=_reap, among=lambda roster: roster.unwanted),
     Step(place=_reap, of=_is_removed, among=lambda roster: roster.unwanted),
+    Step(world=garbage.plan, apart=True),
     Step(world=keys.plan, apart=True),
 )
 """Facts about nodes first, then what should exist, then where it goes, then what may be forgotten (the reaper

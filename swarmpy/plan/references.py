@@ -6,53 +6,45 @@ Case counts, though no two names differ by it alone. What does not belong here: 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import TypeVar
 
 from swarmpy.model.errors import InvalidArgument, NotFound
+from swarmpy.model.kinds import NAME_INDEX, NETWORK, NODE, SERVICE, TASK, Kind
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Network, Node, Object, Service, Task
+from swarmpy.model.objects import Node, Object, Service, Task
 from swarmpy.state.snapshot import Snapshot
-from swarmpy.state.table import Table
 
 O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
 
 
-def service(world: Snapshot, reference: str) -> Service:
-    """The service. Raises NotFound or InvalidArgument."""
-    return _only("service", reference, _services(world, reference) or _begun(world.services, reference))
+def find(kind: Kind[O], world: Snapshot, reference: str) -> O:
+    """The object of that kind. Raises NotFound or InvalidArgument."""
+    return _only(kind.name, reference, _exact(kind, world, reference) or _prefixed(kind, world, reference))
 
 
-def network(world: Snapshot, reference: str) -> Network:
-    """The network. Raises NotFound or InvalidArgument."""
-    found = _called(world.networks, reference, lambda item: item.name)
-    return _only("network", reference, found or _begun(world.networks, reference))
-
-
-def node(world: Snapshot, reference: str) -> Node:
-    """The node. Its name is its host name; several may share one. Raises NotFound or InvalidArgument."""
-    return _only("node", reference, _nodes(world, reference) or _begun(world.nodes, reference))
-
-
-def task(world: Snapshot, reference: str) -> Task:
-    """The task. Raises NotFound or InvalidArgument."""
-    found = _called(world.tasks, reference, lambda item: item.name)
-    return _only("task", reference, found or _begun(world.tasks, reference))
+service = partial(find, SERVICE)
+network = partial(find, NETWORK)
+node = partial(find, NODE)
+task = partial(find, TASK)
 
 
 def anything(world: Snapshot, reference: str) -> Service | Task | Node:
     """A service, or else a task, or else a node. SERVICE.SLOT means the slot's newest task, SERVICE.SLOT.ID
     the task itself. Raises NotFound or InvalidArgument."""
-    if services := _services(world, reference):
+    if services := _exact(SERVICE, world, reference):
         return services[0]
     in_slot = [item for item in world.tasks if reference == item.name.rpartition(".")[0]]
-    if tasks := _called(world.tasks, reference, lambda item: item.name) or in_slot:
+    if tasks := _exact(TASK, world, reference) or in_slot:
         return max(tasks, key=lambda one: (one.desired <= TaskState.RUNNING, one.created_at, one.id))
-    if nodes := _nodes(world, reference):
+    if nodes := _exact(NODE, world, reference):
         return _only("node", reference, nodes)
     found: list[Service | Task | Node] = [
-        *_begun(world.services, reference), *_begun(world.tasks, reference), *_begun(world.nodes, reference)
-    ]  # fmt: skip
+        *_prefixed(SERVICE, world, reference),
+        *_prefixed(TASK, world, reference),
+        *_prefixed(NODE, world, reference),
+    ]
     if len(found) > 1:
         raise InvalidArgument(f"{reference} is ambiguous ({len(found)} matches found)")
     if not found:
@@ -60,23 +52,18 @@ def anything(world: Snapshot, reference: str) -> Service | Task | Node:
     return found[0]
 
 
-def _services(world: Snapshot, reference: str) -> list[Service]:
-    """At once, however many there are."""
-    found = world.services.get(reference) or world.service_named(reference)
-    return [found] if found is not None and reference in (found.id, found.name) else []
+def _exact(kind: Kind[O], world: Snapshot, reference: str) -> list[O]:
+    """The object with that ID, else those with that name. Several nodes may share a host name."""
+    table = world.table(kind)
+    if (item := table.get(reference)) is not None and not kind.removed(item):
+        return [item]
+    candidates = world.revisions(kind, reference)[-1:] if NAME_INDEX in kind.indexes else table
+    return [one for one in candidates if reference and kind.name_of(one) == reference]
 
 
-def _nodes(world: Snapshot, reference: str) -> list[Node]:
-    return _called(world.nodes, reference, lambda item: item.hostname)
-
-
-def _called(table: Table[O], reference: str, name: Callable[[O], str]) -> list[O]:
-    whole = table.get(reference)
-    return [whole] if whole is not None else [item for item in table if reference and name(item) == reference]
-
-
-def _begun(table: Table[O], reference: str) -> list[O]:
-    return [item for item in table if reference and item.id.startswith(reference)]
+def _prefixed(kind: Kind[O], world: Snapshot, reference: str) -> list[O]:
+    found = (one for one in world.table(kind) if reference and one.id.startswith(reference))
+    return [one for one in found if world.is_listed(kind, one)]
 
 
 def _only(kind: str, reference: str, found: Sequence[O]) -> O:

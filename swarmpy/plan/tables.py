@@ -90,7 +90,9 @@ def of_work(world: Snapshot, node_id: str) -> frozenset[str]:
     }
     for guest in (world.guests_on(node_id) or {}).values():
         found.update(one.network_id for one in guest.networks)
-    return frozenset(key for key in found if key in world.networks)
+    return frozenset(
+        key for key in found if (network := world.networks.get(key)) and not network.view.node_local
+    )
 
 
 def of_all(world: Snapshot) -> frozenset[str]:

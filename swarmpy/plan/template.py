@@ -19,6 +19,8 @@ import msgspec
 from swarmpy.model.specs import ContainerSpec, DriverConfig, Mount, VolumeOptions
 
 Value = str | int | Mapping[str, Any]
+Function = Callable[[list[Value]], Value]
+Functions = Mapping[str, Function]
 
 _ACTION = re.compile(r"\{\{(-\s)?(.*?)(\s-)?\}\}", re.DOTALL)
 _TOKEN = re.compile(
@@ -40,6 +42,12 @@ _KEYWORDS = frozenset(
 
 class TemplateError(ValueError):
     """The template is malformed or names something that does not exist; one sentence for the user."""
+
+    def __init__(self, message: str, reason: str = "", line: int = 1) -> None:
+        super().__init__(message)
+        self.reason = reason or message
+        """The message without the template's text."""
+        self.line = line
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +88,11 @@ class Context:
         }
 
 
-def expand(text: str, context: Context) -> str:
-    """The text with every `{{…}}` replaced. Raises TemplateError."""
+def expand(text: str, context: Context, functions: Functions | None = None) -> str:
+    """The text with every `{{…}}` replaced; `functions` add to the built-in ones. Raises TemplateError."""
     if "{{" not in text:
         return text
-    fields = context.fields()
+    fields, known = context.fields(), {**_FUNCTIONS, **(functions or {})}
     pieces: list[str] = []
     place = 0
     trim_next = False
@@ -94,31 +102,33 @@ def expand(text: str, context: Context) -> str:
         if trim_next:
             literal = literal.lstrip()
         pieces.append(literal.rstrip() if found.group(1) else literal)
-        _no_open_action(literal, text)
-        pieces.append(_evaluate(found.group(2), fields, text))
+        _no_open_action(text, place, found.start())
+        try:
+            pieces.append(_evaluate(found.group(2), fields, known))
+        except TemplateError as error:
+            message = f"the template {text!r} cannot be expanded: {error}"
+            raise TemplateError(message, error.reason, text.count("\n", 0, found.start()) + 1) from None
         trim_next = found.group(3) is not None
         place = found.end()
     rest = text[place:]
-    _no_open_action(rest, text)
+    _no_open_action(text, place, len(text))
     pieces.append(rest.lstrip() if trim_next else rest)
     return "".join(pieces)
 
 
-def _no_open_action(literal: str, text: str) -> None:
-    if "{{" in literal:
-        raise TemplateError(f"the template {text!r} has an opening '{{{{' without its '}}}}'")
+def _no_open_action(text: str, start: int, end: int) -> None:
+    if (place := text.find("{{", start, end)) >= 0:
+        reason = "an opening '{{' without its '}}'"
+        raise TemplateError(f"the template {text!r} has {reason}", reason, text.count("\n", 0, place) + 1)
 
 
-def _evaluate(body: str, fields: Mapping[str, Any], text: str) -> str:
+def _evaluate(body: str, fields: Mapping[str, Any], functions: Functions) -> str:
     body = body.strip()
     if body.startswith("/*") and body.endswith("*/"):
         return ""
-    try:
-        parser = _Parser(list(_tokens(body)), fields)
-        value = parser.pipeline()
-        parser.expect_end()
-    except TemplateError as error:
-        raise TemplateError(f"the template {text!r} cannot be expanded: {error}") from None
+    parser = _Parser(list(_tokens(body)), fields, functions)
+    value = parser.pipeline()
+    parser.expect_end()
     return _print(value)
 
 
@@ -143,8 +153,11 @@ def _print(value: Value) -> str:
 class _Parser:
     """Recursive descent over one action's tokens, evaluating as it goes."""
 
-    def __init__(self, tokens: list[tuple[str, str]], fields: Mapping[str, Any]) -> None:
+    def __init__(
+        self, tokens: list[tuple[str, str]], fields: Mapping[str, Any], functions: Functions
+    ) -> None:
         self._tokens = tokens
+        self._functions = functions
         self._place = 0
         self._fields = fields
         self._depth = 0
@@ -177,7 +190,7 @@ class _Parser:
         kind, text = self._peek()
         if kind == "name":
             self._next()
-            return _call(text, [*self._operands(), *piped])
+            return _call(self._functions, text, [*self._operands(), *piped])
         operands = self._operands()
         if not operands:
             raise TemplateError("a value is missing")
@@ -239,12 +252,12 @@ def _escape(found: re.Match[str]) -> str:
     return _ESCAPES[letter]
 
 
-def _call(name: str, values: list[Value]) -> Value:
+def _call(functions: Functions, name: str, values: list[Value]) -> Value:
     if name in _KEYWORDS:
         raise TemplateError(f"{name!r} is not supported: only values and functions are")
-    if name not in _FUNCTIONS:
-        raise TemplateError(f"function {name!r} is not known (known: {', '.join(_FUNCTIONS)})")
-    return _FUNCTIONS[name](values)
+    if name not in functions:
+        raise TemplateError(f"function {name!r} is not known (known: {', '.join(functions)})")
+    return functions[name](values)
 
 
 def _join(values: list[Value]) -> Value:
@@ -292,7 +305,7 @@ def _printf(values: list[Value]) -> Value:
     return result
 
 
-_FUNCTIONS: dict[str, Callable[[list[Value]], Value]] = {"join": _join, "index": _index, "printf": _printf}
+_FUNCTIONS: Functions = {"join": _join, "index": _index, "printf": _printf}
 
 
 def expand_container(spec: ContainerSpec, context: Context) -> ContainerSpec:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, is_held
 from swarmpy.model.objects import Node, Task
+from swarmpy.plan import features
 from swarmpy.plan.attachments import networks_of
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
@@ -19,6 +20,7 @@ from swarmpy.plan.scheduler.filters import (
     Needs,
     NodeInfo,
     info_of,
+    missing_names,
     missing_plugins,
     needs_among,
     needs_of,
@@ -54,7 +56,7 @@ class Verdict:
 def verdicts(world: Snapshot, task: Task) -> list[Verdict]:
     """Every node on such a task, by host name. A task that is given to a node hears only that node."""
     nodes = [node for node in world.nodes if not task.node_id or node.id == task.node_id]
-    need = needs_among(networks_of(world), task.template, task.endpoint)
+    need = needs_among(networks_of(world), task.template, task.endpoint, task.job)
     found = [
         judge(world, need, info_of(node, 0, [one for one in world.tasks_on(node.id) if one.id != task.id]),
               task.service_id)
@@ -75,7 +77,7 @@ def judge(world: Snapshot, need: Needs, info: NodeInfo, service_id: str) -> Verd
     """One node's verdict."""
     found = [
         *_of_state(info.node), *_of_resources(need, info), *_of_plugins(need, info),
-        *_of_encryption(need, info.node),
+        *_of_encryption(need, info.node), *_of_version(need, info.node),
         *_of_constraints(need, info), *_of_platform(need, info),
         *_of_ports(world, need, info), *_of_replicas(need, info, service_id),
     ]  # fmt: skip
@@ -124,6 +126,12 @@ def _of_resources(need: Needs, info: NodeInfo) -> list[Reason]:
                 )
                 short = Reason(short.text, change, 10)
             found.append(short)
+    found += (
+        Reason(
+            f"has no free {kind} named {name}", f"free or add {kind}={name} on node {info.node.hostname}", 6
+        )
+        for kind, name in missing_names(need, info)
+    )
     return found
 
 
@@ -132,6 +140,15 @@ def _short(what: str, asked: str, free: str, total: str, flag: str, info: NodeIn
     if some:
         return Reason(text, f"lower {flag} to {free}", 2)
     return Reason(text, f"free {asked} {what} on node {info.node.hostname}", 5)
+
+
+def _of_version(need: Needs, node: Node) -> list[Reason]:
+    if features.level_of(node.description) >= need.feature_level:
+        return []
+    version = features.VERSIONS[need.feature_level]
+    return [
+        Reason(f"the task needs swarmpy {version} or later", f"upgrade swarmpy on node {node.hostname}", 4)
+    ]
 
 
 def _of_plugins(need: Needs, info: NodeInfo) -> list[Reason]:

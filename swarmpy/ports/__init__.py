@@ -89,6 +89,7 @@ from swarmpy.ports.log import (
     SeatSpentError,
     UnreadableError,
 )
+from swarmpy.ports.mounts import TaskMounts
 from swarmpy.ports.sockets import Sockets
 from swarmpy.ports.wire import (
     Body,
@@ -172,6 +173,7 @@ __all__ = [
     "Sockets",
     "Station",
     "TaskLogFrame",
+    "TaskMounts",
     "Trials",
     "UnreadableError",
     "VirtualService",

@@ -115,8 +115,10 @@ class Engine(Protocol):
         """Docker's POST /containers/create with this body; returns the id.
         Raises NameTakenError."""
 
-    async def ensure_network(self, name: str, network_id: str) -> None:
-        """Have a local network of that name whose endpoints our driver plugs, carrying the label
+    async def ensure_network(
+        self, name: str, network_id: str, config: Mapping[str, Any] | None = None
+    ) -> None:
+        """Have a local network of that name, of our driver unless `config` says otherwise, with the label
         `io.swarmpy.network=ID`; one of ours with another id, whose network is gone, gives way to it. Raises
         EngineError where the name is taken: by a network of the Engine's own, or by one in use."""
 
@@ -126,7 +128,9 @@ class Engine(Protocol):
     async def remove_network(self, name: str) -> None:
         """Remove one of them; missing is fine. Raises EngineError while containers are connected to it."""
 
-    async def connect(self, container_id: str, network: str, options: Mapping[str, str]) -> None:
+    async def connect(
+        self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
+    ) -> None:
         """Connect a container that does not run yet to one more network, with these driver options."""
 
     async def disconnect(self, container_id: str, network: str) -> None:

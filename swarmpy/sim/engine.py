@@ -76,7 +76,9 @@ class SimEngine:
         """Create a container."""
         return await self.daemon.ask(lambda: self.daemon.create(name, config))
 
-    async def ensure_network(self, name: str, network_id: str) -> None:
+    async def ensure_network(
+        self, name: str, network_id: str, config: Mapping[str, Any] | None = None
+    ) -> None:
         """A network of ours."""
 
         def ensure() -> None:
@@ -97,7 +99,9 @@ class SimEngine:
         """Remove it."""
         await self.daemon.ask(lambda: self.daemon.drop_network(name))
 
-    async def connect(self, container_id: str, network: str, options: Mapping[str, str]) -> None:
+    async def connect(
+        self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
+    ) -> None:
         """One more network."""
         await self.daemon.ask(lambda: self.daemon.find(container_id).connect(network, options))
 

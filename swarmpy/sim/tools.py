@@ -23,6 +23,7 @@ from swarmpy.pki.seal import PlainSealer, Sealing
 from swarmpy.pki.tokens import parse_token
 from swarmpy.ports import Body, Clock, Log, Machine, Member, Peer, Wire, WireError
 from swarmpy.sim.clock import SimEntropy
+from swarmpy.sim.mounts import SimMounts
 from swarmpy.sim.stage import Box
 from swarmpy.sim.wire import STRANGER, SimWire
 
@@ -71,6 +72,11 @@ class SimTools:
         self.engine = box.make_engine()
         self.sockets = box.make_sockets()
         self.fabric = box.make_fabric()
+
+    def mounts(self, node_id: str) -> SimMounts:
+        """In memory; they are lost with the process, which real ones outlive."""
+        mounts = self._box.program_state["mounts"] = SimMounts()
+        return mounts
 
     def interfaces(self) -> Sequence[Interface]:
         """One that counts."""

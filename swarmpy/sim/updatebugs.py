@@ -84,13 +84,13 @@ def _events_merged() -> list[Patch]:
 @bug("snapshot-is-news", "events tell of everything anew after a snapshot was installed", world="cluster",
      seeds=100)  # fmt: skip
 def _snapshot_is_news() -> list[Patch]:
-    right = events._table
+    right = events._of_kind
 
-    def by_identity(kind: str, old: Any, new: Any, at: int) -> Iterator[events.Event]:
-        yield from right(kind, old, new, at)
-        for key in sorted(new.rows) if kind != "network" else ():
-            before, item = old.get(key), new[key]
+    def by_identity(kind: Any, old: Any, new: Any) -> Iterator[events.Event]:
+        yield from right(kind, old, new)
+        for item in new.table(kind) if "update" in kind.events else ():
+            before = old.table(kind).get(item.id)
             if before is not None and before is not item and before.version == item.version:
                 yield events._event(kind, "update", item, item.updated_at, {})
 
-    return [(events, "_table", by_identity)]
+    return [(events, "_of_kind", by_identity)]

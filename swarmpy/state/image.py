@@ -13,14 +13,17 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
+from types import GenericAlias
 from typing import Any
 
+import msgspec
+
 from swarmpy.model import codec
-from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Cluster, Guest, Network, Node, Service, Task
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.objects import Cluster
 from swarmpy.state.answered import Answered
 from swarmpy.state.changes import Request
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import Snapshot, build_indexes
 from swarmpy.state.table import Table
 
 MOST = 500
@@ -29,21 +32,24 @@ MARK = b"SWW2"
 _LENGTH = struct.Struct(">I")
 
 
-class ImagePart(codec.Whole, frozen=True, kw_only=True):
-    """Some of a Snapshot. `version`, `at` and `cluster` are those of the first part."""
+ImagePart: Any = msgspec.defstruct(
+    "ImagePart",
+    [
+        ("version", int, 0),
+        ("at", int, 0),
+        ("cluster", Cluster | None, None),
+        *((kind.table, GenericAlias(tuple, (kind.type, ...)), ()) for kind in REGISTRY.values()),
+        ("requests", tuple[Request, ...], ()),
+    ],
+    bases=(codec.Whole,),
+    module=__name__,
+    frozen=True,
+    kw_only=True,
+)
+"""Some of a Snapshot, with a field for each table. `version`, `at` and `cluster` are those of the first part.
+An empty table is not written, so a new kind changes no snapshot until it is used."""
 
-    version: int = 0
-    at: int = 0
-    cluster: Cluster | None = None
-    nodes: tuple[Node, ...] = ()
-    services: tuple[Service, ...] = ()
-    tasks: tuple[Task, ...] = ()
-    networks: tuple[Network, ...] = ()
-    guests: tuple[Guest, ...] = ()
-    requests: tuple[Request, ...] = ()
-
-
-_TABLES = ("nodes", "services", "tasks", "networks", "guests")
+_TABLES = tuple(kind.table for kind in REGISTRY.values())
 PIECES = (*_TABLES, "requests")
 """What an image holds behind its head, in this order."""
 
@@ -105,7 +111,15 @@ def load(data: bytes | bytearray | memoryview) -> Snapshot:
         requests += part.requests
     if first is None:
         raise codec.CodecError("the image of the world is empty")
-    return _indexed(first, rows, Answered().after(requests))
+    tables: dict[str, Any] = {name: Table(items) for name, items in rows.items()}
+    return Snapshot(
+        version=first.version,
+        at=first.at,
+        cluster=first.cluster,
+        requests=Answered().after(requests),
+        indexes=build_indexes(tables),
+        **tables,
+    )
 
 
 def pieces(data: memoryview) -> Iterator[memoryview]:
@@ -123,37 +137,3 @@ def pieces(data: memoryview) -> Iterator[memoryview]:
             raise codec.CodecError("the image of the world is cut short")
         yield data[at : at + size]
         at += size
-
-
-def _indexed(first: ImagePart, rows: dict[str, dict[str, Any]], requests: Answered) -> Snapshot:
-    by_service: dict[str, dict[str, Task]] = {}
-    by_node: dict[str, dict[str, Task]] = {}
-    by_network: dict[str, dict[str, Task]] = {}
-    tasks: dict[str, Task] = rows["tasks"]
-    for task in tasks.values():
-        by_service.setdefault(task.service_id, {})[task.id] = task
-        if task.node_id:
-            by_node.setdefault(task.node_id, {})[task.id] = task
-        for place in task.networks:
-            by_network.setdefault(place.network_id, {})[task.id] = task
-    guests_in: dict[str, dict[str, Guest]] = {}
-    guests_on: dict[str, dict[str, Guest]] = {}
-    guests: dict[str, Guest] = rows["guests"]
-    for guest in guests.values():
-        guests_on.setdefault(guest.node_id, {})[guest.id] = guest
-        for place in guest.networks:
-            guests_in.setdefault(place.network_id, {})[guest.id] = guest
-    services: dict[str, Service] = rows["services"]
-    services_in: dict[str, dict[str, Service]] = {}
-    for service in services.values():
-        for vip in service.vips:
-            services_in.setdefault(vip.network_id, {})[service.id] = service
-    return Snapshot(
-        version=first.version, at=first.at, cluster=first.cluster, nodes=Table(rows["nodes"]),
-        services=Table(services), tasks=Table(tasks), networks=Table(rows["networks"]), guests=Table(guests),
-        requests=requests,
-        _by_service=by_service, _by_node=by_node, _by_network=by_network,
-        _guests_in=guests_in, _guests_on=guests_on, _services_in=services_in,
-        _unplaced={key: task for key, task in tasks.items() if task.status.state < TaskState.ASSIGNED},
-        _names={service.name.lower(): service.id for service in services.values()},
-    )  # fmt: skip

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from swarmpy.model.errors import Refusal
+from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import (
     MESSAGE_ENFORCED,
     Availability,
@@ -20,7 +21,7 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.state import netinvariants as net
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import Snapshot, build_indexes
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,51 +52,11 @@ def check_transition(old: Snapshot, new: Snapshot) -> list[Violation]:
 
 
 def _indexes(world: Snapshot) -> Iterator[str]:
-    by_service: dict[str, set[str]] = {}
-    by_node: dict[str, set[str]] = {}
-    by_network: dict[str, set[str]] = {}
-    for task in world.tasks:
-        by_service.setdefault(task.service_id, set()).add(task.id)
-        if task.node_id:
-            by_node.setdefault(task.node_id, set()).add(task.id)
-        for place in task.networks:
-            by_network.setdefault(place.network_id, set()).add(task.id)
-    yield from _differing("tasks_of", by_service, lambda key: {task.id for task in world.tasks_of(key)})
-    yield from _differing("tasks_on", by_node, lambda key: {task.id for task in world.tasks_on(key)})
-    yield from _differing("bucket_in", by_network, lambda key: set(world.bucket_in(key) or ()))
-    yield from _network_indexes(world)
-    open_ids = {task.id for task in world.tasks if task.status.state < TaskState.ASSIGNED}
-    if {task.id for task in world.unplaced()} != open_ids:
-        yield "unplaced() differs"
-    for service in world.services:
-        if world.service_named(service.name) != service:
-            yield f"service_named({service.name}) differs"
-    if set(world.orphan_services()) != {key for key in by_service if key not in world.services}:
-        yield "orphan_services() differs"
-    if set(world.lost_nodes()) != {key for key in by_node if key not in world.nodes}:
-        yield "lost_nodes() differs"
-
-
-def _network_indexes(world: Snapshot) -> Iterator[str]:
-    guests_in: dict[str, set[str]] = {}
-    guests_on: dict[str, set[str]] = {}
-    for guest in world.guests:
-        guests_on.setdefault(guest.node_id, set()).add(guest.id)
-        for place in guest.networks:
-            guests_in.setdefault(place.network_id, set()).add(guest.id)
-    yield from _differing("guests_in", guests_in, lambda key: set(world.guests_in(key) or ()))
-    yield from _differing("guests_on", guests_on, lambda key: set(world.guests_on(key) or ()))
-    services_in: dict[str, set[str]] = {}
-    for service in world.services:
-        for vip in service.vips:
-            services_in.setdefault(vip.network_id, set()).add(service.id)
-    yield from _differing("services_in", services_in, lambda key: set(world.services_in(key) or ()))
-
-
-def _differing(name: str, expected: dict[str, set[str]], stored: Callable[[str], set[str]]) -> Iterator[str]:
-    for key, ids in expected.items():
-        if stored(key) != ids:
-            yield f"{name}({key}) differs"
+    expected = build_indexes({kind.table: world.table(kind) for kind in REGISTRY.values()})
+    for (kind, name), index in expected.items():
+        stored = world.indexes[kind, name]
+        if {key: dict(bucket.items()) for key, bucket in stored.items()} != index:
+            yield f"the index of {kind}s by {name} differs from their table"
 
 
 def _names(world: Snapshot) -> Iterator[str]:
@@ -108,8 +69,8 @@ def _names(world: Snapshot) -> Iterator[str]:
 
 def _versions(world: Snapshot) -> Iterator[str]:
     # A draft stamps what it writes as of the next version.
-    for table in (world.nodes, world.services, world.tasks, world.networks, world.guests):
-        for item in table:
+    for kind in REGISTRY.values():
+        for item in world.table(kind):
             if item.version > world.version + 1:
                 yield f"{item.id} has version {item.version}, the world is at {world.version}"
 
@@ -131,28 +92,22 @@ def _tasks_placed(world: Snapshot) -> Iterator[str]:
 
 def _slots(world: Snapshot) -> Iterator[str]:
     for service in world.services:
+        per_node = service.view.mode.word.startswith("global")
         for task in world.tasks_of(service.id):
-            if service.view.is_global:
-                if task.slot != 0 or not task.node_id:
-                    yield f"task {task.id} of global service {service.name} has slot {task.slot}"
-            elif task.slot < 1 and not service.view.is_job:
+            if not task.place or isinstance(task.place, str) != per_node:
                 yield f"task {task.id} of service {service.name} has slot {task.slot}"
-
-
-def _place(service: Service, task: Task) -> int | str:
-    return task.node_id if service.view.is_global else task.slot
 
 
 def _one_running(world: Snapshot) -> Iterator[str]:
     for service in world.services:
-        if service.view.is_job or _may_overlap(service):
+        if _may_overlap(service):
             continue
         running: dict[int | str, list[Task]] = {}
         for task in world.tasks_of(service.id):
             node = world.nodes.get(task.node_id)
             reachable = node is not None and node.status.state != NodeState.DOWN
             if task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING and reachable:
-                running.setdefault(_place(service, task), []).append(task)
+                running.setdefault(task.place, []).append(task)
         for place, tasks in running.items():
             if len(tasks) > 1:
                 yield f"{service.name}.{place} runs {len(tasks)} times: {', '.join(t.id for t in tasks)}"
@@ -189,8 +144,6 @@ def _history(world: Snapshot) -> Iterator[str]:
     if limit < 0:
         return
     for service in world.services:
-        if service.view.is_job:
-            continue
         # Restarts are counted from history, so as many tasks as may be counted are kept of each version that
         # may go on, and one more where it keeps two runs of a version apart.
         attempts = {
@@ -201,7 +154,7 @@ def _history(world: Snapshot) -> Iterator[str]:
         failing: dict[int | str, set[str]] = {}
         for task in world.tasks_of(service.id):
             if task.status.state > TaskState.RUNNING and TaskState.RUNNING < task.desired < TaskState.REMOVE:
-                place = _place(service, task)
+                place = task.place
                 ended[place] = ended.get(place, 0) + 1
                 if task.status.state in (TaskState.FAILED, TaskState.REJECTED):
                     failing.setdefault(place, set()).add(task.node_id)

@@ -71,9 +71,9 @@ def ids_unique(world: Snapshot) -> Iterator[str]:
     vnis: dict[int, str] = {}
     names: dict[str, str] = {}
     for network in world.networks:
-        if vnis.setdefault(network.vni, network.id) != network.id:
+        if network.vni and vnis.setdefault(network.vni, network.id) != network.id:
             yield f"VXLAN id {network.vni} is used twice"
-        if names.setdefault(network.name.lower(), network.id) != network.id:
+        if not network.view.removed and names.setdefault(network.name.lower(), network.id) != network.id:
             yield f"two networks are called {network.name}"
     if sum(network.view.ingress for network in world.networks) > 1:
         yield "there are two ingress networks"

@@ -7,20 +7,38 @@ What does not belong here: any decision (plan/), any I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, cast
+from typing import Any, Generic
 
 import msgspec
 
-from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import AnyObject, Cluster, Guest, Network, Node, Object, Service, Task, kind_of
+from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
+from swarmpy.model.objects import (
+    AnyObject,
+    Cluster,
+    Config,
+    Guest,
+    Network,
+    Node,
+    Object,
+    Secret,
+    Service,
+    Task,
+    kind_of,
+)
 from swarmpy.state.answered import Answered
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.rows import Edited, done, edited
 from swarmpy.state.table import O, Table
 
 Index = Mapping[str, Mapping[str, O]]
+"""Objects by key, then by ID."""
+IndexName = tuple[str, str]
+"""The kind, and the name of one of its indexes."""
+
+_INDEXES = tuple((kind.name, name) for kind in REGISTRY.values() for name in kind.indexes)
+_EMPTY: Mapping[str, Any] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,20 +53,45 @@ class Snapshot:
     tasks: Table[Task] = field(default_factory=Table)
     networks: Table[Network] = field(default_factory=Table)
     guests: Table[Guest] = field(default_factory=Table)
+    secrets: Table[Secret] = field(default_factory=Table)
+    configs: Table[Config] = field(default_factory=Table)
     requests: Answered = field(default_factory=Answered)
-    _by_service: Index[Task] = field(default_factory=dict)
-    _by_node: Index[Task] = field(default_factory=dict)
-    _by_network: Index[Task] = field(default_factory=dict)
-    _guests_in: Index[Guest] = field(default_factory=dict)
-    _guests_on: Index[Guest] = field(default_factory=dict)
-    _services_in: Index[Service] = field(default_factory=dict)
-    _unplaced: Mapping[str, Task] = field(default_factory=dict)
-    _names: Mapping[str, str] = field(default_factory=dict)
+    indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
+
+    # ---- any kind
+
+    def table(self, kind: Kind[O]) -> Table[O]:
+        """All objects of a kind, including old revisions and removed ones."""
+        table: Table[O] = getattr(self, kind.table)
+        return table
+
+    def revisions(self, kind: Kind[O], name: str) -> list[O]:
+        """The objects with that name, oldest revision first; case does not matter."""
+        found = self.indexes[kind.name, NAME_INDEX].get(name.lower(), _EMPTY)
+        return sorted((one for one in found.values() if not kind.removed(one)), key=kind.revision)
+
+    def named(self, kind: Kind[O], name: str) -> O | None:
+        """The current object with that name, for kinds whose names are unique."""
+        return next(reversed(self.revisions(kind, name)), None)
+
+    def is_listed(self, kind: Kind[O], item: O) -> bool:
+        """Whether users see the object: it is neither removed nor superseded by a later revision."""
+        return NAME_INDEX not in kind.indexes or self.named(kind, kind.name_of(item)) is item
+
+    def listed(self, kind: Kind[O]) -> list[O]:
+        """The objects that users see, by ID."""
+        return [item for item in self.table(kind) if self.is_listed(kind, item)]
+
+    def users(self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
+        """The services that refer to any of these objects, by ID."""
+        wanted = {(kind.name, key) for key in ids}
+        return [one for one in self.services if not wanted.isdisjoint(SERVICE.references(one))]
+
+    # ---- particular indexes
 
     def network_named(self, name: str) -> Network | None:
         """The network with that name; case does not matter."""
-        lower = name.lower()
-        return next((one for one in self.networks.rows.values() if one.name.lower() == lower), None)
+        return self.named(NETWORK, name)
 
     def ingress_network(self) -> Network | None:
         """The network of the routing mesh."""
@@ -56,67 +99,65 @@ class Snapshot:
 
     def bucket_in(self, network_id: str) -> Mapping[str, Task] | None:
         """The tasks with a place in a network as one shared mapping, like `bucket`."""
-        return self._by_network.get(network_id)
+        return self.indexes["task", "network"].get(network_id)
 
     def guests_in(self, network_id: str) -> Mapping[str, Guest] | None:
         """The guests with a place in a network as one shared mapping, like `bucket`."""
-        return self._guests_in.get(network_id)
+        return self.indexes["guest", "network"].get(network_id)
 
     def guests_on(self, node_id: str) -> Mapping[str, Guest] | None:
         """The guests on a node as one shared mapping, like `bucket`."""
-        return self._guests_on.get(node_id)
+        return self.indexes["guest", "node"].get(node_id)
 
     def services_in(self, network_id: str) -> Mapping[str, Service] | None:
         """The services with a virtual address in a network as one shared mapping, like `bucket`."""
-        return self._services_in.get(network_id)
+        return self.indexes["service", "network"].get(network_id)
 
     def service_named(self, name: str) -> Service | None:
         """The service with that name; case does not matter."""
-        key = self._names.get(name.lower())
-        return self.services.get(key) if key is not None else None
+        return self.named(SERVICE, name)
 
     def tasks_of(self, service_id: str) -> list[Task]:
         """Tasks of a service, by slot, then id."""
-        rows = self._by_service.get(service_id)
+        rows = self.indexes["task", "service"].get(service_id)
         return sorted(rows.values(), key=lambda task: (task.slot, task.id)) if rows else []
 
     def tasks_on(self, node_id: str) -> list[Task]:
         """Tasks of a node, by id."""
-        rows = self._by_node.get(node_id)
+        rows = self.indexes["task", "node"].get(node_id)
         return [rows[key] for key in sorted(rows)] if rows else []
 
     def has_tasks_on(self, node_id: str) -> bool:
         """Whether the node has any task, ended ones included."""
-        return node_id in self._by_node
+        return node_id in self.indexes["task", "node"]
 
     def lost_nodes(self) -> list[str]:
         """Ids of nodes that are no longer members but still have tasks, sorted."""
-        return sorted(self._by_node.keys() - self.nodes.rows.keys())
+        return sorted(self.indexes["task", "node"].keys() - self.nodes.rows.keys())
 
     def unplaced(self) -> list[Task]:
         """Tasks that are not yet assigned (observed state before ASSIGNED), by id."""
-        rows = self._unplaced
+        rows = self.indexes["task", "unplaced"].get("", _EMPTY)
         return [rows[key] for key in sorted(rows)]
 
     def bucket(self, service_id: str) -> Mapping[str, Task] | None:
         """The tasks of a service as one shared mapping: the same object for as long as none of them
         changed, so that a reader can tell cheaply that nothing happened."""
-        return self._by_service.get(service_id)
+        return self.indexes["task", "service"].get(service_id)
 
     def bucket_on(self, node_id: str) -> Mapping[str, Task] | None:
         """The tasks of a node as one shared mapping, like `bucket`."""
-        return self._by_node.get(node_id)
+        return self.indexes["task", "node"].get(node_id)
 
     def orphan_services(self) -> list[str]:
         """Ids of removed services that still have tasks, sorted."""
-        return sorted(self._by_service.keys() - self.services.rows.keys())
+        return sorted(self.indexes["task", "service"].keys() - self.services.rows.keys())
 
     def object(self, kind: str, key: str) -> AnyObject | None:
         """The object of a kind by id."""
         if kind == "cluster":
             return self.cluster if self.cluster and self.cluster.id == key else None
-        table: Table[Any] = getattr(self, kind + "s")
-        found: AnyObject | None = table.get(key)
+        found: AnyObject | None = self.table(REGISTRY[kind]).get(key)
         return found
 
     def evolve(self, changes: Iterable[Change], index: int | None = None, at: int | None = None) -> Snapshot:
@@ -157,102 +198,68 @@ class _Buckets(dict[str, Edited[O]]):
         return done(merged)
 
 
-class _Rows(Generic[O]):
-    """A table being changed."""
+class _TableEditor(Generic[O]):
+    """A table being changed, with its indexes."""
 
-    __slots__ = ("base", "keys", "rows")
+    __slots__ = ("base", "indexes", "keys", "rows")
 
-    def __init__(self, base: Table[O]) -> None:
-        self.base, self.rows = base, edited(base.rows)
+    def __init__(self, world: Snapshot, kind: Kind[O]) -> None:
+        self.base = world.table(kind)
+        self.rows = edited(self.base.rows)
         self.keys: list[str] = []
+        self.indexes: list[tuple[IndexName, Callable[[O], tuple[str, ...]], _Buckets[O]]] = [
+            ((kind.name, name), keys_of, _Buckets(world.indexes[kind.name, name]))
+            for name, keys_of in kind.indexes.items()
+        ]
 
-    def put(self, item: O) -> None:
-        """Add the object, or replace it."""
+    def put(self, item: O, old: O | None) -> None:
+        """Add the object, or replace `old` with it."""
         self.keys.append(item.id)
         self.rows[item.id] = item
+        for _, keys_of, buckets in self.indexes:
+            keys = keys_of(item)
+            if old is not None and (before := keys_of(old)) != keys:
+                for key in before:
+                    buckets[key].pop(item.id, None)
+            for key in keys:
+                buckets[key][item.id] = item
 
-    def pop(self, key: str) -> O | None:
-        """Remove the object and return it; None where there is none."""
-        self.keys.append(key)
-        return self.rows.pop(key, None)
+    def delete(self, item_id: str) -> None:
+        """Remove the object if it exists."""
+        self.keys.append(item_id)
+        if (old := self.rows.pop(item_id, None)) is not None:
+            for _, keys_of, buckets in self.indexes:
+                for key in keys_of(old):
+                    buckets[key].pop(item_id, None)
 
-    def result(self) -> Table[O]:
-        """The table with its changes."""
-        return self.base.changed(done(self.rows), self.keys)
 
-
-class _Editor:
-    """Copies what changes of each table and index, once, on its first change."""
+class _Editor(dict[str, _TableEditor[Any]]):
+    """The tables being changed, by kind. Each is copied once, on its first change."""
 
     def __init__(self, base: Snapshot, index: int, at: int) -> None:
         self.base, self.index, self.at = base, index, at
-        self.cluster = base.cluster
-        self.tables: dict[str, _Rows[Any]] = {}
-        self.by_service = _Buckets(base._by_service)
-        self.by_node = _Buckets(base._by_node)
-        self.by_network = _Buckets(base._by_network)
-        self.guests_in = _Buckets(base._guests_in)
-        self.guests_on = _Buckets(base._guests_on)
-        self.services_in = _Buckets(base._services_in)
-        self.unplaced: Edited[Task] | None = None
-        self.names: Edited[str] | None = None
 
-    def run(self, changes: Iterable[Change], version: int) -> Snapshot:
-        for change in changes:
-            if isinstance(change, Put):
-                item = change.item
-                if type(item) is Task:  # as most are
-                    self._put_task(item)
-                else:
-                    self._put(item)
-            else:
-                self._delete(change.kind, change.id)
-        base = self.base
-        return Snapshot(
-            version=version, at=self.at, cluster=self.cluster, requests=base.requests,
-            nodes=self._table("node", base.nodes), services=self._table("service", base.services),
-            tasks=self._table("task", base.tasks), networks=self._table("network", base.networks),
-            guests=self._table("guest", base.guests),
-            _by_service=self.by_service.result(), _by_node=self.by_node.result(),
-            _by_network=self.by_network.result(),
-            _guests_in=self.guests_in.result(), _guests_on=self.guests_on.result(),
-            _services_in=self.services_in.result(),
-            _unplaced=base._unplaced if self.unplaced is None else done(self.unplaced),
-            _names=base._names if self.names is None else done(self.names),
-        )  # fmt: skip
-
-    def _table(self, kind: str, old: Table[O]) -> Table[O]:
-        table = self.tables.get(kind)
-        return old if table is None else cast("Table[O]", table.result())
-
-    def _rows(self, kind: str) -> _Rows[Any]:
-        table = self.tables.get(kind)
-        if table is None:
-            table = self.tables[kind] = _Rows(getattr(self.base, kind + "s"))
+    def __missing__(self, kind: str) -> _TableEditor[Any]:
+        table = self[kind] = _TableEditor(self.base, REGISTRY[kind])
         return table
 
-    def _put(self, item: AnyObject) -> None:
-        kind = kind_of(item)
-        if isinstance(item, Cluster):
-            self.cluster = self._stamped(item, self.cluster)
-            return
-        table = self._rows(kind)
-        old = table.rows.get(item.id)
-        item = self._stamped(item, old)
-        table.put(item)
-        if isinstance(item, Guest):
-            if old is not None:
-                self._unlink_guest(cast("Guest", old))
-            self.guests_on[item.node_id][item.id] = item
-            for place in item.networks:
-                self.guests_in[place.network_id][item.id] = item
-        elif isinstance(item, Service):
-            names = self._names()
-            if old is not None:
-                self._unlink_service(cast("Service", old))
-            names[item.name.lower()] = item.id
-            for vip in item.vips:
-                self.services_in[vip.network_id][item.id] = item
+    def run(self, changes: Iterable[Change], version: int) -> Snapshot:
+        cluster = self.base.cluster
+        for change in changes:
+            if not isinstance(change, Put):
+                self[change.kind].delete(change.id)
+            elif isinstance(item := change.item, Cluster):
+                cluster = self._stamped(item, cluster)
+            else:
+                table = self[kind_of(item)]
+                old = table.rows.get(item.id)
+                table.put(self._stamped(item, old), old)
+        tables: dict[str, Any] = {
+            REGISTRY[kind].table: one.base.changed(done(one.rows), one.keys) for kind, one in self.items()
+        }
+        indexes = dict(self.base.indexes)
+        indexes.update((name, buckets.result()) for one in self.values() for name, _, buckets in one.indexes)
+        return replace(self.base, version=version, at=self.at, cluster=cluster, indexes=indexes, **tables)
 
     def _stamped(self, item: O, old: Object | None) -> O:
         return msgspec.structs.replace(
@@ -260,70 +267,18 @@ class _Editor:
             created_at=old.created_at if old is not None else (item.created_at or self.at),
         )  # fmt: skip
 
-    def _put_task(self, item: Task) -> None:
-        table: _Rows[Task] = self.tables.get("task") or self._rows("task")
-        key, node_id, rows = item.id, item.node_id, table.rows
-        old = rows.get(key)
-        item = self._stamped(item, old)
-        if old is not None:
-            if old.node_id != node_id:
-                self._unlink_node(old)
-            if old.networks != item.networks:
-                self._unlink_networks(old)
-        table.keys.append(key)
-        rows[key] = item
-        self.by_service[item.service_id][key] = item
-        if node_id:
-            self.by_node[node_id][key] = item
-        for place in item.networks:
-            self.by_network[place.network_id][key] = item
-        if item.status.state < TaskState.ASSIGNED:
-            self._open()[key] = item
-        elif old is not None and old.status.state < TaskState.ASSIGNED:
-            self._open().pop(key, None)
 
-    def _delete(self, kind: str, key: str) -> None:
-        old = self._rows(kind).pop(key)
-        if isinstance(old, Task):
-            self._unlink_node(old)
-            self._unlink_networks(old)
-            if old.status.state < TaskState.ASSIGNED:
-                self._open().pop(old.id, None)
-            self.by_service[old.service_id].pop(old.id, None)
-        elif isinstance(old, Guest):
-            self._unlink_guest(old)
-        elif isinstance(old, Service):
-            self._unlink_service(old)
-
-    def _unlink_service(self, service: Service) -> None:
-        for vip in service.vips:
-            self.services_in[vip.network_id].pop(service.id, None)
-        names = self._names()
-        if names.get(service.name.lower()) == service.id:
-            names.pop(service.name.lower(), None)
-
-    def _names(self) -> Edited[str]:
-        if self.names is None:
-            self.names = edited(self.base._names)
-        return self.names
-
-    def _open(self) -> Edited[Task]:
-        if self.unplaced is None:
-            self.unplaced = edited(self.base._unplaced)
-        return self.unplaced
-
-    def _unlink_node(self, task: Task) -> None:
-        if task.node_id:
-            self.by_node[task.node_id].pop(task.id, None)
-
-    def _unlink_guest(self, guest: Guest) -> None:
-        self.guests_on[guest.node_id].pop(guest.id, None)
-        for place in guest.networks:
-            self.guests_in[place.network_id].pop(guest.id, None)
-
-    def _unlink_networks(self, task: Task) -> None:
-        for place in task.networks:
-            self.by_network[place.network_id].pop(task.id, None)
+def build_indexes(tables: Mapping[str, Table[Any]]) -> dict[IndexName, Index[Any]]:
+    """All indexes of these tables, which are given by their names."""
+    indexes: dict[IndexName, Index[Any]] = {}
+    for kind in REGISTRY.values():
+        for name, keys_of in kind.indexes.items():
+            index: dict[str, dict[str, Any]] = {}
+            for item in tables[kind.table].rows.values():
+                for key in keys_of(item):
+                    index.setdefault(key, {})[item.id] = item
+            indexes[kind.name, name] = index
+    return indexes
 
 
 def apply(world: Snapshot, batch: Batch, index: int) -> tuple[Snapshot, bool]:

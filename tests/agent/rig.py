@@ -28,6 +28,7 @@ from swarmpy.sim.engine import SimEngine
 from swarmpy.sim.kernel import Kernel
 from swarmpy.sim.libnetwork import Libnetwork
 from swarmpy.sim.loop import Process, SimLoop
+from swarmpy.sim.mounts import SimMounts
 from swarmpy.sim.net import SimNet
 from swarmpy.sim.sockets import SimSockets
 from swarmpy.sim.trace import Trace
@@ -233,6 +234,7 @@ class Rig:
         self.call_leader: CallLeader = _no_leader
         """What answers for the leader where the node asks for places of users' own containers."""
         self.lives = 0
+        self.mounts = SimMounts()
         self.removed: list[int] = []
         self.agent: Agent
         self.process: Process
@@ -261,7 +263,7 @@ class Rig:
 
         self.agent = Agent(
             node_id="n1", cluster_id=CLUSTER, engine=WatchedEngine(self, self.process),
-            sockets=self.sockets, wire=self.wire,
+            sockets=self.sockets, mounts=self.mounts, wire=self.wire,
             disk=SimDisk(self.platter, self.process), clock=self.clock, entropy=SimEntropy(f"life {life}"),
             managers=list(self.known), on_cluster=lambda message: None, on_removed=on_removed,
             address=lambda: "10.0.0.9", fabric=self.kernel.ports(self.process),

@@ -60,7 +60,7 @@ def test_while_the_old_network_is_in_use_the_new_one_waits() -> None:
     play(scenario)
 
 
-def test_a_name_that_a_carried_network_uses_is_refused_for_good() -> None:
+def test_a_container_waits_while_a_removed_network_of_the_same_name_is_in_use() -> None:
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
     ) -> None:
@@ -68,7 +68,7 @@ def test_a_name_that_a_carried_network_uses_is_refused_for_good() -> None:
         await engine.start(await engine.create("c", config("red")))
         with pytest.raises(EngineError) as refused:
             await networks.ensure(Connection("red", "new", {}))
-        assert not isinstance(refused.value, EngineGoneError)
+        assert isinstance(refused.value, EngineGoneError)
         assert daemon.networks == {"red": "other"}
 
     play(scenario)

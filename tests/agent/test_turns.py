@@ -98,7 +98,7 @@ def test_what_is_made_starts_before_more_is_made() -> None:
 
     async def scene() -> None:
         engine = Slow()
-        hands = Hands(cast(Any, engine), cast(Any, None), cast(Any, None))
+        hands = Hands(cast(Any, engine), cast(Any, None), cast(Any, None), cast(Any, None))
 
         async def both(name: str) -> None:
             await hands.act(Start(name, await hands.act(Create(name, name, {}, ()))))
@@ -122,7 +122,7 @@ def test_what_hangs_while_it_is_made_holds_up_no_start() -> None:
             await asyncio.sleep(1)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None))
+        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
         making = [asyncio.ensure_future(hands.act(Create(name, name, {}, ()))) for name in "abcd"]
         await asyncio.sleep(1)
         await hands.act(Start("ready", "ready"))
@@ -146,7 +146,7 @@ def test_starts_that_hang_keep_nothing_from_being_made() -> None:
             await asyncio.sleep(120)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None))
+        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
 
         async def again(name: str) -> None:
             while True:
@@ -185,7 +185,7 @@ def test_images_that_take_long_keep_no_other_from_being_pulled() -> None:
             await asyncio.sleep(1e9 if image == "huge" else 1)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Registry()), cast(Any, None), cast(Any, None))
+        hands = Hands(cast(Any, Registry()), cast(Any, None), cast(Any, None), cast(Any, None))
         slow = [asyncio.create_task(hands.act(Pull(str(number), "huge"))) for number in range(PULLS)]
         await asyncio.sleep(0)
         async with asyncio.timeout(PATIENCE + 2):

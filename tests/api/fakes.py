@@ -72,7 +72,7 @@ def make_node(number: int, role: Role, certificate: str) -> Node:
         description=Description(
             hostname=f"host{number}", os="linux", architecture="x86_64", nano_cpus=4_000_000_000,
             memory_bytes=8 * GIB, engine_version="20.10.24", engine_labels={"disk": "ssd"},
-            plugins=(("Network", "bridge"),),
+            plugins=(("Network", "bridge"),), feature_level=1,
         ),
         status=NodeStatus(state=NodeState.READY, address=f"10.0.0.{number}"),
         manager_address=f"10.0.0.{number}:2377" if role is Role.MANAGER else "",
@@ -143,6 +143,12 @@ class FakeControl:
         if self.broken is not None:
             raise self.broken
         return self.current
+
+    def stop_unwanted(self) -> None:
+        """All tasks that are to stop have stopped."""
+        unwanted = [task for task in self.current.tasks if task.desired > TaskState.RUNNING]
+        self.evolve([Put(replace(one, status=TaskStatus(state=TaskState.SHUTDOWN))) for one in unwanted])
+        self.evolve(list(reconcile.plan(self.current.at, self.current).changes))
 
     async def submit(self, command: AnyCommand) -> Result:
         if self.broken is not None:

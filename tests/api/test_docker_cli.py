@@ -98,7 +98,7 @@ async def test_refusals_are_shown(rig: Rig) -> None:
         (("--publish", "80:80", "--endpoint-mode", "dnsrr"), "can't be used with dnsrr mode"),
         (("--network", "nope"), "network nope not found"),
         (("--network", "ingress"), "Service cannot be explicitly attached to the ingress network"),
-        (("--mode", "replicated-job"), "jobs are not supported"),
+        (("--secret", "nope"), "secret not found: nope"),
         (("--constraint", "nonsense"), "constraint expected one operator from =="),
         (("--limit-cpu", "0.0001"), "invalid cpu value 0.0001: Must be at least 0.001"),
         (("--env", "A={{.Nope}}"), "Nope"),

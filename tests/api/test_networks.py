@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.api.networks import FREED_SECONDS, LABEL
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Network, Task
 from swarmpy.model.specs import VNI_OPTION
 from swarmpy.state.changes import Delete, Put
@@ -109,10 +109,10 @@ async def test_a_service_without_a_vip_has_an_empty_one(rig: Rig) -> None:
 async def test_scope_swarm_is_ours_without_a_driver(rig: Rig) -> None:
     status, said = await rig.call("POST", "/networks/create", {"Name": "x", "Scope": "swarm"})
     assert (status, the(rig, "x").id) == (201, said["Id"])
-    status, text = await refusal(
-        rig, "POST", "/networks/create", {"Name": "y", "Scope": "swarm", "Driver": "macvlan"}
-    )
-    assert (status, "use --driver overlay, or --scope local" in text) == (501, True)
+    body = {"Name": "y", "Scope": "swarm", "Driver": "macvlan", "ConfigFrom": {"Network": "lan"}}
+    assert (await rig.call("POST", "/networks/create", body))[0] == 201
+    _, shown = await rig.call("GET", "/networks/y")
+    assert {key: shown[key] for key in body} == body
 
 
 async def test_fields_in_another_case(rig: Rig) -> None:
@@ -133,7 +133,7 @@ async def test_warnings_of_what_has_no_effect(rig: Rig) -> None:
     ("body", "status", "text"),
     [
         ({"Name": "back"}, 409, "network with name back already exists"),
-        ({"Name": "BACK"}, 409, "rpc error: code = AlreadyExists desc = network with name BACK already exists"),
+        ({"Name": "BACK"}, 409, "network with name BACK already exists"),
         ({"Name": "host"}, 403, "operation is not permitted on predefined host network"),
         ({"Name": "bridge"}, 403, "operation is not permitted on predefined bridge network"),
         ({"Name": ""}, 400, "rpc error: code = InvalidArgument desc = meta: name must be provided"),
@@ -175,21 +175,33 @@ async def leaving(rig: Rig) -> Task:
     return stopping
 
 
-async def test_removal_waits_for_tasks_that_are_stopping(rig: Rig) -> None:
-    """`docker stack rm` removes the services and, in the same breath, their networks."""
-    task = await leaving(rig)
-    removal = asyncio.ensure_future(rig.call("DELETE", "/networks/back"))
+async def test_removal_answers_at_once_and_the_subnet_is_free_when_the_tasks_have_stopped(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`docker stack rm` removes the services and then their networks, and `stack deploy` may follow."""
+    await leaving(rig)
+    monkeypatch.setattr(rig.control, "settle", lambda: None)  # which would stop the task
+    old = the(rig, "back")
+    assert await rig.call("DELETE", "/networks/back") == (204, None)
+    assert "back" not in await listed(rig)
+    assert (await rig.call("GET", f"/networks/{old.id}"))[0] == 404
+    assert await create(rig) != old.id
+    body = {"Name": "same", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": old.subnets[0].subnet}]}}
+    creation = asyncio.ensure_future(rig.call("POST", "/networks/create", body))
     await asyncio.sleep(0.1)
-    assert not removal.done()
-    status = replace(task.status, state=TaskState.SHUTDOWN)
-    rig.control.evolve([Put(replace(task, status=status))])
-    assert await asyncio.wait_for(removal, 5) == (204, None)
-    assert rig.control.current.network_named("back") is None
+    assert not creation.done()
+    rig.control.stop_unwanted()
+    assert (await creation)[0] == 201
+    assert old.id not in rig.control.current.networks
 
 
-async def test_removal_does_not_wait_for_ever(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_removal_does_not_wait_for_ever_for_a_node_that_is_down(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("swarmpy.api.networks.LEAVING_SECONDS", 0.2)
     task = await leaving(rig)
+    node = rig.control.current.nodes[task.node_id]
+    rig.control.evolve([Put(replace(node, status=replace(node.status, state=NodeState.DOWN)))])
     status, said = await refusal(rig, "DELETE", "/networks/back")
     assert (status, f"is in use by task {task.id} on node " in said) == (400, True)
 
@@ -369,8 +381,9 @@ async def test_services_and_tasks_show_their_places(rig: Rig) -> None:
     assert vips[key] == "10.0.1.2/24"
     _, tasks = await rig.call("GET", f"/tasks?filters={quote(json.dumps({'service': [service]}))}")
     places = [[one["Network"]["Spec"]["Name"] for one in task["NetworksAttachments"]] for task in tasks]
-    assert places == [["back", "ingress"]] * 2
+    assert places == [["ingress", "back"]] * 2
     addresses = [one["Addresses"] for task in tasks for one in task["NetworksAttachments"]]
+    assert [len(one) for one in addresses] == [1] * 4
     assert sorted(addresses)[2:] == [["10.0.1.3/24"], ["10.0.1.4/24"]]
 
 
@@ -437,7 +450,7 @@ async def test_on_a_worker(rig: Rig) -> None:
     key = the(rig, "ingress").id
     rig.local.become("active")
     rig.engine.networks = {
-        "back": local("back", HEX, **{LABEL: key, "a": "b"}), "bridge": local("bridge", "cd" * 32),
+        "back": local("back", HEX, **{LABEL: key, "a": "b"}) | {"Driver": "swarmpy"}, "bridge": local("bridge", "cd" * 32),
     }  # fmt: skip
     _, found = await rig.call("GET", "/networks")
     assert [(one["Name"], one["Id"], one["Scope"], one["Driver"]) for one in found] == [

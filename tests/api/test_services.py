@@ -297,8 +297,8 @@ async def test_no_quorum_is_unavailable(rig: Rig) -> None:
             400,
             "client version 1.10 is too old. Minimum supported API version is 1.12",
         ),
-        ("POST", "/secrets/create", {"Name": "x"}, 501, "secrets are not supported"),
-        ("POST", "/configs/create", {"Name": "x"}, 501, "configs are not supported"),
+        ("POST", "/secrets/create", {"Name": "x"}, 400, "secret data must be larger than 0"),
+        ("POST", "/configs/create", {"Name": "x"}, 400, "config data must be larger than 0"),
         ("GET", "/secrets/x", None, 404, "secret x not found"),
         ("POST", "/swarm/init", {"ListenAddr": "0.0.0.0:2377"}, 503, "This node is already part of a swarm."),
         ("POST", "/swarm/leave", None, 503, "Removing the last manager erases all current state"),
@@ -348,3 +348,8 @@ async def test_bad_bodies(rig: Rig) -> None:
     assert (status, "too large" in said["message"]) == (413, True)
     status, said = await rig.call("POST", "/services/create", SPEC, headers={"X-Registry-Auth": "!!"})
     assert (status, "X-Registry-Auth" in said["message"]) == (400, True)
+
+
+async def test_empty_resources_come_back_as_sent(rig: Rig) -> None:
+    await rig.create(TaskTemplate={"ContainerSpec": {"Image": "x"}, "Resources": {}})
+    assert (await rig.call("GET", "/services/web"))[1]["Spec"]["TaskTemplate"]["Resources"] == {}

@@ -22,6 +22,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import Assigned, Assignments
 from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.template import NodeFacts
+from swarmpy.sim.mounts import SimMounts
 from tests.contracts.engines import Real, until
 
 pytestmark = pytest.mark.lab
@@ -45,7 +46,7 @@ class Node:
         self.disk = FileDisk(folder)
         self.worker = Worker(
             "c1", self.engine, ProcSockets(), self.disk, SystemClock(), lambda: NodeFacts("n1"),
-            lambda key, status: self.said.append((key, status.state.word)),
+            lambda key, status: self.said.append((key, status.state.word)), SimMounts(),
         )  # fmt: skip
 
     async def reaches(self, key: str, state: str) -> None:

@@ -20,7 +20,7 @@ _VIPS = "    vips: tuple[Vip, ...] = ()\n"
 _PORTS = "        ports=published.resolve(world, command.id, spec.ports, ()),\n"
 _BEAT = "                await channel.send(m.to_body(m.Beat("
 _BEATEN = "                self._tell_of_lost(session, message.lost)\n"
-_UP, _DOWN = "Up = Beat |", "Down = Welcome |"
+_UP, _DOWN = "Up = Beat |", "Down = (\n"
 _MESSAGE = 'class {0}(msgspec.Struct, frozen=True, tag="{0}"):\n    mood: str = "fine"\n\n\n'
 _REMOVED, _INDEX = '    "removed": {"term": _natural},\n', '    "index": Core.on_index,\n'
 _CONNECTED = "        self._SyncObj__onNodeConnected(node)\n"
@@ -42,7 +42,7 @@ EDITS = (
     ("model/fabric.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
     # Agents, leaders and members of the log have new things to say, with every beat and every connection.
     ("model/messages.py", _UP, f"{_MESSAGE.format('Yawn')}Up = Yawn | Beat |"),
-    ("model/messages.py", _DOWN, f"{_MESSAGE.format('Wink')}Down = Wink | Welcome |"),
+    ("model/messages.py", _DOWN, f"{_MESSAGE.format('Wink')}{_DOWN}    Wink |\n"),
     ("agent/session.py", _BEAT, f"                await channel.send(m.to_body(m.Yawn()))\n{_BEAT}"),
     ("manager/dispatcher.py", _BEATEN, f"                await session.send(m.Wink())\n{_BEATEN}"),
     ("adapters/raft/messages.py", _REMOVED, f'{_REMOVED}    "yawn": {{"term": _natural}},\n'),

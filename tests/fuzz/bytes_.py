@@ -9,7 +9,7 @@ import json
 import struct
 import types
 from enum import Enum
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgpack
 import msgspec
@@ -57,6 +57,8 @@ def of(kind: Any) -> st.SearchStrategy[Any]:
         return st.tuples(*map(of, parts))
     if origin is dict:
         return st.dictionaries(of(parts[0]), of(parts[1]), max_size=3)
+    if origin is Literal:
+        return st.sampled_from(parts)
     if issubclass(kind, msgspec.Struct):
         fields = {one.name: of(one.type) for one in msgspec.structs.fields(kind)}
         return st.builds(kind, **fields)

@@ -252,7 +252,7 @@ def test_progress():
     key = stage.create(spec("web", 2))
     service = stage.world.services[key]
     assert progress(stage.world, service) == msgspec.convert(
-        {"running": 0, "desired": 2, "completed": 0, "current": 0, "converged": False},
+        {"running": 0, "desired": 2, "completed": 0, "current": 0, "converged": False, "total": 2},
         type(progress(stage.world, service)),
     )
     stage.agents()

@@ -13,6 +13,7 @@ from swarmpy.plan.agent.container import create_body
 from swarmpy.plan.template import NodeFacts
 from swarmpy.plan.types import NOTHING
 from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import Snapshot
 
 from .worlds import Stage, node, spec
 
@@ -62,5 +63,7 @@ def test_what_another_leader_gave_a_task_counts_and_not_what_this_one_would_have
 def test_the_container_is_told_what_it_has():
     stage = stage_of_one()
     [task] = stage.live(stage.create(asking("web", gpu=2, ssd=3)))
-    body, _ = create_body(assigned(task, None), NodeFacts("a", "a", "linux", "x86_64"), "cluster", {})
+    body, _ = create_body(
+        assigned(task, None, Snapshot()), NodeFacts("a", "a", "linux", "x86_64"), "cluster", {}
+    )
     assert body["Env"] == ["DOCKER_RESOURCE_GPU=UUID1,UUID2", "DOCKER_RESOURCE_SSD=3"]

@@ -60,13 +60,10 @@ def shuffled(world: Snapshot) -> Snapshot:
             kind: Table(turned(getattr(world, kind).rows))
             for kind in ("nodes", "services", "tasks", "networks", "guests")
         },
-        _by_service={key: turned(rows) for key, rows in reversed(list(world._by_service.items()))},
-        _by_node={key: turned(rows) for key, rows in reversed(list(world._by_node.items()))},
-        _by_network={key: turned(rows) for key, rows in reversed(list(world._by_network.items()))},
-        _guests_in={key: turned(rows) for key, rows in reversed(list(world._guests_in.items()))},
-        _guests_on={key: turned(rows) for key, rows in reversed(list(world._guests_on.items()))},
-        _services_in={key: turned(rows) for key, rows in reversed(list(world._services_in.items()))},
-        _unplaced=turned(world._unplaced),
+        indexes={
+            name: {key: turned(rows) for key, rows in turned(index).items()}
+            for name, index in world.indexes.items()
+        },
     )
 
 

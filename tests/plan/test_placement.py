@@ -353,7 +353,8 @@ def crowds(draw):
 def unstamped(world, tasks):
     """The world with these tasks as well, exactly as they are."""
     after = world.evolve([Put(task) for task in tasks])
-    return dataclasses.replace(after, _unplaced={**after._unplaced, **{task.id: task for task in tasks}})
+    unplaced = {"": {task.id: task for task in (*after.unplaced(), *tasks)}}
+    return dataclasses.replace(after, indexes={**after.indexes, ("task", "unplaced"): unplaced})
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)

@@ -38,6 +38,10 @@ def task(key="t", state=TaskState.RUNNING, **fields):
     return Task(id=key, service_id="s", service_name="web", status=TaskStatus(state=state), **fields)
 
 
+def without_index(state, *name):
+    return replace(state, indexes={**state.indexes, name: {}})
+
+
 def world(*items, base=None):
     return (base or Snapshot()).evolve([Put(one) for one in items], (base.version if base else 0) + 1, 10)
 
@@ -66,9 +70,9 @@ BAD = [
     ("subnets-disjoint", world(NET, with_(NET, id="y", name="back", vni=4098))),
     ("network-ids-unique", world(NET, with_(NET, id="y", name="back", subnets=()))),
     ("ports-unique", world(with_(SERVICE, ports=(PORT,)), with_(SERVICE, id="r", name="db", ports=(PORT,)))),
-    ("indexes", replace(world(SERVICE, task()), _by_node={})),
-    ("indexes", replace(world(ATTACHABLE, GUEST), _guests_in={})),
-    ("indexes", replace(world(ATTACHABLE, GUEST), _guests_on={})),
+    ("indexes", without_index(world(SERVICE, task()), "task", "node")),
+    ("indexes", without_index(world(ATTACHABLE, GUEST), "guest", "network")),
+    ("indexes", without_index(world(ATTACHABLE, GUEST), "guest", "node")),
     ("addresses-unique", world(SERVICE, NODE, ATTACHABLE, GUEST, placed("t1", "10.0.1.5/24"))),
     (
         "addresses-inside",

@@ -7,6 +7,7 @@ upgraded, an earlier one must read what the later one writes, unless something n
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -46,6 +47,13 @@ def types(*roots: type) -> list[type]:
     return sorted(found, key=lambda one: one.__name__)
 
 
+def spelled(annotation: Any) -> str:
+    """An annotation as it is written in source code; ImagePart's are generated."""
+    return re.sub(
+        r"(?:\w+\.)+(?=\w)", "", annotation.__name__ if type(annotation) is type else str(annotation)
+    )
+
+
 def lines(kind: type) -> Iterator[str]:
     """Its fields or members, as they are kept."""
     if issubclass(kind, enum.Enum):
@@ -57,7 +65,7 @@ def lines(kind: type) -> Iterator[str]:
         for name, word in vars(base).get("__annotations__", {}).items()
     }
     for field in msgspec.structs.fields(kind):
-        line = f"{kind.__name__}.{field.encode_name}: {words[field.name]}"
+        line = f"{kind.__name__}.{field.encode_name}: {spelled(words[field.name])}"
         if field.default_factory is not msgspec.NODEFAULT:
             line += f" = {field.default_factory()!r}"
         elif isinstance(field.default, msgspec.Struct):
@@ -75,10 +83,14 @@ def test_what_was_kept_once_is_read_for_ever() -> None:
     before = [line for section in (first, *later) for line in section.splitlines()[1:] if line]
     assert set(before) - set(now) == set(), "logs and snapshots hold these: they cannot go or change"
     assert set(now) - set(before) == set(), f"these are new: add them to the last section of {KEPT.name}"
-    for line in (line for section in later for line in section.splitlines()[1:] if ": " in line):
-        assert line.endswith(tuple(f" = {value}" for value in EMPTY)), (
-            f"{line}: what is new is empty by default"
-        )
+    known = {line.partition(".")[0] for line in first.splitlines()}
+    for section in later:
+        added = [line for line in section.splitlines()[1:] if ": " in line]
+        for line in (line for line in added if line.partition(".")[0] in known):
+            assert line.endswith(tuple(f" = {value}" for value in EMPTY)), (
+                f"{line}: a new field's default is empty"
+            )
+        known |= {line.partition(".")[0] for line in added}
 
 
 def test_all_that_managers_decide_is_read_whole_or_not_at_all() -> None:

@@ -79,8 +79,7 @@ def test_indexes_equal_their_recomputation_and_nothing_old_changes(batches, more
     for one in (world, after):
         assert [violation for violation in check(one) if violation.name == "indexes"] == []
         fresh = load(save(one))
-        for index in ("_by_service", "_by_node", "_services_in", "_unplaced", "_names"):
-            assert getattr(one, index) == getattr(fresh, index)
+        assert one.indexes == fresh.indexes
 
 
 @settings(max_examples=100, deadline=None)

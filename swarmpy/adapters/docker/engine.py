@@ -153,13 +153,15 @@ class DockerEngine:
 
     # ------------------------------------------------------------ networks
 
-    async def ensure_network(self, name: str, network_id: str) -> None:
+    async def ensure_network(
+        self, name: str, network_id: str, config: Mapping[str, Any] | None = None
+    ) -> None:
         """A local network of our driver: addresses are ours (null IPAM), and arrive with each endpoint."""
 
         async def ensure() -> None:
             # The Engine makes two of one name for two who ask at once, and then accepts it from nobody.
             async with self._making:
-                await nets.ensure(self.calls, name, network_id)
+                await nets.ensure(self.calls, name, network_id, config)
 
         await self._understood(self.calls.carry_out(ensure()))
 
@@ -180,9 +182,12 @@ class DockerEngine:
             if not error.missing:
                 raise
 
-    async def connect(self, container_id: str, network: str, options: Mapping[str, str]) -> None:
+    async def connect(
+        self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
+    ) -> None:
         """One more network for a container that does not run yet."""
-        config = {"Container": container_id, "EndpointConfig": {"DriverOpts": dict(options)}}
+        endpoint = {"DriverOpts": dict(options), "Aliases": list(aliases) or None}
+        config = {"Container": container_id, "EndpointConfig": endpoint}
         try:
             await self.calls.ask("POST", f"/networks/{network}/connect", body=config)
         finally:

@@ -31,8 +31,8 @@ async def remove(calls: Calls, network: str) -> None:
     await calls.ask("DELETE", f"/networks/{network}")
 
 
-async def ensure(calls: Calls, name: str, network_id: str) -> None:
-    """Have the network; addresses are ours (null IPAM), and arrive with each endpoint.
+async def ensure(calls: Calls, name: str, network_id: str, config: Mapping[str, Any] | None = None) -> None:
+    """Have the network. Without `config` its addresses are ours (null IPAM), and arrive with each endpoint.
     Not to be asked by two at once."""
 
     async def ours() -> list[str]:
@@ -56,10 +56,14 @@ async def ensure(calls: Calls, name: str, network_id: str) -> None:
 
     there = await ours()
     if not there:
+        if config is not None and "ConfigFrom" in config:
+            config = {
+                "Driver": config["Driver"],
+                **await _configuration(calls, config["ConfigFrom"]["Network"]),
+            }
         wanted = {
             "Name": name,
-            "Driver": NETWORK_DRIVER,
-            "IPAM": {"Driver": "null"},
+            **(config or {"Driver": NETWORK_DRIVER, "IPAM": {"Driver": "null"}}),
             "Labels": {NETWORK_LABEL: network_id},
             "CheckDuplicate": True,
         }
@@ -70,6 +74,18 @@ async def ensure(calls: Calls, name: str, network_id: str) -> None:
             with suppress(EngineError):  # it is in use: another one must go
                 await remove(calls, one)
                 surplus -= 1
+
+
+async def _configuration(calls: Calls, name: str) -> dict[str, Any]:
+    """The settings of a config-only network. They are copied, because the Engine allows no label of ours on a
+    network with ConfigFrom."""
+    for one in await known(calls, name=name):
+        if one["Name"] == name and one.get("ConfigOnly"):
+            return {key: one[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in one}
+    raise EngineError(
+        f"configuration network {name} not found on this node: create it there with "
+        "'docker network create --config-only'"
+    )
 
 
 async def _give_way(calls: Calls, name: str, key: str) -> None:

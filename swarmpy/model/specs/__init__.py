@@ -42,6 +42,7 @@ from swarmpy.model.specs.container import (
     Ulimit,
     VolumeOptions,
 )
+from swarmpy.model.specs.files import ConfigFile, FileReference, FileSpec, SecretFile, file_view
 from swarmpy.model.specs.network import (
     IPAM,
     MTU_OPTION,
@@ -87,6 +88,7 @@ __all__ = [
     "VNI_OPTION",
     "BindOptions",
     "CAConfig",
+    "ConfigFile",
     "ConfigReference",
     "ContainerSpec",
     "DNSConfig",
@@ -96,6 +98,8 @@ __all__ = [
     "Empty",
     "EncryptionConfig",
     "EndpointSpec",
+    "FileReference",
+    "FileSpec",
     "GenericResource",
     "Healthcheck",
     "IPAMConfig",
@@ -119,6 +123,7 @@ __all__ = [
     "Reservations",
     "Resources",
     "RestartPolicy",
+    "SecretFile",
     "ServiceSpec",
     "Spread",
     "SwarmSpec",
@@ -130,6 +135,7 @@ __all__ = [
     "VolumeOptions",
     "compact",
     "endpoint_view",
+    "file_view",
     "network_view",
     "node_view",
     "parsed",

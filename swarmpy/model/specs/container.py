@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt32
+from swarmpy.model.specs.files import ConfigFile, FileReference, SecretFile
 
 
 class Healthcheck(Spec, frozen=True):
@@ -146,9 +147,14 @@ class ContainerSpec(Spec, frozen=True):
     capability_drop: tuple[str, ...] = ()
     ulimits: tuple[Ulimit, ...] = ()
     oom_score_adj: Int64 = 0
-    secrets: tuple[dict[str, Any], ...] = ()
-    configs: tuple[dict[str, Any], ...] = ()
+    secrets: tuple[SecretFile, ...] = ()
+    configs: tuple[ConfigFile, ...] = ()
     privileges: Privileges = Privileges()
+
+    @property
+    def files(self) -> tuple[FileReference, ...]:
+        """Its secrets, then its configs."""
+        return (*self.secrets, *self.configs)
 
     @property
     def grace_seconds(self) -> float:

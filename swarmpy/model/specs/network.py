@@ -11,6 +11,10 @@ MTU_OPTION = "com.docker.network.driver.mtu"
 VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 """Driver option: the VXLAN id that the network uses; shown, and accepted on create."""
 
+REMOVED_KEY = "io.swarmpy.removed"
+"""Set in the stored spec of a network that was removed while its last tasks were stopping. It is in the spec,
+not in the object, so that managers of version 0.1 can still read the network."""
+
 
 class IPAMConfig(Spec, frozen=True):
     """A subnet in CIDR notation, and which of its addresses are given away."""
@@ -51,6 +55,12 @@ class NetworkSpec(Spec, frozen=True):
     labels: dict[str, str] = {}
     config_only: bool = False
     config_from: ConfigReference | None = None
+    removed: bool = msgspec.field(default=False, name=REMOVED_KEY)
+
+    @property
+    def node_local(self) -> bool:
+        """Whether each node has its own instance, made by a driver of the Engine such as macvlan."""
+        return self.driver not in ("", "overlay")
 
     @property
     def encrypted(self) -> bool:

@@ -42,6 +42,13 @@ class Mode(Spec, frozen=True):
             return "replicated-job"
         return "replicated" if self.global_job is None else "global-job"
 
+    @property
+    def job_counts(self) -> tuple[int, int]:
+        """MaxConcurrent (default 1) and TotalCompletions (default MaxConcurrent) of a replicated job."""
+        job = self.replicated_job or ReplicatedJob()
+        concurrent = 1 if job.max_concurrent is None else job.max_concurrent
+        return concurrent, concurrent if job.total_completions is None else job.total_completions
+
 
 class UpdateConfig(Spec, frozen=True):
     """How an update or a rollback rolls through the tasks. In a present object only `monitor` has a
@@ -96,7 +103,7 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def is_job(self) -> bool:
-        """Whether its tasks run to completion; the planners of services leave those alone."""
+        """Whether its tasks run to completion."""
         return self.mode.replicated_job is not None or self.mode.global_job is not None
 
     @property

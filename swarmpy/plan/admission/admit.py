@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.model import commands as c
-from swarmpy.plan.admission import cluster, guest, network, node, service, tasks
+from swarmpy.plan import features
+from swarmpy.plan.admission import cluster, files, guest, network, node, service, tasks
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import Snapshot
 
@@ -23,7 +24,17 @@ def admit(
     `seats`: the nodes with a vote in the log, and whether the leader heard from each lately, itself included.
     Raises model.errors.Refusal.
     """
+    first_use = features.require(world, features.of_command(command))
+    changes, result = _admit(now, world, command, seats)
+    return [*first_use, *changes], result
+
+
+def _admit(
+    now: int, world: Snapshot, command: c.AnyCommand, seats: Mapping[str, bool]
+) -> tuple[list[Change], c.Result]:
     match command:
+        case c.CreateFile() | c.UpdateFile() | c.ReviseFile() | c.RemoveFile():
+            return _admit_file(now, world, command)
         case c.ReportTasks():
             return tasks.report(now, world, command)
         case c.CreateService():
@@ -42,6 +53,20 @@ def admit(
             return cluster.add_pools(now, world, command)
         case _:
             return _admit_node(now, world, command, seats)
+
+
+def _admit_file(
+    now: int, world: Snapshot, command: c.CreateFile | c.UpdateFile | c.ReviseFile | c.RemoveFile
+) -> tuple[list[Change], c.Result]:
+    match command:
+        case c.CreateFile():
+            return files.create(now, world, command)
+        case c.UpdateFile():
+            return files.update(now, world, command)
+        case c.ReviseFile():
+            return files.revise(now, world, command)
+        case c.RemoveFile():
+            return files.remove(now, world, command)
 
 
 def _admit_network(now: int, world: Snapshot, command: c.NetworkCommand) -> tuple[list[Change], c.Result]:

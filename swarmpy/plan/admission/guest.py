@@ -36,7 +36,7 @@ def attach(now: int, world: Snapshot, command: AttachContainer) -> Admitted:
         network = references.network(world, one.network_id)
         if network.id in places:
             continue
-        if not network.view.attachable:
+        if not network.view.attachable or network.view.node_local:
             raise PermissionDenied(f"network {network.name} not manually attachable")
         fresh[network.id] = replace(one, network_id=network.id)
     given, changes = addresses.for_guest(world, fresh.values())

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import ip_address
 
+from msgspec.structs import replace
+
 from swarmpy.model import addressing, ids
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import (
@@ -22,7 +24,8 @@ from swarmpy.model.errors import (
 )
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Cluster, Network, Subnet, Task
-from swarmpy.model.specs import MTU_OPTION, VNI_OPTION, IPAMConfig, NetworkSpec, compact, network_view
+from swarmpy.model.specs import MTU_OPTION, VNI_OPTION, IPAMConfig, NetworkSpec, compact, network_view, parsed
+from swarmpy.model.specs.network import REMOVED_KEY
 from swarmpy.plan import pools, tables
 from swarmpy.plan.admission.validate import is_label
 from swarmpy.plan.nodes import reachable
@@ -45,6 +48,12 @@ def create(now: int, world: Snapshot, command: CreateNetwork) -> Admitted:
     _check_name(spec.name)
     if world.network_named(spec.name) is not None or command.id in world.networks:
         raise AlreadyExists(f"network with name {spec.name} already exists")
+    if spec.removed:
+        raise InvalidArgument(f"{REMOVED_KEY} is set by swarmpy only: leave it out")
+    if spec.node_local:
+        _check_node_local(spec)
+        network = Network(id=command.id, name=spec.name, spec=command.spec, created_at=now)
+        return [Put(network, "network create")], Result(id=network.id)
     _check(world, spec)
     network = Network(
         id=command.id, name=spec.name, spec=command.spec, created_at=now,
@@ -56,9 +65,10 @@ def create(now: int, world: Snapshot, command: CreateNetwork) -> Admitted:
 
 
 def remove(_now: int, world: Snapshot, command: RemoveNetwork) -> Admitted:
-    """Admit DELETE /networks/{id}. Raises Refusal while anything needs the network."""
+    """Admit DELETE /networks/{id}. Raises Refusal while anything needs the network. If only stopping tasks
+    do, it disappears for users at once, and is deleted when they have ended (plan/garbage.py)."""
     network = world.networks.get(command.network)
-    if network is None:
+    if network is None or network.view.removed:
         raise NotFound(f"network {command.network} not found")
     if network.view.ingress:
         for service in world.services:
@@ -70,9 +80,12 @@ def remove(_now: int, world: Snapshot, command: RemoveNetwork) -> Admitted:
     for service in world.services:
         if any(one.target == network.id for one in service.view.task_template.networks):
             raise FailedPrecondition(f"network {network.id} is in use by service {service.id}")
-    for key, task in sorted((world.bucket_in(network.id) or {}).items()):
-        if task.status.state not in TERMINAL:
-            raise FailedPrecondition(f"network {network.id} is in use by task {key}{_where(world, task)}")
+    tasks = (task for _, task in sorted((world.bucket_in(network.id) or {}).items()))
+    stopping = [task for task in tasks if task.status.state not in TERMINAL]
+    for task in stopping:
+        lost = task.node_id and not reachable(world.nodes.get(task.node_id))
+        if task.desired <= TaskState.RUNNING or lost or network.view.ingress:
+            raise FailedPrecondition(f"network {network.id} is in use by task {task.id}{_where(world, task)}")
     for _, guest in sorted((world.guests_in(network.id) or {}).items()):
         node = world.nodes.get(guest.node_id)
         where = f" on node {node.hostname}" if node is not None else ""
@@ -80,6 +93,9 @@ def remove(_now: int, world: Snapshot, command: RemoveNetwork) -> Admitted:
             f"network {network.id} is in use by container {guest.name or guest.container_id or guest.id}"
             f"{where}: remove or disconnect it first"
         )
+    if stopping:
+        hidden = replace(network, spec=compact({**parsed(network.spec), REMOVED_KEY: True}))
+        return [Put(hidden, "network remove")], Result(id=network.id)
     return [Delete("network", network.id, "network remove")], Result(id=network.id)
 
 
@@ -106,6 +122,11 @@ def is_being_left(world: Snapshot, network: Network) -> bool:
         and not any(one.target == network.id for networks in services for one in networks)
         and all(task.desired > TaskState.RUNNING or task.status.state in TERMINAL for task in tasks)
     )
+
+
+def without_removed(world: Snapshot) -> Snapshot:
+    """The cluster state as it will be once the networks that were removed are deleted."""
+    return world.evolve(Delete("network", one.id) for one in world.networks if one.view.removed)
 
 
 def first(cluster: Cluster, now: int, nodes: Iterable[str] = ()) -> Network:
@@ -135,11 +156,6 @@ def _check_name(name: str) -> None:
 
 
 def _check(world: Snapshot, spec: NetworkSpec) -> None:
-    if spec.driver not in {"", "overlay"}:
-        raise Unimplemented(
-            f"networks of driver {spec.driver!r} cannot span the cluster: use --driver overlay, or "
-            "--scope local"
-        )
     _check_scope(spec.scope)
     if spec.config_only or (spec.config_from is not None and spec.config_from.network):
         raise Unimplemented(
@@ -169,6 +185,21 @@ def _check(world: Snapshot, spec: NetworkSpec) -> None:
         raise AlreadyExists(f"ingress network ({present.id}) is already present: remove it first")
     _check_mtu(spec)
     _check_encryption(world, spec)
+
+
+def _check_node_local(spec: NetworkSpec) -> None:
+    """Its addresses and options are the business of each node's Engine."""
+    if spec.ingress or spec.config_only:
+        raise InvalidArgument(
+            f"a swarm-scoped {spec.driver} network can be neither the ingress network nor config-only: leave "
+            "out --ingress and --config-only"
+        )
+    if spec.driver in {"host", "null"}:
+        raise PermissionDenied(f'only one instance of "{spec.driver}" network is allowed')
+    if spec.config_from is not None and spec.config_from.network and (spec.ipam.config or spec.options):
+        raise InvalidArgument(
+            "a network with --config-from takes its subnets and options from that network: set them there"
+        )
 
 
 def _check_scope(scope: str) -> None:

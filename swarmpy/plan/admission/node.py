@@ -23,7 +23,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Description, Node, NodeStatus, Revoked
 from swarmpy.model.specs import NodeSpec, compact, node_view
-from swarmpy.plan import pools, published
+from swarmpy.plan import features, pools, published
 from swarmpy.plan.admission.cluster import present, require_node
 from swarmpy.plan.liveness import EXCUSE, patience
 from swarmpy.state.changes import Change, Delete, Put
@@ -51,13 +51,14 @@ def join(now: int, world: Snapshot, command: JoinNode) -> tuple[list[Change], Re
         role=command.role,
         role_asked=now,
         role_given=now,
-        description=Description(hostname=command.hostname),
+        description=Description(hostname=command.hostname, feature_level=command.feature_level),
         status=NodeStatus(state=NodeState.UNKNOWN, address=command.address, since=now),
         certificate=command.certificate,
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
     if command.role is Role.MANAGER:
+        features.check_manager(world, node)
         _check_port(world, node, "join with another --listen-addr")
     return [Put(node, f"joined with the {command.role.word} token")], Result(id=node.id)
 
@@ -105,6 +106,7 @@ def update(
     if spec.role == "worker" and node.view.role == "manager":
         _check_demotion(world, node, seats)
     if spec.role == "manager" and node.view.role == "worker":
+        features.check_manager(world, node)
         _check_port(world, node, "let the node join again with another --listen-addr")
     asked = node.role_asked if spec.role == node.view.role else now
     return [Put(replace(node, spec=command.spec, role_asked=asked), "node update")], Result(id=node.id)

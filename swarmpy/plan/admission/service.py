@@ -20,12 +20,14 @@ from swarmpy.model.errors import (
     OutOfSequence,
     Unimplemented,
 )
+from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact, parsed, service_view, typed
 from swarmpy.plan import attachments, published, references
 from swarmpy.plan.admission import validate
 from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.services.modes import MODES, mode_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import Snapshot
 
@@ -50,6 +52,7 @@ def create(now: int, world: Snapshot, command: CreateService) -> Admitted:
         spec_version=world.version + 1,
         auth=command.auth,
         created_at=now,
+        last_execution=0 if MODES[spec.mode.word].rolling else now,
         ports=published.resolve(world, command.id, spec.ports, ()),
     )
     return [Put(service, "service create")], Result(id=service.id, warnings=_warnings(spec))
@@ -74,9 +77,10 @@ def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
     if command.rollback == "previous":
         back = _rolled_back(now, service)
         resolve_networks(world, parsed(back.spec))  # its networks may be gone by now
+        _check_files(world, back.view)
         _check_mesh(world, back.view)
         back = replace(back, ports=published.resolve(world, service.id, back.view.ports, service.ports))
-        return [Put(back, "service rollback")], Result(id=service.id)
+        return [Put(_rerun(now, world, back), "service rollback")], Result(id=service.id)
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
     changed = _runs(raw) != _runs(parsed(service.spec))
@@ -95,7 +99,7 @@ def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
         update=None,
         ports=published.resolve(world, service.id, spec.ports, service.ports),
     )
-    return [Put(after, "service update")], Result(id=service.id, warnings=_warnings(spec))
+    return [Put(_rerun(now, world, after), "service update")], Result(id=service.id, warnings=_warnings(spec))
 
 
 def remove(now: int, world: Snapshot, command: RemoveService) -> Admitted:
@@ -118,9 +122,7 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
     if container is not None:
         container.setdefault("DNSConfig", {})
         container["Isolation"] = container.get("Isolation") or "default"
-    resources = task.setdefault("Resources", {})
-    resources.setdefault("Limits", {})
-    resources.setdefault("Reservations", {})
+    task.setdefault("Resources", {"Limits": {}, "Reservations": {}})
     task.setdefault("ForceUpdate", 0)
     task["Runtime"] = task.get("Runtime") or "container"
     for config in (spec.get("UpdateConfig"), spec.get("RollbackConfig")):
@@ -133,6 +135,8 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
         mode["Replicated"] = {}
     if "Replicated" in mode:
         mode["Replicated"].setdefault("Replicas", 1)
+    if (job := mode.get("ReplicatedJob")) is not None:
+        job.setdefault("TotalCompletions", job.setdefault("MaxConcurrent", 1))
     return spec
 
 
@@ -148,8 +152,23 @@ def _checked(world: Snapshot, raw: dict[str, Any]) -> tuple[str, ServiceSpec]:
         )
     spec = service_view(text)
     validate.check(spec)
+    _check_files(world, spec)
     _check_mesh(world, spec)
     return text, spec
+
+
+def _check_files(world: Snapshot, spec: ServiceSpec) -> None:
+    for reference in spec.task_template.container.files:
+        found = world.table(REGISTRY[reference.kind]).get(reference.id)
+        if found is None or found.name != reference.name:
+            raise InvalidArgument(f"{reference.kind} not found: {reference.name}")
+
+
+def _rerun(now: int, world: Snapshot, service: Service) -> Service:
+    """Every update of a job begins a new iteration, as in Swarm."""
+    if mode_of(service).rolling:
+        return service
+    return replace(service, spec_version=_fresh(world, service), last_execution=now, update=None)
 
 
 def _warnings(spec: ServiceSpec) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ What does not belong here: rules that need the world, such as names in use and v
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -31,7 +32,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan import leaving, template
 from swarmpy.plan.admission import runnable
-from swarmpy.plan.agent import listening
+from swarmpy.plan.agent import api_socket, listening
 from swarmpy.plan.scheduler import constraints
 
 MIN_NANO_CPUS = 1_000_000
@@ -73,6 +74,7 @@ def check(spec: ServiceSpec) -> None:
     _mode(spec.mode)
     _job(spec)
     _waits(spec.labels)
+    _api_socket(spec)
     for config, kind in ((spec.update_config, "update"), (spec.rollback_config, "rollback")):
         if config is not None:
             _update(config, kind)
@@ -122,11 +124,13 @@ def _resources(resources: Resources) -> None:
     if limits.pids < 0:
         raise InvalidArgument(f"invalid pids limit {limits.pids}: it cannot be negative (0 is no limit)")
     for resource in reserved.generic_resources:
-        discrete = resource.discrete_resource_spec
-        if discrete is None or resource.named_resource_spec is not None:
+        discrete, named = resource.discrete_resource_spec, resource.named_resource_spec
+        if named is not None and discrete is None and named.kind and named.value:
+            continue
+        if discrete is None or named is not None:
             raise InvalidArgument(
-                "generic resources are reserved by number (DiscreteResourceSpec), not by name: which ones a "
-                "task gets is chosen for it"
+                "a generic resource is either a DiscreteResourceSpec or a NamedResourceSpec, with a kind and "
+                "a value"
             )
         if discrete.value <= 0 or not discrete.kind:
             raise InvalidArgument(
@@ -174,6 +178,7 @@ def _container(container: ContainerSpec) -> None:
     _privileges(container.privileges)
     _image(container.image)
     _mounts(container.mounts)
+    _files(container)
     if container.healthcheck is not None:
         _health(container.healthcheck)
     if container.stop_grace_period < 0:
@@ -181,20 +186,52 @@ def _container(container: ContainerSpec) -> None:
 
 
 def _unsupported(container: ContainerSpec) -> None:
-    if container.secrets:
-        raise Unimplemented(
-            "secrets are not supported by this version of swarmpy: the service cannot use them yet"
-        )
-    if container.configs:
-        raise Unimplemented(
-            "configs are not supported by this version of swarmpy: the service cannot use them yet"
-        )
     if container.isolation not in {"", "default"}:
         raise Unimplemented(
             f"isolation {container.isolation!r} is only known to Windows, which swarmpy does not run on"
         )
     if any(container.privileges.credential_spec.values()):
         raise Unimplemented("credential specs are only known to Windows, which swarmpy does not run on")
+
+
+def _files(container: ContainerSpec) -> None:
+    if any(one.runtime is not None for one in container.configs):
+        raise Unimplemented("runtime configs are Windows credential specs, which swarmpy does not support")
+    paths = {posixpath.normpath(mount.target): "a mount" for mount in container.mounts}
+    for one in container.files:
+        what, target = f"{one.kind} {one.name}", one.target
+        if not one.id or not one.name:
+            raise InvalidArgument(f"malformed {one.kind} reference: it needs an ID and a name")
+        if not target.name or one.path in ("/", one.folder):
+            raise InvalidArgument(f"invalid target {target.name!r} of {what}: it must name a file")
+        if one.path in paths:
+            raise InvalidArgument(f"{what} and {paths[one.path]} have a conflicting target: {one.path}")
+        paths[one.path] = what
+        for number in (target.uid or "0", target.gid or "0"):
+            if not re.fullmatch("[0-9]{1,10}", number) or int(number) > runnable.LAST_ID:
+                raise InvalidArgument(f"invalid uid or gid {number!r} of {what}: it must be a number")
+        if target.mode > 0o777:
+            raise InvalidArgument(f"invalid mode 0{target.mode:o} of {what}: it must be from 0 to 0777")
+
+
+def _api_socket(spec: ServiceSpec) -> None:
+    """A label that had no effect would leave the task with full access to the cluster."""
+    container = spec.task_template.container
+    access = api_socket.access_of(container)
+    if access not in api_socket.ACCESS:
+        raise InvalidArgument(
+            f"invalid label {api_socket.LABEL}={access}: it is one of {', '.join(api_socket.ACCESS)}"
+        )
+    if spec.labels.get(api_socket.LABEL, access) != access:
+        raise InvalidArgument(
+            f"{api_socket.LABEL} is a container label: set it with --container-label, or in a stack file "
+            "under labels instead of deploy.labels"
+        )
+    if access == api_socket.READ_ONLY and not any(map(api_socket.is_docker_socket, container.mounts)):
+        raise InvalidArgument(
+            f"the label {api_socket.LABEL}={access} would have no effect: it applies to a bind mount whose "
+            f"source is {' or '.join(api_socket.PATHS)}"
+        )
 
 
 def _privileges(asked: Privileges) -> None:
@@ -276,14 +313,15 @@ def _mode(mode: Mode) -> None:
 
 
 def _job(spec: ServiceSpec) -> None:
-    if spec.mode.replicated_job is None and spec.mode.global_job is None:
+    if not spec.is_job:
         return
     if spec.update_config is not None:
         raise InvalidArgument("Jobs may not have an update config")
-    raise Unimplemented(
-        "jobs are not supported by this version of swarmpy: use mode replicated with "
-        "--restart-condition none or on-failure for tasks that run to an end"
-    )
+    concurrent, total = spec.mode.job_counts
+    if not (0 <= concurrent <= MAX_REPLICAS and 0 <= total <= MAX_REPLICAS):
+        raise InvalidArgument(f"a job's MaxConcurrent and TotalCompletions must be from 0 to {MAX_REPLICAS}")
+    if total and not concurrent:
+        raise InvalidArgument("a job with MaxConcurrent 0 would never run: set it to at least 1")
 
 
 def _update(config: UpdateConfig, kind: str) -> None:

@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.model.fabric import NetworkTable, mac_of
+from swarmpy.model.messages import NodeNetwork
 from swarmpy.model.objects import Attachment
+from swarmpy.model.specs import network_view, parsed
 from swarmpy.plan.agent.names import behind
 from swarmpy.plan.agent.share import served_at
 
@@ -48,6 +50,21 @@ class Connection:
     network: str
     network_id: str
     options: Mapping[str, str]
+    engine_config: Mapping[str, Any] | None = None
+    """For a node-local network: the fields of the request that creates it in the Engine."""
+    aliases: tuple[str, ...] = ()
+    """Names that the Engine's own DNS server gives the container in a node-local network."""
+
+
+def node_connection(network: NodeNetwork) -> Connection:
+    """The connection to a node-local network. The Engine assigns the address."""
+    sent, spec = parsed(network.spec), network_view(network.spec)
+    config: dict[str, Any] = {"Driver": spec.driver}
+    if spec.config_from is not None and spec.config_from.network:
+        config["ConfigFrom"] = sent["ConfigFrom"]
+    else:
+        config |= {key: sent[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in sent}
+    return Connection(spec.name, network.id, network.driver_opts, config, network.aliases)
 
 
 def local_networks(tables: Mapping[str, NetworkTable], node_id: str) -> dict[str, LocalNetwork]:

@@ -27,7 +27,14 @@ from swarmpy.model.specs import (
     endpoint_view,
     template_view,
 )
-from swarmpy.plan.agent.connections import OPTION, Connection, LocalNetwork, asking, connection_of
+from swarmpy.plan.agent.connections import (
+    OPTION,
+    Connection,
+    LocalNetwork,
+    asking,
+    connection_of,
+    node_connection,
+)
 from swarmpy.plan.template import Context, NodeFacts, expand_container
 
 CLUSTER_LABEL = "io.swarmpy.cluster"
@@ -87,6 +94,7 @@ def create_body(
     places = _places(task, networks)
     if _has_endpoint_sysctls(node.engine_version):
         places = _move_interface_sysctls(body, places)
+    places += tuple(map(node_connection, task.node_networks))
     _connect(body, places)
     body["HostConfig"] |= asking(body["HostConfig"], [networks[one.network_id] for one in task.networks])
     optional = {
@@ -140,7 +148,10 @@ def _connect(body: dict[str, Any], places: tuple[Connection, ...]) -> None:
     first = places[0]
     host = body["HostConfig"]
     host["NetworkMode"] = first.network
-    body["NetworkingConfig"] = {"EndpointsConfig": {first.network: {"DriverOpts": dict(first.options)}}}
+    endpoint: dict[str, Any] = {"DriverOpts": dict(first.options)}
+    if first.aliases:
+        endpoint["Aliases"] = list(first.aliases)
+    body["NetworkingConfig"] = {"EndpointsConfig": {first.network: endpoint}}
 
 
 def _refuse_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
@@ -150,8 +161,6 @@ def _refuse_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
         )
     if not spec.image:
         raise ContainerError("the task names no image: set ContainerSpec.Image")
-    if spec.secrets or spec.configs:
-        raise ContainerError("this node cannot deliver secrets and configs: remove them from the service")
     if spec.isolation not in ("", "default"):
         raise ContainerError(f"isolation {spec.isolation!r} does not exist on Linux: leave it at 'default'")
 

@@ -10,11 +10,12 @@ from dataclasses import dataclass
 
 import msgspec
 
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import Assigned, Payload
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent import listening
 from swarmpy.plan.agent.connections import Connection, LocalNetwork
 from swarmpy.plan.agent.container import TASK_LABEL
+from swarmpy.plan.agent.mounts import Mounts
 from swarmpy.plan.template import NodeFacts
 
 
@@ -92,6 +93,8 @@ class NodeWorld(msgspec.Struct, frozen=True):
     """The networks that this node carries, by id."""
     booted: int = 0
     """When the machine was started, ns since the epoch."""
+    payloads: Mapping[str, Payload] = msgspec.field(default_factory=dict)
+    """The secrets and configs that the leader has sent, by ID."""
 
 
 # ---- actions; `key` is the task's id, or the container's where no task is known
@@ -125,14 +128,16 @@ class Create:
     config: Mapping[str, object]
     connections: tuple[Connection, ...] = ()
     """Its networks; the first is in `config`, the others are connected before it starts."""
+    mounts: Mounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start the container."""
+    """Start the container. Its `mounts` are set up again, because a reboot empties the tmpfs."""
 
     key: str
     container_id: str
+    mounts: Mounts | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,9 +18,10 @@ import msgspec
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assigned
 from swarmpy.model.objects import PortStatus, TaskStatus
-from swarmpy.model.specs import template_view
+from swarmpy.model.specs import network_view, template_view
 from swarmpy.plan.agent import listening
-from swarmpy.plan.agent.container import create_body, grace_of
+from swarmpy.plan.agent.container import context_of, create_body, grace_of
+from swarmpy.plan.agent.mounts import Mounts, mounts_of
 from swarmpy.plan.agent.node import (
     Action,
     Cancel,
@@ -201,7 +202,7 @@ def finite(tasks: Mapping[str, LocalTask]) -> frozenset[str]:
     """Ids of the tasks that are not run again once they have succeeded."""
     return frozenset(
         key for key, one in tasks.items()
-        if template_view(one.assigned.template).restart_policy.condition == "on-failure"
+        if one.assigned.job or template_view(one.assigned.template).restart_policy.condition == "on-failure"
     )  # fmt: skip
 
 
@@ -223,19 +224,33 @@ def _without_container(now: int, world: NodeWorld, local: LocalTask) -> tuple[Ac
             reports.append(Report(local.id, _status(now, local, step, message, None)))
     if any(place.network_id not in world.networks for place in local.assigned.networks):
         return tuple(reports)  # their tables are on the way
+    if not _has_payloads(world, local):
+        return tuple(reports)
     try:
+        mounts = _mounts(world, local)
         body, places = create_body(local.assigned, world.node, world.cluster_id, world.networks)
     except ValueError as error:
         rejected = _status(now, local, TaskState.REJECTED, "preparing", None, str(error))
         return (*reports, Report(local.id, rejected))
     if not local.prepared:
         return (*reports, Pull(local.id, str(body["Image"]), local.assigned.auth))
-    return (*reports, Create(local.id, local.assigned.name, body, places))
+    return (*reports, Create(local.id, local.assigned.name, body, places, mounts))
+
+
+def _has_payloads(world: NodeWorld, local: LocalTask) -> bool:
+    """After a restart of the daemon, secrets and configs are known only once the leader has sent them."""
+    return all(one.id in world.payloads for one in template_view(local.assigned.template).container.files)
+
+
+def _mounts(world: NodeWorld, local: LocalTask) -> Mounts | None:
+    spec = template_view(local.assigned.template).container
+    return mounts_of(spec, context_of(local.assigned, world.node), world.payloads)
 
 
 def _connected(local: LocalTask, world: NodeWorld, container: Container) -> bool:
     names = {world.networks[one.network_id].name for one in local.assigned.networks
              if one.network_id in world.networks}  # fmt: skip
+    names.update(network_view(one.spec).name for one in local.assigned.node_networks)
     return names <= set(container.networks)
 
 
@@ -248,9 +263,12 @@ def _created(now: int, world: NodeWorld, local: LocalTask, container: Container)
     if local.assigned.desired < TaskState.RUNNING:
         ready = _status(now, local, TaskState.READY, "prepared", container)
         return (Report(local.id, ready),) if state < TaskState.READY else ()
-    if container.starting:
+    if container.starting or not _has_payloads(world, local):
         return ()
-    start = Start(local.id, container.id)
+    try:
+        start = Start(local.id, container.id, _mounts(world, local))
+    except ValueError as error:
+        return (_end_by_error(now, local, str(error), container),)
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _status(now, local, TaskState.STARTING, "starting", container)), start

@@ -16,6 +16,7 @@ import msgspec
 from swarmpy.model.lifecycle import Availability, NodeState, TaskState, is_held
 from swarmpy.model.objects import Description, Node, Resource, Task
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
+from swarmpy.plan import features
 from swarmpy.plan.attachments import Networks, targets
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
@@ -41,17 +42,27 @@ class Needs(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     encrypted: bool
     """Whether it is in an encrypted network."""
     spread: tuple[str, ...]
+    feature_level: int = 0
+    named: tuple[tuple[str, str], ...] = ()
+    """(kind, name) of the generic resources that it asks for by name; `generic` counts them too."""
 
     @property
     def static(self) -> tuple[object, ...]:
         """What does not depend on the node's other tasks: equal keys, equal candidates."""
-        return (self.constraints, self.platforms, self.volume_drivers, self.log_driver, self.encrypted)
+        return (
+            self.constraints,
+            self.platforms,
+            self.volume_drivers,
+            self.log_driver,
+            self.encrypted,
+            self.feature_level,
+        )
 
 
 @lru_cache(maxsize=20_000)
-def needs(template: str, endpoint: str, *, encrypted: bool = False) -> Needs:
-    """What a task of that template and endpoint (JSON texts) needs; whether it is in an encrypted network is
-    not in them."""
+def needs(template: str, endpoint: str, *, encrypted: bool = False, feature_level: int = 0) -> Needs:
+    """What a task of that template and endpoint (JSON texts) needs; whether it is in an encrypted network,
+    and the feature level that its mode and networks need, are not in them."""
     view = template_view(template)
     asked = view.resources.reservations
     log = view.log_driver.name if view.log_driver else ""
@@ -64,6 +75,10 @@ def needs(template: str, endpoint: str, *, encrypted: bool = False) -> Needs:
         max_replicas=view.placement.max_replicas, constraints=view.placement.constraints,
         platforms=view.placement.platforms, volume_drivers=_volume_drivers(view),
         log_driver="" if log == "none" else log, encrypted=encrypted,
+        feature_level=max([feature_level, *(one.level for one in features.of_template(view))]),
+        named=tuple(
+            (named.kind, named.value) for one in asked.generic_resources if (named := one.named_resource_spec)
+        ),
         spread=tuple(
             one.spread.spread_descriptor for one in view.placement.preferences
             if one.spread and _is_label(one.spread.spread_descriptor)
@@ -76,10 +91,16 @@ def needs_of(task: Task) -> Needs:
     return needs(task.template, task.endpoint)
 
 
-def needs_among(networks: Networks, template: str, endpoint: str) -> Needs:
+def needs_among(networks: Networks, template: str, endpoint: str, job: str = "") -> Needs:
     """What a task of that template and endpoint needs of a node, where these networks exist."""
-    encrypted = not networks.encrypted.isdisjoint(targets(template, endpoint, networks.ingress))
-    return needs(template, endpoint, encrypted=encrypted)
+    attached = targets(template, endpoint, networks.ingress)
+    level = max(
+        features.JOBS.level if job else 0,
+        0 if networks.node_local.isdisjoint(attached) else features.NODE_NETWORKS.level,
+    )
+    return needs(
+        template, endpoint, encrypted=not networks.encrypted.isdisjoint(attached), feature_level=level
+    )
 
 
 def _generic(asked: tuple[GenericResource, ...]) -> tuple[tuple[str, int], ...]:
@@ -164,6 +185,8 @@ class NodeInfo:
         for one in self.node.description.generic:
             if count := wanted.get(one.kind, 0):
                 free = [name for name in one.names if (one.kind, name) not in self.names]
+                asked = [name for name in free if (one.kind, name) in need.named]
+                free = [*asked, *(name for name in free if name not in asked)]
                 found.append(Resource(one.kind, 0 if one.names else count, tuple(free[:count])))
         return tuple(found)
 
@@ -200,7 +223,18 @@ def _resources(need: Needs, info: NodeInfo, service_id: str) -> bool:
         (not need.cpus or need.cpus <= info.cpus)
         and (not need.memory or need.memory <= info.memory)
         and (not need.generic or all(value <= info.generic.get(kind, 0) for kind, value in need.generic))
+        and (not need.named or not missing_names(need, info))
     )
+
+
+def missing_names(need: Needs, info: NodeInfo) -> list[tuple[str, str]]:
+    """The generic resources that the task asks for by name and the node does not have free."""
+    free = {(one.kind, name) for one in info.node.description.generic for name in one.names} - info.names
+    return [one for one in need.named if one not in free]
+
+
+def _version(need: Needs, info: NodeInfo, service_id: str) -> bool:
+    return not need.feature_level or features.level_of(info.node.description) >= need.feature_level
 
 
 def _plugins(need: Needs, info: NodeInfo, service_id: str) -> bool:
@@ -274,6 +308,7 @@ FILTERS = (
     Filter("plugins", _plugins, "missing plugin on 1 node", "missing plugin on {} nodes"),
     Filter("encryption", _encryption, "no IPsec for encrypted networks on 1 node",
            "no IPsec for encrypted networks on {} nodes"),
+    Filter("version", _version, "swarmpy too old on 1 node", "swarmpy too old on {} nodes"),
     Filter("constraints", _constraints, "scheduling constraints not satisfied on 1 node",
            "scheduling constraints not satisfied on {} nodes"),
     Filter("platforms", _platforms, "unsupported platform on 1 node", "unsupported platform on {} nodes"),
@@ -282,12 +317,12 @@ FILTERS = (
     Filter("max-replicas", _max_replicas, "max replicas per node limit exceed",
            "max replicas per node limit exceed"),
 )  # fmt: skip
-"""In SwarmKit's order, with `encryption` beyond it: a node counts for the first filter that it fails."""
+"""In SwarmKit's order, plus `encryption` and `version`: a node counts for the first filter that it fails."""
 
 
 def static_fit(need: Needs, info: NodeInfo) -> bool:
     """Whether the node may take such a task whenever it is ready, whatever else it holds."""
-    return (_plugins(need, info, "") and _encryption(need, info, "")
+    return (_plugins(need, info, "") and _encryption(need, info, "") and _version(need, info, "")
             and _constraints(need, info, "") and _platforms(need, info, ""))  # fmt: skip
 
 

@@ -124,7 +124,7 @@ class Board:
         return [] if reason_of(task) == err else [self._pending(task, err)]
 
     def _given(self, task: Task) -> tuple[Needs, NodeInfo]:
-        need = needs_among(self._waiting.networks, task.template, task.endpoint)
+        need = needs_among(self._waiting.networks, task.template, task.endpoint, task.job)
         return need, self._kept.all[self._kept.ranks[task.node_id]]
 
     # ---- tasks that need one

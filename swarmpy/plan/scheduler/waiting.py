@@ -20,13 +20,13 @@ from swarmpy.plan.types import Pairs
 
 MESSAGE_PENDING = "pending task scheduling"
 
-Group = tuple[str, int, str, str]
+Group = tuple[str, int, str, str, str]
 """(service id, spec version, template, endpoint): tasks that are alike for placement."""
 Kind = tuple[Needs, str]
 """What tasks need, and their service where that matters to whether they fit ("" if not)."""
 
 
-group_of: Callable[[Task], Group] = attrgetter("service_id", "spec_version", "template", "endpoint")
+group_of: Callable[[Task], Group] = attrgetter("service_id", "spec_version", "template", "endpoint", "job")
 """The group of a task."""
 
 
@@ -174,7 +174,7 @@ class Waiting:
     def _crowd(self, group: Group) -> Crowd:
         crowd = self.crowds.get(group)
         if crowd is None:
-            crowd = self.crowds[group] = Crowd(group, needs_among(self.networks, group[2], group[3]))
+            crowd = self.crowds[group] = Crowd(group, needs_among(self.networks, *group[2:]))
             self.kinds.setdefault(crowd.kind, set()).add(group)
         return crowd
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, Refusal
+from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
-from swarmpy.plan import attachments, published
+from swarmpy.plan import published
 from swarmpy.plan.services.survey import Survey
 from swarmpy.plan.types import NOTHING, Plan
 from swarmpy.state.changes import Put
@@ -69,9 +70,10 @@ def _back(now: int, world: Snapshot, service: Service, message: str) -> Service:
     if not service.previous_spec:
         raise FailedPrecondition("there is no previous spec")
     spec = service_view(service.previous_spec)
-    for one in spec.task_template.networks:
-        if one.target not in attachments.USABLE and one.target not in world.networks:
-            raise FailedPrecondition(f"its network {one.target} was removed")
+    for name, key in template_references(spec.task_template):
+        item = world.object(name, key)
+        if item is None or REGISTRY[name].removed(item):
+            raise FailedPrecondition(f"its {name} {key} was removed")
     return replace(
         service, spec=service.previous_spec, spec_version=service.previous_spec_version,
         auth=service.previous_auth, previous_spec="", previous_spec_version=0, previous_auth="",

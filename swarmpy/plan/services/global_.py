@@ -26,12 +26,14 @@ def of_place(now: int, world: Snapshot, service: Service, node_id: str, slot: Sl
     unfit = why_not(service, node)
     if unfit:
         return _ended(now, slot, f"node {node.hostname} {unfit}")
-    if availability(node) != Availability.ACTIVE or (slot is not None and occupants(slot)):
+    if availability(node) != Availability.ACTIVE or (slot is not None and slot.tasks and occupants(slot)):
         return NOTHING
     # Where the node's last task is still stopping, the new one waits for it.
-    waits = slot is not None and any(not stopped(world, task) for task in slot.tasks)
+    earlier = (*slot.leaving, *slot.tasks) if slot is not None else ()
+    waits = any(not stopped(world, task) for task in earlier)
     task = new_task(
-        now, world, service, slot or node.id, why="global", replaces=slot.newest.id if slot and waits else "",
+        now, world, service, slot if slot and slot.tasks else node.id, why="global",
+        replaces=earlier[-1].id if waits else "",
         desired=TaskState.READY if waits else TaskState.RUNNING,
     )  # fmt: skip
     return Plan((Put(task, f"global service {service.name} had no task on node {node.hostname}"),))

@@ -26,14 +26,15 @@ def attempts_of(task: Task) -> int:
 def may_restart(slot: Slot, task: Task) -> bool:
     """Whether the policy that the task was made with allows a replacement after it.
 
-    `any` always, `on-failure` unless it completed, `none` never. MaxAttempts counts replacements of this
-    run of one spec version in this slot; with a Window, only those made within it before the task ended. It
-    is there to end a crash loop: who lost its node, by a failure or a drain, did not crash.
+    `any` always, `on-failure` unless it completed, `none` never; a job's task never once it has completed.
+    MaxAttempts counts replacements of this run of one spec version in this slot; with a Window, only those
+    made within it before the task ended. It is there to end a crash loop: who lost its node, by a failure or
+    a drain, did not crash.
     """
     policy = task.view.restart_policy
     if policy.condition == "none":
         return False
-    if policy.condition == "on-failure" and task.status.state == TaskState.COMPLETE:
+    if (task.job or policy.condition == "on-failure") and task.status.state == TaskState.COMPLETE:
         return False
     most = attempts_of(task)
     if not most or not ended_itself(task):

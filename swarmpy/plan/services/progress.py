@@ -8,9 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service
-from swarmpy.plan.nodes import is_active
-from swarmpy.plan.services import failures, global_
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan.services import failures
+from swarmpy.plan.services.modes import is_completion, mode_of
+from swarmpy.plan.services.policy import occupants
 from swarmpy.plan.services.slots import is_dirty, slots_of
 from swarmpy.state.snapshot import Snapshot
 
@@ -26,7 +27,10 @@ class Counts:
     completed: int
     current: int
     converged: bool
-    """Every slot has exactly its one task, of the present spec and running, and no update is under way."""
+    """Every slot has exactly its one task, of the present spec and running, and no update is under way; or
+    the job has completed."""
+    total: int
+    """The slots that must run, or for a job complete."""
 
 
 def progress(world: Snapshot, service: Service) -> Counts:
@@ -38,19 +42,31 @@ def progress(world: Snapshot, service: Service) -> Counts:
         task for task in running
         if task.desired == TaskState.RUNNING and not is_dirty(service, task, world.nodes.get(task.node_id))
     ]  # fmt: skip
-    if service.view.is_global:
-        desired = len([task for task in wanted if task.desired == TaskState.RUNNING])
-        expected = sum(is_active(node) and global_.wants(service, node) for node in world.nodes)
-        # A paused node keeps the task that it has.
-        paused = {node.id for node in world.nodes if not is_active(node)}
-        complete = len({task.node_id for task in current} - paused) == expected
-    else:
-        desired = service.view.replicas
-        complete = len({task.slot for task in current}) == desired
-    updating = failures.under_way(service)
+    mode = mode_of(service)
+    total = mode.total(world, service)
+    completed = sum(is_completion(service, task) for task in tasks)
+    done = len({task.place for task in current}) if mode.rolling else completed
     single = all(len(slot.live) <= 1 for slot in slots_of(world, service))
     return Counts(
-        running=len(running), desired=desired, current=len(current),
-        completed=sum(task.status.state == TaskState.COMPLETE for task in tasks),
-        converged=complete and single and not updating,
-    )  # fmt: skip
+        running=len(running),
+        desired=mode.desired(service, tasks),
+        completed=completed,
+        current=len(current),
+        converged=done == total and single and not failures.under_way(service),
+        total=total,
+    )
+
+
+def gave_up(world: Snapshot, service: Service) -> bool:
+    """Whether a task of the current spec has failed, and its restart policy allows no replacement."""
+    return any(task.status.state != TaskState.COMPLETE for task in _final_tasks(world, service))
+
+
+def finished_slots(world: Snapshot, service: Service) -> int:
+    """How many slots have a task of the current spec that exited with 0 and is not restarted."""
+    return sum(task.status.state == TaskState.COMPLETE for task in _final_tasks(world, service))
+
+
+def _final_tasks(world: Snapshot, service: Service) -> list[Task]:
+    final = (task for slot in slots_of(world, service) if not slot.live for task in occupants(slot))
+    return [task for task in final if task.spec_version == service.spec_version]

@@ -9,8 +9,9 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.scheduler.placement import FAILURE_WINDOW, FAILURES, MAX_FAILURES
 from swarmpy.plan.services.failures import under_way
+from swarmpy.plan.services.modes import mode_of
 from swarmpy.plan.services.policy import attempts_of, ended_itself, last_of
-from swarmpy.plan.services.slots import Slot, replicas_of, retire
+from swarmpy.plan.services.slots import Slot, retire
 from swarmpy.plan.services.survey import attempts_of_update, judged_by
 from swarmpy.plan.types import NOTHING, Plan, earliest
 from swarmpy.state.changes import Change, Delete, Put
@@ -38,7 +39,7 @@ def of_slot(now: int, world: Snapshot, service: Service | None, slot: Slot) -> P
     ]  # fmt: skip
     limit = world.cluster.view.history_limit if world.cluster else 5
     wakes: list[int] = []
-    if 0 <= limit < len(slot.tasks) and not service.view.is_job:
+    if 0 <= limit < len(slot.tasks):
         kept = max(limit, kept_for_policy(slot))
         surplus = _surplus(slot, kept)
         counted = _counted(now, service, slot) if surplus else frozenset()
@@ -75,7 +76,7 @@ def _dispensable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task
 def _counted(now: int, service: Service, slot: Slot) -> frozenset[str]:
     """Ids of the tasks by which placement knows the nodes where a small service fails: without them it would
     go back to the same ones for ever."""
-    if isinstance(slot.place, str) or replicas_of(service) > FEW:
+    if isinstance(slot.place, str) or (mode_of(service).replicas(service) or 0) > FEW:
         return frozenset()
     by_node: dict[str, list[str]] = {}
     for task in slot.tasks:

@@ -32,9 +32,11 @@ def of_removed(now: int, slot: Slot) -> Plan:
     ))  # fmt: skip
 
 
-def of_service(now: int, world: Snapshot, service: Service, roster: Roster, wanted: int, most: int) -> Plan:
+def of_service(
+    now: int, world: Snapshot, service: Service, roster: Roster, wanted: int, most: int, *, highest: int = 0
+) -> Plan:
     """One replicated service that wants so many: at most `most` slots added from the lowest free number, or
-    removed in Swarm's order."""
+    removed in Swarm's order. Vacant slots keep their history up to the number `wanted` or `highest`."""
     excess = len(roster.filled) - wanted
     changes: list[Change] = []
     if excess > 0:
@@ -47,7 +49,7 @@ def of_service(now: int, world: Snapshot, service: Service, roster: Roster, want
         why = f"service {service.name} wants {wanted} replicas"
         changes += _added(now, world, service, roster, min(-excess, most), why)
     for place in sorted(roster.vacant) if roster.vacant else ():
-        if isinstance(place, int) and place > wanted:
+        if isinstance(place, int) and place > max(wanted, highest):
             why = f"slot {place} of service {service.name} is no longer used"
             changes += _removed(now, roster.slots[place], why)
     return Plan(tuple(changes), now if abs(excess) > most else None) if changes else NOTHING

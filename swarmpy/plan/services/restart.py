@@ -28,7 +28,7 @@ def of_slot(now: int, world: Snapshot, service: Service, slot: Slot) -> Plan:
     if not broken:
         return NOTHING
     none_lives = len(broken) == len(live)
-    frozen = none_lives and service.view.is_global and _frozen(world, service, str(slot.place))
+    frozen = none_lives and isinstance(slot.place, str) and _frozen(world, service, slot.place)
     # On a frozen place the newest stays as it ended. Only that one: an update waits where there are two.
     over = broken[:-1] if frozen else broken
     changes: list[Change] = [Put(retire(task, now), f"task {task.name} is over: {why}") for task, why in over]

@@ -7,11 +7,10 @@ be looked at. What does not: what to do about them (replicas, restart, rollout, 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Set
-from itertools import islice
 from typing import TypeVar
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import Task
 from swarmpy.plan.scheduler.placement import FAILURES
 from swarmpy.plan.services.enforcer import is_enforced
 from swarmpy.plan.services.policy import occupants
@@ -49,12 +48,12 @@ class Roster:
     may stay, as they are at present: shared with whoever keeps them so."""
 
     __slots__ = (
-        "_homes", "_low", "_usable", "broken", "failed", "filled", "is_global", "preparing", "restless",
+        "_homes", "_low", "_usable", "broken", "failed", "filled", "preparing", "restless",
         "slots", "survey", "unsurveyed", "unwanted", "vacant", "versions",
     )  # fmt: skip
 
-    def __init__(self, usable: Set[str], *, is_global: bool = False) -> None:
-        self.is_global, self._usable = is_global, usable
+    def __init__(self, usable: Set[str]) -> None:
+        self._usable = usable
         self.slots: dict[SlotKey, Slot] = {}
         """Also those whose tasks are all to be removed."""
         self.filled: set[SlotKey] = set()
@@ -81,13 +80,9 @@ class Roster:
         self._low = 0
         """All numbers up to this one are filled."""
 
-    def place_of(self, task: Task) -> SlotKey:
-        """The place of a task of the service."""
-        return task.node_id if self.is_global else task.slot
-
     def revise(self, changed: Pairs) -> Collection[SlotKey]:
         """Take in what became of tasks. Returns their places."""
-        fresh = {self.place_of(new): new for old, new in changed if old is None and new is not None}
+        fresh = {new.place: new for old, new in changed if old is None and new is not None}
         if len(fresh) == len(changed) and self._found(fresh):
             return fresh
         touched: dict[SlotKey, dict[str, Task]] = {}
@@ -99,7 +94,7 @@ class Roster:
             task = new or old
             if task is None:
                 continue
-            place = self.place_of(task)
+            place = task.place
             tasks = touched.get(place)
             if tasks is None:
                 slot = self.slots.get(place)
@@ -248,10 +243,3 @@ def put(members: set[P], one: P, member: bool) -> None:
         members.add(one)
     else:
         members.discard(one)
-
-
-def roster_of(tasks: Mapping[str, Task] | None, service: Service | None, usable: Set[str]) -> Roster:
-    """An empty roster for the tasks of a service, or of one that was removed."""
-    if service is not None:
-        return Roster(usable, is_global=service.view.is_global)
-    return Roster(usable, is_global=any(not task.slot for task in islice((tasks or {}).values(), 1)))

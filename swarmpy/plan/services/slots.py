@@ -17,7 +17,7 @@ import msgspec
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task, TaskStatus
-from swarmpy.model.specs import compact, endpoint_view, service_view, template_view
+from swarmpy.model.specs import compact, endpoint_view, template_view
 from swarmpy.plan.nodes import reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.state.snapshot import Snapshot
@@ -67,10 +67,9 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
 
 def slots_of(world: Snapshot, service: Service) -> list[Slot]:
     """The service's slots, by place."""
-    is_global = service.view.is_global
     places: dict[SlotKey, list[Task]] = {}
     for task in (world.bucket(service.id) or {}).values():
-        places.setdefault(task.node_id if is_global else task.slot, []).append(task)
+        places.setdefault(task.place, []).append(task)
     # All places of a service are of one kind, so they compare.
     slots = (slot_of(place, places[place]) for place in sorted(places))
     return [slot for slot in slots if slot.tasks]
@@ -117,18 +116,24 @@ def new_task(
     """
     place, youngest = (where.place, where.newest.created_at) if isinstance(where, Slot) else (where, now - 1)
     template, endpoint = spec_parts(service.spec)
+    job = service.view.mode.word if service.view.is_job else ""
     task_id, count = "", 0
     while not task_id or task_id in world.tasks:
         task_id = ids.derive(service.id, place, world.version, now, why, count)
         count += 1
     return Task(
         id=task_id, service_id=service.id, service_name=service.name,
-        slot=place if isinstance(place, int) else 0, node_id=place if isinstance(place, str) else "",
+        slot=_slot_number(job, place), job=job, node_id=place if isinstance(place, str) else "",
         template=template, endpoint=endpoint, spec_version=service.spec_version, auth=service.auth,
         desired=desired, status=TaskStatus(state=TaskState.NEW, at=now, message=MESSAGE_CREATED),
         state_since=now, not_before=not_before, replaces=replaces,
         created_at=max(now, youngest + 1),
     )  # fmt: skip
+
+
+def _slot_number(job: str, place: SlotKey) -> int:
+    """The inverse of Task.place."""
+    return place - bool(job) if isinstance(place, int) else 0
 
 
 def new_tasks(now: int, world: Snapshot, service: Service, numbers: Sequence[int], *, why: str) -> list[Task]:
@@ -141,7 +146,13 @@ def new_tasks(now: int, world: Snapshot, service: Service, numbers: Sequence[int
         return [made]
     task_ids = ids.derive_many(len(rest), service.id, world.version, now, why)
     others = zip(task_ids, rest, strict=True)
-    return [made, *(msgspec.structs.replace(made, id=task_id, slot=number) for task_id, number in others)]
+    return [
+        made,
+        *(
+            msgspec.structs.replace(made, id=task_id, slot=_slot_number(made.job, number))
+            for task_id, number in others
+        ),
+    ]
 
 
 def with_state(task: Task, now: int, state: TaskState, message: str, err: str = "") -> Task:
@@ -167,6 +178,8 @@ def is_dirty(service: Service, task: Task, node: Node | None) -> bool:
     """
     if task.spec_version == service.spec_version:
         return False
+    if task.job:
+        return True
     dirty = dirtiness(service, task.template, task.endpoint)
     if dirty is None:
         return node is None or not constraints.satisfied(
@@ -194,8 +207,3 @@ def _compare(old: str, new: str) -> tuple[bool, bool]:
         return True, True
     before, after = template_view(old), template_view(new)
     return before == after, msgspec.structs.replace(before, placement=after.placement) == after
-
-
-def replicas_of(service: Service) -> int:
-    """How many tasks a replicated service wants."""
-    return service_view(service.spec).replicas

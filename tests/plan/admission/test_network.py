@@ -255,7 +255,7 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         *(({"Name": name}, PermissionDenied, f"operation is not permitted on predefined {name} network")
           for name in ("bridge", "host", "none", "default", "docker_gwbridge")),
         ({"Name": "INGRESS"}, AlreadyExists, "network with name INGRESS already exists"),
-        ({"Driver": "macvlan"}, Unimplemented, "networks of driver 'macvlan' cannot span the cluster"),
+        ({"Driver": "macvlan", "Ingress": True}, InvalidArgument, "neither the ingress network nor config-only"),
         ({"ConfigOnly": True}, Unimplemented, "config-only networks are for drivers of a single node"),
         ({"ConfigFrom": {"Network": "x"}}, Unimplemented, "config-only networks"),
         ({"EnableIPv4": False}, Unimplemented, "overlay networks without IPv4"),

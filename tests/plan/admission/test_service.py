@@ -225,11 +225,17 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
         (task(Resources={"SwapBytes": 0}), InvalidArgument, "memory swap provided, but no memory-limit"),
         (task(Resources={"SwapBytes": -2}), InvalidArgument, "invalid memory swap -2"),
         (task(Resources={"MemorySwappiness": 101}), InvalidArgument, "invalid memory swappiness 101"),
-        (task(Resources={"Reservations": {"GenericResources": [{}]}}), InvalidArgument, "by number"),
         (
-            task(Resources={"Reservations": {"GenericResources": [{"NamedResourceSpec": GPU}]}}),
+            task(Resources={"Reservations": {"GenericResources": [{}]}}),
             InvalidArgument,
-            "by number",
+            "is either a Discrete",
+        ),
+        (
+            task(
+                Resources={"Reservations": {"GenericResources": [{"NamedResourceSpec": GPU | {"Value": ""}}]}}
+            ),
+            InvalidArgument,
+            "is either a Discrete",
         ),
         (task(RestartPolicy={"Condition": "x"}), InvalidArgument, 'invalid RestartCondition: "x"'),
         (task(RestartPolicy={"Delay": -1}), InvalidArgument, "restart-delay cannot be negative"),
@@ -248,8 +254,8 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             InvalidArgument,
             "the node's own ports",
         ),
-        (container(Secrets=[{}]), Unimplemented, "secrets are not supported"),
-        (container(Configs=[{}]), Unimplemented, "configs are not supported"),
+        (container(Secrets=[{}]), InvalidArgument, "malformed secret reference"),
+        (container(Configs=[{}]), InvalidArgument, "malformed config reference"),
         (container(Privileges={"CredentialSpec": {"Config": "x"}}), Unimplemented, "Windows"),
         (container(Privileges={"Seccomp": {"Mode": "none"}}), InvalidArgument, "invalid seccomp mode 'none'"),
         (container(Privileges={"Seccomp": {"Mode": "custom"}}), InvalidArgument, "need each other"),
@@ -286,7 +292,7 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             "Number of replicas must be non-negative",
         ),
         (spec(Mode={"Replicated": {"Replicas": 10**9}}), InvalidArgument, "more than one service can have"),
-        (spec(Mode={"ReplicatedJob": {}}), Unimplemented, "jobs are not supported"),
+        (spec(Mode={"ReplicatedJob": {"MaxConcurrent": -1}}), InvalidArgument, "must be from 0 to"),
         (
             spec(Mode={"GlobalJob": {}}, UpdateConfig={}),
             InvalidArgument,

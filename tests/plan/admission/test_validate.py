@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.errors import InvalidArgument, Refusal, Unimplemented
+from swarmpy.model.errors import InvalidArgument, Refusal
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission import validate
 
@@ -42,8 +42,8 @@ def test_a_plain_spec_is_fine() -> None:
         (spec(template=',"Resources":{"Limits":{"NanoCPUs":1}}'), InvalidArgument),
         (spec(template=',"Resources":{"Limits":{"MemoryBytes":4096}}'), InvalidArgument),
         (spec(container=',"Mounts":[{"Target":"/a"},{"Target":"/a"}]'), InvalidArgument),
-        (spec(container=',"Secrets":[{"SecretID":"x"}]'), Unimplemented),
-        (spec(rest=',"Mode":{"ReplicatedJob":{}}'), Unimplemented),
+        (spec(container=',"Secrets":[{"SecretID":"x"}]'), InvalidArgument),
+        (spec(rest=',"Mode":{"ReplicatedJob":{}},"UpdateConfig":{}'), InvalidArgument),
     ],
 )
 def test_what_is_refused(text: str, kind: type[Refusal]) -> None:

@@ -1,0 +1,129 @@
+"""The registry of object kinds.
+
+The state tables and their indexes, snapshots, name lookup, events and the list and inspect endpoints all read
+these declarations. docs/design/adding-a-kind.md lists the steps for a new one. The cluster object is a
+singleton and has no table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Config, Guest, Network, Node, Object, Secret, Service, Task
+from swarmpy.model.specs import TaskTemplate
+
+T = TypeVar("T", bound=Object)
+
+Reference = tuple[str, str]
+"""The kind and ID of an object that another one uses."""
+NAME_INDEX = "name"
+"""The index of kinds whose names are unique, by lower-case name."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Kind(Generic[T]):
+    """One kind of object in the cluster state."""
+
+    name: str
+    """The tag of its class, which is stored in the Raft log."""
+    type: type[T]
+    name_of: Callable[[T], str]
+    """The name by which users refer to an object."""
+    indexes: Mapping[str, Callable[[T], tuple[str, ...]]] = field(default_factory=dict)
+    """By index name, the keys under which an object is filed. These run while the Raft log is applied, so
+    they must not parse specs or raise."""
+    references: Callable[[T], Iterable[Reference]] = lambda _: ()
+    """The objects that cannot be removed while this one exists."""
+    redacted: tuple[str, ...] = ()
+    """Fields that no API reply may contain."""
+    events: tuple[str, ...] = ()
+    """The actions that GET /events reports."""
+    revision: Callable[[T], int] = lambda _: 1
+    """Of several objects with one name, only the highest revision is listed and found by name."""
+    removed: Callable[[T], bool] = lambda _: False
+    """Whether the user has removed the object, and it is kept only until its last tasks have stopped."""
+
+    @property
+    def table(self) -> str:
+        """The name of its table in the cluster state and in snapshots."""
+        return self.name + "s"
+
+
+def template_references(template: TaskTemplate) -> Iterator[Reference]:
+    """The networks, secrets and configs that tasks of this template use."""
+    yield from (("network", one.target) for one in template.networks if one.target not in ("bridge", "host"))
+    yield from ((one.kind, one.id) for one in template.container.files)
+
+
+def _by_name(item: Service | Network | Secret | Config) -> tuple[str, ...]:
+    return (item.name.lower(),)
+
+
+def _by_network(item: Task | Guest) -> tuple[str, ...]:
+    return tuple([one.network_id for one in item.networks]) if item.networks else ()
+
+
+def _by_node(item: Task | Guest) -> tuple[str, ...]:
+    return (item.node_id,) if item.node_id else ()
+
+
+_ALL = ("create", "update", "remove")
+
+NODE: Kind[Node] = Kind("node", Node, lambda item: item.hostname, events=_ALL)
+SERVICE: Kind[Service] = Kind(
+    "service",
+    Service,
+    lambda item: item.name,
+    indexes={NAME_INDEX: _by_name, "network": lambda item: tuple(vip.network_id for vip in item.vips)},
+    references=lambda item: template_references(item.view.task_template),
+    redacted=("auth", "previous_auth"),
+    events=_ALL,
+)
+TASK: Kind[Task] = Kind(
+    "task",
+    Task,
+    lambda item: item.name,
+    indexes={
+        "service": lambda item: (item.service_id,),
+        "node": _by_node,
+        "network": _by_network,
+        "unplaced": lambda item: ("",) if item.status.state < TaskState.ASSIGNED else (),
+    },
+    redacted=("auth",),
+)
+NETWORK: Kind[Network] = Kind(
+    "network",
+    Network,
+    lambda item: item.name,
+    indexes={NAME_INDEX: _by_name},
+    events=("create", "remove"),  # only its address cursors are ever updated
+    removed=lambda item: item.view.removed,
+)
+GUEST: Kind[Guest] = Kind(
+    "guest", Guest, lambda item: item.name, indexes={"node": _by_node, "network": _by_network}
+)
+SECRET: Kind[Secret] = Kind(
+    "secret",
+    Secret,
+    lambda item: item.name,
+    indexes={NAME_INDEX: _by_name},
+    redacted=("data",),
+    events=_ALL,
+    revision=lambda item: item.revision,
+)
+CONFIG: Kind[Config] = Kind(
+    "config",
+    Config,
+    lambda item: item.name,
+    indexes={NAME_INDEX: _by_name},
+    events=_ALL,
+    revision=lambda item: item.revision,
+)
+
+REGISTRY: dict[str, Kind[Any]] = {
+    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, GUEST, SECRET, CONFIG)
+}
+"""By name, in the order in which snapshots store them."""

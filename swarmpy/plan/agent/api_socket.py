@@ -1,0 +1,25 @@
+"""Which API a task gets when it bind-mounts the Docker socket.
+
+The Engine is in no swarm, so tools such as Traefik would find no services on its socket. A container label
+chooses between swarmpy's API (the default), a read-only part of it, and the Engine's own socket.
+"""
+
+from __future__ import annotations
+
+import posixpath
+
+from swarmpy.model.specs import ContainerSpec, Mount
+
+LABEL = "io.swarmpy.docker-socket"
+CLUSTER, READ_ONLY, ENGINE = ACCESS = ("cluster", "read-only", "engine")
+PATHS = ("/var/run/docker.sock", "/run/docker.sock")
+
+
+def access_of(container: ContainerSpec) -> str:
+    """The value of the container's label, or the default."""
+    return container.labels.get(LABEL, CLUSTER)
+
+
+def is_docker_socket(mount: Mount) -> bool:
+    """Whether the mount binds the Engine's socket."""
+    return mount.type == "bind" and posixpath.normpath("/" + mount.source.lstrip("/")) in PATHS

@@ -1,0 +1,105 @@
+"""Feature gating, which keeps a cluster of mixed versions working.
+
+Each node reports a feature level. A command that needs a level is refused until every manager has it, because
+an older manager could not apply the Raft log. Its first use is recorded in the cluster object, and from then
+on no older node can become a manager. Tasks go only to nodes that have the level they need.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.model import commands
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import Description, Node
+from swarmpy.model.specs import TaskTemplate, network_view, service_view
+from swarmpy.plan.agent.api_socket import READ_ONLY, access_of
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import Snapshot
+
+VERSIONS = ("0.1.0", "0.2.0")
+"""The first version of swarmpy with each level."""
+LEVEL = len(VERSIONS) - 1
+"""The level of this version."""
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """Something that older nodes would misread; `name` is a plural for error messages."""
+
+    name: str
+    level: int
+
+
+FILES = Feature("secrets and configs", 1)
+JOBS = Feature("jobs", 1)
+READ_ONLY_API = Feature("read-only API sockets", 1)
+NODE_NETWORKS = Feature("swarm-scoped networks of other drivers than overlay", 1)
+
+
+def level_of(about: Description) -> int:
+    """A node's level. A manager of version 0.1 drops the field but keeps the version, which implies 1."""
+    return about.feature_level or int(about.swarmpy_version not in ("", VERSIONS[0]))
+
+
+def of_template(template: TaskTemplate) -> list[Feature]:
+    """The features that tasks of this template use."""
+    container = template.container
+    used = ((FILES, container.files), (READ_ONLY_API, access_of(container) == READ_ONLY))
+    return [feature for feature, uses in used if uses]
+
+
+def of_command(command: commands.AnyCommand) -> list[Feature]:
+    """The features that a command uses. Raises InvalidArgument if its spec is malformed."""
+    match command:
+        case commands.CreateFile() | commands.ReviseFile():
+            return [FILES]
+        case commands.CreateService() | commands.UpdateService():
+            spec = service_view(command.spec)
+            return [*([JOBS] if spec.is_job else []), *of_template(spec.task_template)]
+        case commands.CreateNetwork() if network_view(command.spec).node_local:
+            return [NODE_NETWORKS]
+    return []
+
+
+def require(world: Snapshot, features: list[Feature]) -> list[Change]:
+    """Check that all managers have the features, and record their first use. Raises FailedPrecondition."""
+    if not features or world.cluster is None:
+        return []
+    needed = max(features, key=lambda one: one.level)
+    if world.cluster.feature_level >= needed.level:
+        return []
+    old = [node for node in world.nodes if _is_manager(node) and level_of(node.description) < needed.level]
+    if old:
+        raise FailedPrecondition(
+            f"{needed.name} need swarmpy {VERSIONS[needed.level]} or later on every manager: upgrade or "
+            f"demote {', '.join(sorted(node.hostname for node in old))}"
+        )
+    return [Put(replace(world.cluster, feature_level=needed.level), f"{needed.name} are in use")]
+
+
+def check_manager(world: Snapshot, node: Node) -> None:
+    """Refuse a new manager that could not read the Raft log. Raises FailedPrecondition."""
+    level = world.cluster.feature_level if world.cluster else 0
+    if level_of(node.description) < level:
+        raise FailedPrecondition(
+            f"node {node.hostname} cannot be a manager: the cluster uses features of swarmpy "
+            f"{VERSIONS[min(level, LEVEL)]}; upgrade the node first"
+        )
+
+
+def why_stalled(cluster_level: int, about: Description) -> str:
+    """Why a manager does not apply the Raft log, "" if it does. Version 0.1 does not report this itself."""
+    if about.stalled or not about.swarmpy_version or level_of(about) >= cluster_level:
+        return about.stalled
+    return (
+        f"swarmpy {about.swarmpy_version} cannot read the Raft log of this cluster: upgrade this manager to "
+        f"{VERSIONS[min(cluster_level, LEVEL)]} or later"
+    )
+
+
+def _is_manager(node: Node) -> bool:
+    return node.role is Role.MANAGER or node.view.role == "manager" or bool(node.manager_address)

@@ -1,0 +1,49 @@
+"""Garbage collection of objects that users no longer see: old revisions of secrets and configs, and removed
+networks. Each is deleted once no task and no service, not even by its previous spec, can need it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.kinds import CONFIG, NAME_INDEX, SECRET, Reference, template_references
+from swarmpy.model.lifecycle import TERMINAL
+from swarmpy.model.specs import service_view, template_view
+from swarmpy.plan.types import Plan
+from swarmpy.state.changes import Delete
+from swarmpy.state.snapshot import Snapshot
+
+
+def plan(_now: int, world: Snapshot) -> Plan:
+    """Delete what is no longer needed."""
+    networks = sorted(
+        key
+        for key, network in world.networks.rows.items()
+        if network.view.removed
+        and all(task.status.state in TERMINAL for task in (world.bucket_in(key) or {}).values())
+    )
+    unused = [*(("network", key) for key in networks), *sorted(_unused_revisions(world))]
+    return Plan(tuple(Delete(kind, key, "nothing uses it any more") for kind, key in unused))
+
+
+def _unused_revisions(world: Snapshot) -> set[Reference]:
+    unused = set(_superseded(world))
+    for service in world.services.rows.values():
+        if not unused:
+            return unused
+        for spec in (service.spec, service.previous_spec):
+            unused.difference_update(template_references(service_view(spec).task_template))
+    if unused:
+        templates = {task.template for task in world.tasks.rows.values() if task.status.state not in TERMINAL}
+        unused.difference_update(
+            one for text in templates for one in template_references(template_view(text))
+        )
+    return unused
+
+
+def _superseded(world: Snapshot) -> Iterator[Reference]:
+    for kind in (SECRET, CONFIG):
+        for revisions in world.indexes[kind.name, NAME_INDEX].values():
+            if len(revisions) > 1:
+                oldest_first = sorted(revisions.values(), key=lambda one: one.revision)
+                yield from ((kind.name, one.id) for one in oldest_first[:-1])

@@ -1,0 +1,77 @@
+"""ports.TaskMounts: the contract of the fake and the tmpfs, and what only the real one has."""
+
+import asyncio
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.task_mounts import TmpfsMounts
+from swarmpy.plan.agent.mounts import Mounts, TaskFile
+from swarmpy.sim.mounts import SimMounts
+
+FILES = Mounts((TaskFile("/a", b"one", 7, 8, 0o440), TaskFile("/b", b"two")))
+
+
+@pytest.fixture
+def daemon(tmp_path_factory):
+    """Makes the adapter of a new daemon, whose sockets answer with its name."""
+    root, made = tmp_path_factory.mktemp("m") / "t", []
+
+    def start(name="first"):
+        class Greeting(asyncio.Protocol):
+            def connection_made(self, transport):
+                transport.write(name.encode())
+                transport.close()
+
+        made.append(TmpfsMounts("n", lambda _access: Greeting(), "/dev/null", root))
+        return made[-1]
+
+    yield start
+    for one in made:
+        one.close()
+    subprocess.run(["umount", "--lazy", "--quiet", root], check=False)
+
+
+@pytest.fixture(params=["fake", pytest.param("real", marks=pytest.mark.root)])
+def mounts(request):
+    return SimMounts() if request.param == "fake" else request.getfixturevalue("daemon")()
+
+
+async def test_each_file_has_its_own_source_which_stays_the_same(mounts):
+    sources = await mounts.prepare("t1", FILES)
+    other = await mounts.prepare("t2", FILES)
+    assert (len({*sources.files, *other.files}), sources.api) == (4, "")
+    await mounts.retain({"t2"})
+    assert await mounts.prepare("t1", FILES) == sources
+
+
+@pytest.mark.root
+async def test_files_have_their_owner_and_mode_and_a_later_daemon_removes_them(daemon):
+    path = Path((await daemon().prepare("t1", FILES)).files[0])
+    found = path.stat()
+    assert (path.read_bytes(), found.st_uid, found.st_gid, found.st_mode & 0o777) == (b"one", 7, 8, 0o440)
+    assert path.parents[2].stat().st_mode & 0o777 == 0o700
+    later = daemon()
+    await later.restore()
+    await later.retain({"t1"})
+    assert path.exists()
+    await later.retain(set())
+    assert os.listdir(path.parents[2]) == []
+
+
+@pytest.mark.root
+async def test_restarts_serve_the_socket_again_without_piling_up_mounts(daemon):
+    current = daemon()
+    path = (await current.prepare("t1", Mounts(api="cluster"))).api
+    for name in ("second", "third", "fourth"):
+        current.close()
+        current = daemon(name)
+        await current.restore()
+        reader, writer = await asyncio.open_unix_connection(path)
+        assert await reader.read() == name.encode()
+        writer.close()
+        assert Path("/proc/self/mountinfo").read_text().count(f" {path} ") == 2
+    await current.retain(set())
+    assert path not in Path("/proc/self/mountinfo").read_text()
