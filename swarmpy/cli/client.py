@@ -26,10 +26,12 @@ START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 class ApiError(CommandError):
     """The daemon refused: its HTTP status and its sentence (`text` as it was sent)."""
 
-    def __init__(self, status: int, text: str) -> None:
+    def __init__(self, status: int, text: str, details: dict[str, Any] | None = None) -> None:
         super().__init__(f"Error response from daemon: {own(text)}")
         self.status = status
         self.text = text
+        self.details = details or {}
+        """The whole JSON body."""
 
 
 class Unreachable(CommandError):
@@ -120,7 +122,7 @@ class Client:
         response = self._open(method, path, body, query, headers)
         data = self._read(response)
         if response.status >= 400:
-            raise ApiError(response.status, _sentence(data, response))
+            raise ApiError(response.status, _sentence(data, response), _details(data))
         if not data.strip():
             return None
         try:
@@ -200,6 +202,14 @@ def _sentence(data: bytes, response: HTTPResponse) -> str:
     except (ValueError, KeyError, TypeError):
         message = data.decode(errors="replace")
     return str(message).strip() or f"{response.status} {response.reason}"
+
+
+def _details(data: bytes) -> dict[str, Any]:
+    try:
+        body = json.loads(data)
+    except ValueError:
+        return {}
+    return body if isinstance(body, dict) else {}
 
 
 def segment(reference: str) -> str:

@@ -12,10 +12,13 @@ from swarmpy.cli.tables import CommandError, Flag, Noun, Verb
 from swarmpy.cli.values import STRING, SWITCH
 
 NOUNS = {
+    "config": ("Manage configs", "swarmpy.cli.file_tables:CONFIG"),
     "network": ("Manage networks", "swarmpy.cli.network_table"),
     "net": ("Look after the cluster's network", "swarmpy.cli.net_table"),
     "node": ("Manage the cluster's nodes", "swarmpy.cli.node_table"),
+    "secret": ("Manage secrets", "swarmpy.cli.file_tables:SECRET"),
     "service": ("Manage services", "swarmpy.cli.service_table"),
+    "stack": ("Manage stacks from Compose files", "swarmpy.cli.stack_table"),
     "swarm": ("Manage the cluster (Docker's words)", "swarmpy.cli.swarm_table"),
 }
 TOP = {
@@ -34,9 +37,6 @@ TOP = {
     "completion": ("Print a shell's completion script", "swarmpy.cli.other_table"),
 }
 LATER = {
-    "stack": "stacks of services from Compose files",
-    "secret": "secrets",
-    "config": "configs",
     "volume": "cluster volumes",
 }
 """Swarm's nouns that this version does not have; each is refused with a sentence."""
@@ -51,8 +51,8 @@ UNSUPPORTED = 125
 
 def noun(word: str) -> Noun:
     """The table of a noun."""
-    module = import_module(NOUNS[word][1])
-    table: Noun = module.NOUN
+    module, _, name = NOUNS[word][1].partition(":")
+    table: Noun = getattr(import_module(module), name or "NOUN")
     return table
 
 

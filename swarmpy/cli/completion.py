@@ -124,6 +124,11 @@ def _names(verb: Verb, host: str) -> list[str]:
             str((one.get("Description") or {}).get("Hostname", "")) for one in Client(host).get("/nodes")
         )
         return ["self", *names] if verb.name in ("ps", "inspect") else names
+    if verb.subject in ("secret", "config"):
+        return [one["Spec"]["Name"] for one in Client(host).get(f"/{verb.subject}s")]
+    if verb.subject == "stack":
+        labels = (one["Spec"].get("Labels") or {} for one in Client(host).get("/services"))
+        return sorted({one.get("com.docker.stack.namespace", "") for one in labels} - {""})
     if verb.subject == "network":
         return _networks(host)
     return []

@@ -329,6 +329,33 @@ def generic_resource(text: str) -> dict[str, Any]:
     return {"DiscreteResourceSpec": {"Kind": kind, "Value": decimal(count)}}
 
 
+def file_reference(text: str) -> dict[str, Any]:
+    """`NAME`, or `source=,target=,uid=,gid=,mode=`, as the name of a secret or config and its File."""
+    name = ""
+    file: dict[str, Any] = {"Name": "", "UID": "0", "GID": "0", "Mode": 0o444}
+    fields = _fields(text)
+    for field in [f"source={text}"] if len(fields) == 1 and "=" not in text else fields:
+        key, equals, value = field.partition("=")
+        key = key.lower()
+        if not equals:
+            raise ValueError(f"invalid field '{field}' must be a key=value pair")
+        if key in ("source", "src"):
+            name = value
+        elif key in ("target", "uid", "gid"):
+            file["Name" if key == "target" else key.upper()] = value
+        elif key != "mode":
+            raise ValueError(f"invalid field '{key}': use source, target, uid, gid or mode")
+        elif re.fullmatch(r"0*[0-7]{1,3}", value):
+            file["Mode"] = int(value, 8)
+        else:
+            raise ValueError(f"invalid mode '{value}': use an octal number such as 0440")
+    if not name:
+        raise ValueError("source is required")
+    return {"Name": name, "File": {**file, "Name": file["Name"] or name}}
+
+
+SECRETS = Kind("secret", file_reference, many=True)
+CONFIGS = Kind("config", file_reference, many=True)
 MOUNTS = Kind("mount", mount, many=True)
 NETWORKS = Kind("network", network, many=True)
 PORTS = Kind("port", port, many=True)

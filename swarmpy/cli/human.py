@@ -134,3 +134,8 @@ def moment(text: str) -> str:
         return str(datetime.fromtimestamp(instant(text), UTC))
     fraction = (match[3] or "").rstrip("0").rstrip(".")
     return f"{match[1]} {match[2]}{fraction} +0000 utc"
+
+
+def printable(text: str) -> str:
+    """The text with control characters other than tabs escaped, so that it cannot drive a terminal."""
+    return "".join(one if one.isprintable() or one == "\t" else repr(one)[1:-1] for one in text)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.client import Client, filters, segment
-from swarmpy.cli.human import natural, title
+from swarmpy.cli.human import natural, printable, title
 from swarmpy.cli.output import inspect as print_inspect
-from swarmpy.cli.output import listing, out, warn
+from swarmpy.cli.output import listing, out, remove_each, warn
 from swarmpy.cli.tables import CommandError, Parsed
 from swarmpy.cli.values import pairs
 
@@ -38,6 +38,12 @@ def _tls_status(node: dict[str, Any], cluster: dict[str, Any]) -> str:
     return "Ready" if mine == theirs else "Needs Rotation"
 
 
+def _manager_status(manager: dict[str, Any]) -> str:
+    if manager.get("Leader"):
+        return "Leader"
+    return "Stalled" if manager.get("Stalled") else title(manager.get("Reachability", ""))
+
+
 def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
     description = node.get("Description") or {}
     manager = node.get("ManagerStatus") or {}
@@ -49,7 +55,7 @@ def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
         "Hostname": description.get("Hostname", ""),
         "Status": title((node.get("Status") or {}).get("State", "")),
         "Availability": title((node.get("Spec") or {}).get("Availability", "")),
-        "ManagerStatus": "Leader" if manager.get("Leader") else title(manager.get("Reachability", "")),
+        "ManagerStatus": _manager_status(manager),
         "EngineVersion": (description.get("Engine") or {}).get("EngineVersion", ""),
         "TLSStatus": _tls_status(node, swarm.get("Cluster") or {}),
         _OWN: description.get(_OWN, ""),
@@ -70,6 +76,9 @@ def ls(parsed: Parsed) -> int:
     else:
         rows = [{name: value for name, value in row.items() if name != _OWN} for row in rows]
     listing(rows, _HEADERS, shown, format_=parsed.text("format"), quiet=quiet)
+    for node in nodes if not quiet else ():
+        if why := (node.get("ManagerStatus") or {}).get("Stalled"):
+            warn(printable(f"Warning: manager {node['Description']['Hostname']} is stalled: {why}"))
     return 0
 
 
@@ -186,13 +195,4 @@ def remove(parsed: Parsed) -> int:
     """Remove nodes, going on past failures."""
     client = Client(parsed.host)
     query = {"force": "1"} if parsed.on("force") else None
-    failures: list[str] = []
-    for reference in parsed.args:
-        try:
-            client.call("DELETE", f"/nodes/{segment(reference)}", query=query)
-            out(reference)
-        except CommandError as error:
-            failures.append(error.message)
-    for failure in failures:
-        warn(failure)
-    return 1 if failures else 0
+    return remove_each(parsed.args, lambda one: client.call("DELETE", f"/nodes/{segment(one)}", query=query))

@@ -113,3 +113,17 @@ def inspect(references: list[str], fetch: Callable[[str], Any], format_: str,
     for failure in failures:
         warn(failure)
     return 1 if failures else 0
+
+
+def remove_each(references: list[str], remove: Callable[[str], object]) -> int:
+    """Remove the objects and print their references, going on past failures. Returns the exit code."""
+    failures: list[str] = []
+    for reference in references:
+        try:
+            remove(reference)
+            out(reference)
+        except CommandError as error:
+            failures.append(error.message)
+    for failure in failures:
+        warn(failure)
+    return 1 if failures else 0

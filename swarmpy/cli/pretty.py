@@ -58,7 +58,13 @@ def _mode(spec: dict[str, Any]) -> Lines:
     if mode.get("Replicated") is not None:
         replicas = mode["Replicated"].get("Replicas")
         return ["Service Mode:\tReplicated", *([f" Replicas:\t{replicas}"] if replicas is not None else [])]
-    return ["Service Mode:"]
+    if (job := mode.get("ReplicatedJob")) is not None:
+        return [
+            "Service Mode:\tReplicated job",
+            f" Max concurrent:\t{job.get('MaxConcurrent', 1)}",
+            f" Total completions:\t{job.get('TotalCompletions', 1)}",
+        ]
+    return ["Service Mode:\tGlobal job" if mode.get("GlobalJob") is not None else "Service Mode:"]
 
 
 def _status(status: dict[str, Any]) -> Lines:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, TextIO
 
 from swarmpy.cli.client import Client, segment
-from swarmpy.cli.human import short_id
+from swarmpy.cli.human import printable, short_id
 from swarmpy.cli.tables import CommandError
 
 INTERVAL = 0.2
@@ -83,7 +83,7 @@ class Screen:
         self._stream.flush()
 
 
-class _Nothing(Screen):
+class SilentScreen(Screen):
     """Shows nothing (--quiet)."""
 
     def __init__(self) -> None:
@@ -101,7 +101,7 @@ def wait(client: Client, reference: str, *, quiet: bool, now: Callable[[], float
 
     Raises CommandError when its update or rollback is paused.
     """
-    screen = _Nothing() if quiet else Screen(sys.stdout, dumb=not sys.stdout.isatty())
+    screen = SilentScreen() if quiet else Screen(sys.stdout, dumb=not sys.stdout.isatty())
     watch = Watch(reference, screen, now)
     try:
         while not watch.step(client):
@@ -148,7 +148,7 @@ class Watch:
         }
         mode = spec.get("Mode") or {}
         if mode.get("ReplicatedJob") is not None or mode.get("GlobalJob") is not None:
-            return self._job(service, tasks, nodes)
+            return self._job(client, service, tasks)
         self.converged = self._tasks(spec, tasks, nodes)
         self._verify(monitor)
         return updated and not (held or self.converged)
@@ -247,24 +247,29 @@ class Watch:
         ):
             self._screen.line(key, status["State"].ljust(PADDED), " " + bar(STEPS[status["State"]], RUNNING))
 
-    def _job(self, service: dict[str, Any], tasks: list[Task], nodes: set[str]) -> bool:
-        """Show a job; True when it is complete."""
-        job = (service["Spec"]["Mode"].get("ReplicatedJob")) or {}
-        iteration = ((service.get("JobStatus") or {}).get("JobIteration") or {}).get("Index", 0)
-        mine = [task for task in tasks if (task.get("JobIteration") or {}).get("Index", 0) == iteration]
-        complete = sum(task["Status"]["State"] == "complete" for task in mine)
-        active = sum(
-            STEPS.get(task["Status"]["State"], 99) <= RUNNING and task.get("NodeID", "") in nodes
-            for task in mine
-        )
-        total = (
-            job.get("TotalCompletions", 1) if job or "ReplicatedJob" in service["Spec"]["Mode"] else len(mine)
-        )
+    def _job(self, client: Client, service: dict[str, Any], tasks: list[Task]) -> bool:
+        """Show a job; True when it is complete. Raises CommandError once it cannot complete any more."""
+        found = client.call("POST", "/swarmpy/v1/progress", {"Services": [service["ID"]]})["services"]
+        if not found:
+            raise CommandError(f"service {self.reference} was removed")
+        complete, total = found[0]["completed"], found[0]["total"]
+        job = service["Spec"]["Mode"].get("ReplicatedJob")
+        chosen = _newest([{"Slot": 0, **task} for task in tasks], "Slot" if job else "NodeID", None)
+        active = sum(STEPS[task["Status"]["State"]] <= RUNNING for task in chosen.values())
         self._screen.line("job progress", f"{complete} out of {total} complete")
-        self._screen.line(
-            "active tasks", f"{active} out of {min(job.get('MaxConcurrent') or total, total)} tasks"
-        )
-        if mine and complete >= total:
+        if job:
+            self._screen.line(
+                "active tasks", f"{active} out of {min(job['MaxConcurrent'], total - complete)} tasks"
+            )
+        for place, task in chosen.items() if total <= MOST_BARS else ():
+            text = shortened(task["Status"].get("Err", "")) or task["Status"]["State"].ljust(PADDED)
+            self._screen.line(f"{place + 1}/{total}" if job else short_id(place), text)
+        if found[0]["gave_up"] and not active and complete < total:
+            why = found[0]["failures"][-1]["error"] if found[0]["failures"] else "a task was stopped"
+            raise CommandError(printable(f"job failed with {complete} out of {total} complete: {why}"))
+        if not job and not total:
+            self._screen.line("active tasks", "waiting for a node that satisfies the constraints")
+        elif complete >= total:
             self._screen.say("job complete")
             return True
         return False

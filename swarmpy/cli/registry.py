@@ -46,19 +46,30 @@ def resolve(client: Client, spec: Spec, auth: str, *, ask: bool) -> None:
     image = container["Image"] = with_tag(image)
     if not ask:
         return
-    try:
-        found = client.call(
-            "GET", f"/distribution/{image}/json", headers={"X-Registry-Auth": auth} if auth else None
-        )
-    except CommandError:
+    if (found := look_up(client, image, auth)) is None:
         warn(UNRESOLVED.format(image=image))
         return
-    digest = ((found or {}).get("Descriptor") or {}).get("digest", "")
-    if digest and "@" not in container["Image"]:
-        container["Image"] = f"{container['Image']}@{digest}"
-    platforms = [_platform(one) for one in (found or {}).get("Platforms") or []]
-    if platforms:
-        section(spec, "TaskTemplate.Placement")["Platforms"] = [one for one in platforms if one]
+    container["Image"], platforms = found
+    if platforms is not None:
+        section(spec, "TaskTemplate.Placement")["Platforms"] = platforms
+
+
+def is_reference(image: str) -> bool:
+    """Whether the text is a valid image reference."""
+    return _IMAGE.match(image) is not None
+
+
+def look_up(client: Client, image: str, auth: str) -> tuple[str, list[dict[str, str]] | None] | None:
+    """The image with its digest, and its platforms if the registry lists any; None if it cannot be asked."""
+    headers = {"X-Registry-Auth": auth} if auth else None
+    try:
+        found = client.call("GET", f"/distribution/{image}/json", headers=headers) or {}
+    except CommandError:
+        return None
+    digest = (found.get("Descriptor") or {}).get("digest", "")
+    platforms = [_platform(one) for one in found.get("Platforms") or []]
+    pinned = f"{image}@{digest}" if digest and "@" not in image else image
+    return pinned, [one for one in platforms if one] if platforms else None
 
 
 def _platform(found: dict[str, Any]) -> dict[str, str]:

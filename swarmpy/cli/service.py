@@ -13,7 +13,7 @@ from typing import Any
 from swarmpy.cli.client import ApiError, Client, filters, segment
 from swarmpy.cli.human import natural, short_id, shown_image
 from swarmpy.cli.output import inspect as print_inspect
-from swarmpy.cli.output import listing, out, warn
+from swarmpy.cli.output import listing, out, remove_each, warn
 from swarmpy.cli.tables import CommandError, Parsed
 
 _HEADERS = {
@@ -111,11 +111,15 @@ def _row(service: dict[str, Any], trunc: bool) -> dict[str, Any]:
 def ls(parsed: Parsed) -> int:
     """List services, by name."""
     client = Client(parsed.host)
-    services = client.get("/services", status="true", **filters(parsed.list("filter")))
+    print_services(client.get("/services", status="true", **filters(parsed.list("filter"))), parsed)
+    return 0
+
+
+def print_services(services: list[dict[str, Any]], parsed: Parsed) -> None:
+    """Print the table of `service ls`."""
     rows = [_row(service, trunc=True) for service in services]
     rows.sort(key=lambda row: natural(row["Name"]))
     listing(rows, _HEADERS, _SHOWN, format_=parsed.text("format"), quiet=parsed.on("quiet"))
-    return 0
 
 
 def inspect(parsed: Parsed) -> int:
@@ -187,16 +191,9 @@ def ps(parsed: Parsed) -> int:
 def remove(parsed: Parsed) -> int:
     """Remove services, going on past failures."""
     client = Client(parsed.host)
-    failures: list[str] = []
-    for reference in parsed.args:
-        try:
-            client.call("DELETE", f"/services/{segment(reference)}")
-            out(reference)
-        except CommandError as error:
-            failures.append(error.message)
-    for failure in failures:
-        warn(failure)
-    return 1 if failures else 0
+    return remove_each(
+        parsed.args, lambda reference: client.call("DELETE", f"/services/{segment(reference)}")
+    )
 
 
 def send_update(client: Client, service: dict[str, Any], query: dict[str, str],

@@ -13,6 +13,7 @@ from typing import Any
 from swarmpy.cli.client import Client
 from swarmpy.cli.grammars import notes
 from swarmpy.cli.output import out, warn
+from swarmpy.cli.service_files import apply_file_flags
 from swarmpy.cli.service_flags import create_flags
 from swarmpy.cli.spec import Spec, apply_fields, put
 from swarmpy.cli.tables import CommandError, Parsed
@@ -36,6 +37,7 @@ def create(parsed: Parsed) -> int:
         from swarmpy.cli.service_networks import resolved
 
         spec["TaskTemplate"]["Networks"] = resolved(client, parsed.list("network"))
+    apply_file_flags(client, spec, parsed)
     auth = ""
     if parsed.on("with-registry-auth"):
         from swarmpy.cli.credentials import auth_header

@@ -130,7 +130,7 @@ _SCALARS = (
     ),
     Flag("log-driver", STRING, "Logging driver for service"),
     Flag("log-opt", LIST, "Logging driver options"),
-    Flag("max-concurrent", UINT, "Number of job tasks to run concurrently (jobs are not supported yet)"),
+    Flag("max-concurrent", UINT, "Number of job tasks to run concurrently (default: --replicas)"),
     Flag(
         "memory-swap", SWAP, "Swap Bytes (-1 for unlimited)", field=_T + "Resources.SwapBytes", pointer=True
     ),
@@ -229,15 +229,12 @@ _SCALARS = (
 
 def create_flags() -> tuple[Flag, ...]:
     """The flags of `service create`."""
-    lists = tuple(
-        Flag(name, kind, text, short=short, refused=refused)
-        for name, kind, short, text, _, _, _, refused in LISTS
-    )
+    lists = tuple(Flag(name, kind, text, short=short) for name, kind, short, text, _, _, _ in LISTS)
     return (
         Flag(
             "mode",
             choice("replicated", "global", "replicated-job", "global-job"),
-            'Service mode ("replicated", "global"; jobs are not supported yet)',
+            'Service mode ("replicated", "global", "replicated-job", "global-job")',
             default="replicated",
         ),
         Flag("name", STRING, "Service name"),
@@ -263,10 +260,10 @@ def update_flags() -> tuple[Flag, ...]:
     )
     lists = tuple(
         flag
-        for name, kind, _, _, add, remove, remove_kind, refused in LISTS
+        for name, kind, _, _, add, remove, remove_kind in LISTS
         for flag in (
-            Flag(f"{name}-add", kind, add, refused=refused),
-            Flag(f"{name}-rm", remove_kind, remove, refused=refused),
+            Flag(f"{name}-add", kind, add),
+            Flag(f"{name}-rm", remove_kind, remove),
         )
     )
     return (

@@ -8,20 +8,16 @@ from swarmpy.cli import grammars
 from swarmpy.cli.tables import Kind
 from swarmpy.cli.values import ADDRESSES, DOMAINS, HOSTS, LABELS, LIST, VARIABLES
 
-NO_SECRETS = "there are no secrets yet; mount a file or a volume instead"
-NO_CONFIGS = "there are no configs yet; mount a file or a volume instead"
-
-# name, kind, short, help of create, help of --X-add, help of --X-rm, kind of --X-rm, why refused
-LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
+# name, kind, short, help of create, help of --X-add, help of --X-rm, kind of --X-rm
+LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind], ...] = (
     (
         "config",
-        Kind("config", str, many=True),
+        grammars.CONFIGS,
         "",
         "Specify configurations to expose to the service",
         "Add or update a config file on a service",
         "Remove a configuration file",
         LIST,
-        NO_CONFIGS,
     ),
     (
         "constraint",
@@ -31,7 +27,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a placement constraint",
         "Remove a constraint",
         LIST,
-        "",
     ),
     (
         "container-label",
@@ -41,7 +36,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a container label",
         "Remove a container label by its key",
         LIST,
-        "",
     ),
     (
         "dns",
@@ -51,7 +45,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a custom DNS server",
         "Remove a custom DNS server",
         LIST,
-        "",
     ),
     (
         "dns-option",
@@ -61,7 +54,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a DNS option",
         "Remove a DNS option",
         LIST,
-        "",
     ),
     (
         "dns-search",
@@ -71,7 +63,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a custom DNS search domain",
         "Remove a DNS search domain",
         LIST,
-        "",
     ),
     (
         "env",
@@ -81,7 +72,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update an environment variable",
         "Remove an environment variable",
         LIST,
-        "",
     ),
     (
         "generic-resource",
@@ -91,7 +81,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add a Generic resource",
         "Remove a Generic resource",
         LIST,
-        "",
     ),
     (
         "group",
@@ -101,7 +90,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add an additional supplementary user group to the container",
         "Remove a previously added supplementary user group from the container",
         LIST,
-        "",
     ),
     (
         "host",
@@ -111,7 +99,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         'Add a custom host-to-IP mapping ("host:ip")',
         'Remove a custom host-to-IP mapping ("host:ip")',
         LIST,
-        "",
     ),
     (
         "label",
@@ -121,7 +108,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a service label",
         "Remove a label by its key",
         LIST,
-        "",
     ),
     (
         "mount",
@@ -131,7 +117,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a mount on a service",
         "Remove a mount by its target path",
         LIST,
-        "",
     ),
     (
         "network",
@@ -141,7 +126,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add a network",
         "Remove a network",
         LIST,
-        "",
     ),
     (
         "placement-pref",
@@ -151,7 +135,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add a placement preference",
         "Remove a placement preference",
         grammars.PREFERENCES,
-        "",
     ),
     (
         "publish",
@@ -161,17 +144,15 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a published port",
         "Remove a published port by its target port",
         grammars.PORTS,
-        "",
     ),
     (
         "secret",
-        Kind("secret", str, many=True),
+        grammars.SECRETS,
         "",
         "Specify secrets to expose to the service",
         "Add or update a secret on a service",
         "Remove a secret",
         LIST,
-        NO_SECRETS,
     ),
     (
         "sysctl",
@@ -181,7 +162,6 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a Sysctl option",
         "Remove a Sysctl option",
         LIST,
-        "",
     ),
     (
         "ulimit",
@@ -191,6 +171,5 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind, str], ...] = (
         "Add or update a ulimit option",
         "Remove a ulimit option",
         LIST,
-        "",
     ),
 )

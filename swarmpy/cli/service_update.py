@@ -14,6 +14,7 @@ from swarmpy.cli.grammars import notes
 from swarmpy.cli.output import out, warn
 from swarmpy.cli.service import send_update
 from swarmpy.cli.service_create import HEALTH, capability, resources
+from swarmpy.cli.service_files import apply_file_flags
 from swarmpy.cli.service_flags import update_flags
 from swarmpy.cli.spec import Spec, apply_fields, put, section
 from swarmpy.cli.tables import CommandError, Parsed
@@ -42,6 +43,7 @@ def update(parsed: Parsed) -> int:
         from swarmpy.cli.service_networks import changed
 
         changed(client, service["Spec"], parsed.list("network-add"), parsed.list("network-rm"))
+    apply_file_flags(client, service["Spec"], parsed)
     auth = ""
     if parsed.on("with-registry-auth"):
         from swarmpy.cli.credentials import auth_header

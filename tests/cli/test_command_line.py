@@ -134,7 +134,7 @@ COMPLETIONS = [
         ["network", "create", "--i"],
         ["--ingress", "--internal", "--ip-range", "--ipam-driver", "--ipam-opt", "--ipv4", "--ipv6"],
     ),
-    (["service", "create", "--secr"], []),
+    (["service", "create", "--cred"], []),
     (["node", "inspect", "n"], ["node1", "node10", "node2"]),
     (["node", "update", "--availability", ""], ["active", "pause", "drain"]),
     (["join-token", ""], ["worker", "manager"]),

@@ -143,13 +143,8 @@ def test_refuses_as_docker_does(line: str, daemon: FakeDaemon, swarmpy: Run, doc
 
 
 NOT_YET = """
-service create --secret s img
-service create --config c img
 service create --credential-spec file://x img
-service update --secret-rm s web
-stack deploy x
-secret ls
-config ls
+secret create --driver vault s -
 volume ls
 swarm unlock
 swarm ca --rotate
