@@ -3,8 +3,8 @@
 # locked dependencies, and swarmpy itself (editable). Running it again when all is there takes no time.
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
-# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant and shellcheck, and with
-# `vagrant` also libvirt and QEMU.
+# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck and Traefik,
+# and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -258,6 +258,14 @@ install_python() {
     say "done: .venv/bin/swarmpy is ready"
 }
 
+# Debian does not package Traefik. Without it one test is skipped.
+install_traefik() {
+    if [ -x .venv/traefik/bin/traefik ] || ! has micromamba; then return 0; fi
+    say "installing Traefik from conda-forge"
+    micromamba create --quiet --yes --prefix "$PWD/.venv/traefik" --channel conda-forge 'traefik>=3.6,<4' \
+        >/dev/null || warn "Traefik could not be installed: its test will be skipped"
+}
+
 if [ "${1:-}" = qemu ]; then
     install_or_fail missing_for_qemu "virtual machines"
     exit 0
@@ -268,6 +276,7 @@ test | vagrant) install_packages missing_for_test ;;
 esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
+if [ "${1:-}" = test ]; then install_traefik; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile all anew. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true

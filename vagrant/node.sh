@@ -5,7 +5,7 @@
 #   node.sh init ADDRESS HEARTBEAT
 #   node.sh join ADDRESS MANAGER TOKEN
 #   node.sh admit NAME ROLE                  on a manager: prints the token for a machine that is about to join
-#   node.sh sample NODES ADDRESS             on a manager: creates the sample service once all nodes have joined
+#   node.sh sample NODES ADDRESS             on a manager: creates the sample service and stack once all nodes have joined
 #
 # Every machine also has a NAT interface, with the same address on all VirtualBox guests, so ADDRESS (the private
 # one) is given for both cluster management and overlay traffic.
@@ -62,15 +62,19 @@ sample() {
         timeout 600 swarmpy service create --quiet --name web --replicas 3 --network demo --publish 8080:80 \
             --hostname '{{.Service.Name}}-{{.Task.Slot}}-on-{{.Node.Hostname}}' --no-resolve-image localhost/whoami:1 >&2
     fi
+    IMAGE=localhost/whoami:1 GREETING_PASSWORD=$(od -An -N8 -tx8 /dev/urandom | tr -d ' ') timeout 600 \
+        swarmpy stack deploy --quiet --resolve-image never -c "$(dirname "$0")/../deploy/stacks/hello/compose.yaml" hello >&2
     touch "$SAMPLE_CREATED"
     cat <<END
 The cluster is up, and the service "web" is published on port 8080 of every node. Try:
 
   curl http://$address:8080/          # each request is answered by another replica
+  curl http://$address:8081/          # the stack "hello", from deploy/stacks/hello
   vagrant ssh $(hostname)
     swarmpy node ls                        # or: docker node ls
     swarmpy service scale web=6
     swarmpy service ps web
+    swarmpy stack ps hello
     swarmpy doctor
   vagrant halt NAME                        # the replicas of that node move to the others
 END

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from swarmpy.lab import nodes
@@ -18,10 +18,11 @@ from swarmpy.lab.processes import entering, run, until
 READY_SECONDS = 60.0
 
 
-def form(lab: Lab, tell: Callable[[str], None]) -> None:
-    """Start the daemons, init on m1, join the others. Returns when every node is Ready."""
+def form(lab: Lab, tell: Callable[[str], None], *, under: Sequence[str] = ()) -> None:
+    """Start the daemons, init on m1, join the others. Returns when every node is Ready. `under`: words before
+    the daemons' command line."""
     with ThreadPoolExecutor(max_workers=16) as pool:
-        list(pool.map(lambda node: nodes.start_daemon(lab, node), lab.members))
+        list(pool.map(lambda node: nodes.start_daemon(lab, node, under=under), lab.members))
     tell("a swarmpy daemon answers on every node")
     first, *others = lab.members
     swarmpy(lab, first, "init", "--advertise-addr", first.address)

@@ -10,12 +10,14 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import secrets
 import shlex
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from swarmpy.lab import interrupts, layout
 from swarmpy.lab import lab as labs
@@ -27,6 +29,7 @@ NAME = "demo"
 REPLICAS = 5
 IMAGE, NEW_IMAGE = "registry:5000/web:1", "registry:5000/web:2"
 PORT = 8080
+SAMPLE_STACK = Path(__file__).parents[2] / "deploy/stacks/hello/compose.yaml"
 _ASK = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).read().decode())"
 _BEGAN = time.monotonic()
 
@@ -116,6 +119,19 @@ def _story(lab: Lab) -> None:
         labs.start(lab, lab.node(name), "node")
     _await("all nodes are Ready", lambda: _all_ready(lab, other))
     _show(lab, other, "node", "ls")
+    _stack(lab, other)
+
+
+def _stack(lab: Lab, manager: str) -> None:
+    """Deploy the sample stack, which only a checkout of the repository has."""
+    if not SAMPLE_STACK.exists():
+        return
+    _say("a stack from a Compose file: a web service with a config and a secret, and a job that checks it")
+    variables = lab.folder / "hello.env"
+    variables.write_text(f"IMAGE=registry:5000/busybox\nGREETING_PASSWORD={secrets.token_hex(8)}\n")
+    files = ["-c", os.path.relpath(SAMPLE_STACK), "--env-file", str(variables)]
+    _show(lab, manager, "stack", "deploy", *files, "hello")
+    _show(lab, manager, "stack", "services", "hello")
 
 
 def _mesh(lab: Lab) -> None:

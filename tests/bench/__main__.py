@@ -48,6 +48,7 @@ BENCHES = (
           trial=("--tasks", "20000", "--nodes", "100")),
     Bench("calls", 12, "what a call costs, beside Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
     Bench("beside_swarm", 42, "starts, scaling, updates, lost leaders and workers, idle nodes, beside Docker Swarm"),
+    Bench("stacks", 10, "deploying 50 services, beside Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("cluster", 8, "how soon a cluster starts, heals, and sends requests elsewhere"),
     Bench("under_load", 15, "requests that fail while a cluster is changed", trial=("--requests", "500")),
     Bench("balancer", 2, "programming services, and opening a connection", trial=(*ONCE, "--connections", "500")),

@@ -9,15 +9,19 @@ import functools
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from swarmpy.lab import machine
 from swarmpy.lab.errors import LabError
 from tests.uml import machine as uml
+
+TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
 
 
 def missing_programs(**packages: str) -> str:
@@ -76,6 +80,14 @@ def _uml() -> str:
     return f"needs User-mode Linux, which only Debian on x86-64 packages ({missing[0]})" if missing else ""
 
 
+def _traefik() -> str:
+    return (
+        ""
+        if TRAEFIK.exists()
+        else "needs Traefik (`make test` installs it from conda-forge if micromamba is there)"
+    )
+
+
 CHECKS: dict[str, Callable[[], str]] = {
     "lab": _lab,
     "uml": _uml,
@@ -83,6 +95,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "docker_cli": _docker_cli,
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
+    "traefik": _traefik,
 }
 """By marker: returns what is missing, or "" if such tests can run."""
 

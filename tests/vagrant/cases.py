@@ -108,6 +108,8 @@ def test_the_sample_service_answers_on_every_node() -> None:
 
 
 def test_the_docker_command_scales_it_without_sudo(lab: VagrantLab) -> None:
+    assert lab.ssh("m1", "curl -s localhost:8081").startswith("Hello from hello_web.")
+    lab.ssh("m1", "swarmpy stack rm hello")
     assert lab.ssh("m1", "docker service ls --format '{{.Name}} {{.Replicas}}'") == "web 3/3"
     lab.ssh("m1", "docker service scale --detach web=6")
     assert await_mesh(6) == set(ADDRESSES)

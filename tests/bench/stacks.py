@@ -1,0 +1,76 @@
+"""Deploying and redeploying a stack of 50 services, beside `docker stack deploy` on Docker Swarm.
+
+python -m tests.bench.stacks [--services 50] [--rounds 3] [--write]        (as root)
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from swarmpy.lab.processes import until
+from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live_restore
+from tests.bench.notes import Notes, table
+from tests.own_lab import own_lab
+from tests.report import Report, flag
+
+
+def write_stack(path: Path, image: str, services: int, mark: str) -> None:
+    lines = [
+        f"  s{number}: {{image: '{image}', environment: {{MARK: {mark}}}}}\n" for number in range(services)
+    ]
+    path.write_text("services:\n" + "".join(lines))
+
+
+def measure(contender: Contender, services: int, notes: Notes) -> None:
+    node, path = contender.first, contender.lab.folder / "compose.yaml"
+    cli = ["docker"] if isinstance(contender, DockerSwarm) else [sys.executable, "-m", "swarmpy"]
+    cli += ["-H", f"unix://{contender.socket(node)}", "stack"]
+
+    def running(mark: str) -> bool:
+        tasks = [one for one in contender.ask(node, "GET", "/tasks") if one["Status"]["State"] == "running"]
+        return [one["Spec"]["ContainerSpec"]["Env"] for one in tasks] == [[f"MARK={mark}"]] * services
+
+    for what, mark in (("first deployment", "a"), ("unchanged file", "a"), ("every service changed", "b")):
+        write_stack(path, contender.image, services, mark)
+        began = time.monotonic()
+        subprocess.run(
+            [*cli, "deploy", "--detach", "-c", str(path), "bench"], check=True, capture_output=True
+        )
+        notes.add(f"{what}: the command returns (s)", contender.name, time.monotonic() - began)
+        if what != "unchanged file":
+            while not running(mark):
+                assert time.monotonic() - began < 300, "the stack does not converge"
+                time.sleep(0.25)
+            notes.add(f"{what}: all tasks run (s)", contender.name, time.monotonic() - began)
+    subprocess.run([*cli, "rm", "--detach=false", "bench"], check=True, capture_output=True)
+    until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are gone")
+    until(
+        lambda: "bench_default" not in str(contender.ask(node, "GET", "/networks")), 60, "the network is gone"
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.bench.stacks", description=__doc__.splitlines()[0])
+    parser.add_argument("--services", type=int, default=50)
+    parser.add_argument("--rounds", type=int, default=3)
+    flag(parser)
+    options, notes = parser.parse_args(), Notes()
+    with Report("tests.bench.stacks", write=options.write) as report:
+        for kind in (Swarmpy, DockerSwarm):
+            with own_lab("stacks", managers=1, workers=2, with_cluster=False) as lab:
+                without_live_restore(lab)
+                contender = kind(lab)
+                contender.form()
+                version = contender.ask(contender.first, "GET", "/version")["Version"]
+                for _ in range(options.rounds):
+                    measure(contender, options.services, notes)
+        report.add(f"{options.services} services, one manager and two workers, Docker Engine {version}.")
+        report.add(*table(notes.figures, DockerSwarm.name))
+
+
+if __name__ == "__main__":
+    main()

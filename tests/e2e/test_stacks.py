@@ -1,0 +1,266 @@
+"""Stacks, secrets, configs, jobs and the Docker socket on a real cluster."""
+
+import base64
+import json
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import nodes
+from tests.e2e.cluster import WEB_1, until
+from tests.plugins.prerequisites import TRAEFIK
+
+pytestmark = pytest.mark.lab
+
+SAMPLES = Path(__file__).parents[2] / "deploy/stacks"
+BUSYBOX, SLEEPER = "registry:5000/busybox", "registry:5000/sleeper"
+CANARY = "canary-5f1c9a7e3b2d4c68"
+APP = f"""
+services:
+  whoami:
+    secrets: [password]
+    configs: [{{source: motd, target: /www/motd, uid: "7", mode: 0440}}]
+    networks: [default]
+  db:
+    image: {BUSYBOX}
+    command: sh -c 'trap "exit 0" TERM; httpd -f -p 5432 -h /run/secrets & wait'
+    secrets: [password]
+    volumes: ["data:/data"]
+    environment: {{TOKEN: hidden-value}}
+  migrate:
+    image: {BUSYBOX}
+    command: sh -c 'wget -q -O - db:5432/password | cmp - /run/secrets/password'
+    secrets: [password]
+    deploy: {{mode: replicated-job, restart_policy: {{delay: 1s}}}}
+secrets:
+  password: {{file: PLACE/password}}
+configs:
+  motd: {{file: PLACE/motd, template_driver: golang}}
+volumes:
+  data:
+"""
+
+
+def get(cluster, port, path="/", host="whoami.localhost"):
+    """The body of a reply from the routing mesh, "" for an error."""
+    url = f"http://{cluster.lab.node('w2').address}:{port}{path}"
+    words = ["timeout", "5", "busybox", "wget", "-q", "-O", "-", "--header", f"Host: {host}", url]
+    return cluster.inside("c1", *words, check=False).stdout
+
+
+def inside_task(cluster, service, *words):
+    """The output of a command in the service's first running task."""
+    node = cluster.tasks(service)[0]["Node"]
+    return cluster.engine("exec", cluster.container_ids(service, node)[0], *words, node=node).stdout
+
+
+def task_ids(cluster, *services):
+    return {row["ID"] for service in services for row in cluster.tasks(service)}
+
+
+def files_with(cluster, text):
+    """Files on the nodes' disks that hold the text: state directories, Engine data and logs."""
+    patterns = ["-e", text, "-e", base64.b64encode(text.encode()).decode()[:28]]
+    homes = [cluster.lab.home(node) for node in cluster.lab.members]
+    words = ["grep", "-rlF", "-D", "skip", "--exclude=traefik", "--exclude-dir=image", *patterns, *homes]
+    return subprocess.run(words, capture_output=True, text=True, check=False).stdout.split()
+
+
+@pytest.mark.traefik
+@pytest.mark.destructive
+@pytest.mark.usefixtures("patience_with_nodes")
+def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, tmp_path, monkeypatch):
+    loader = re.findall(r"^\s/(\S+)", subprocess.check_output(["ldd", "/bin/sh"], text=True), re.MULTILINE)
+    archive = ["tar", "-ch", "-C", TRAEFIK.parent, "traefik", "-C", "/", *loader]
+    with subprocess.Popen(archive, stdout=subprocess.PIPE) as tar:
+        words = ["import", "--change", 'ENTRYPOINT ["/traefik"]', "-", "localhost/traefik:test"]
+        subprocess.run(
+            ["docker", "-H", cluster.socket("m1", "ENGINE_HOST"), *words], stdin=tar.stdout, check=True
+        )
+    for name, value in {
+        "TRAEFIK_IMAGE": "localhost/traefik:test",
+        "WHOAMI_IMAGE": WEB_1,
+        "PORT": "8090",
+    }.items():
+        monkeypatch.setenv(name, value)
+    (tmp_path / "password").write_text(CANARY)
+    (tmp_path / "motd").write_text('{{.Service.Name}} {{secret "password" | printf "%q"}}')
+    pinned = "  traefik:\n    deploy: {placement: {constraints: [node.hostname == m1]}}\n  whoami:"
+    (tmp_path / "app.yaml").write_text(APP.replace("PLACE", str(tmp_path)).replace("  whoami:", pinned))
+    deploy = [
+        "stack",
+        "deploy",
+        "-c",
+        str(SAMPLES / "traefik/compose.yaml"),
+        "-c",
+        str(tmp_path / "app.yaml"),
+        "s",
+    ]
+    services = ("s_traefik", "s_whoami", "s_db")
+
+    assert "s_migrate: 1/1 completed" in cluster.swarmpy(*deploy, seconds=120).stdout
+    until(lambda: "version=1" in get(cluster, 8090), 30, "Traefik routes to the web service")
+    assert inside_task(cluster, "s_whoami", "stat", "-c", "%u %a", "/www/motd") == "7 440\n"
+    assert inside_task(cluster, "s_whoami", "cat", "/www/motd") == f's_whoami "{CANARY}"'
+    assert inside_task(cluster, "s_db", "stat", "-f", "-c", "%T", "/run/secrets/password") == "tmpfs\n"
+    assert cluster.swarmpy("stack", "ls").stdout == cluster.docker("stack", "ls").stdout
+
+    before = task_ids(cluster, *services)
+    assert "is up to date" in cluster.swarmpy(*deploy).stdout
+    cluster.docker(*deploy)
+    assert "0 to create, 0 to update, 0 to remove" in cluster.swarmpy(*deploy, "--plan").stdout
+    assert task_ids(cluster, *services) == before
+
+    for number in (1, 2):  # the second restart replaces the socket that the first one mounted
+        cluster.kill("m1", "daemon")
+        cluster.start("m1", "daemon")
+        label = f"traefik.http.routers.whoami.rule=Host(`{number}.localhost`)"
+        update = ["service", "update", "-d", "--label-add", label, "s_whoami"]
+        until(lambda words=update: cluster.swarmpy(*words, check=False).returncode == 0, 30, "a leader")
+        until(lambda n=number: "version=1" in get(cluster, 8090, host=f"{n}.localhost"), 30, "the new route")
+    assert task_ids(cluster, *services) == before
+
+    said = [cluster.docker("events", "--since", "1h", "--until", "0s", node="m2").stdout,
+            cluster.swarmpy("secret", "inspect", "s_password").stdout,
+            cluster.swarmpy("service", "inspect", *services).stdout]  # fmt: skip
+    assert "secret create" in said[0]
+    assert not [text for text in said if CANARY in text]
+    assert files_with(cluster, CANARY) == []
+    assert files_with(cluster, "hidden-value")
+
+    cluster.swarmpy("stack", "rm", "s")
+    assert not [node for node in cluster.managers + cluster.workers if cluster.container_ids("s_db", node)]
+    assert cluster.swarmpy("secret", "ls", "-q").stdout == cluster.swarmpy("config", "ls", "-q").stdout == ""
+    until(lambda: not cluster.inside("m1", "ls", "/run/swarmpy-tasks").stdout, 15, "the tmpfs is empty")
+
+
+def test_a_changed_secret_rolls_its_services_and_a_rollback_restores_it(cluster, tmp_path):
+    shutil.copy(SAMPLES / "hello/compose.yaml", tmp_path)
+    (tmp_path / "fast.yaml").write_text(
+        "services: {web: {deploy: {replicas: 1, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}}}"
+    )
+    deploy = [
+        "stack",
+        "deploy",
+        "-c",
+        str(tmp_path / "compose.yaml"),
+        "-c",
+        str(tmp_path / "fast.yaml"),
+        "hello",
+    ]
+
+    def password():
+        return inside_task(cluster, "hello_web", "cat", "/run/secrets/password")
+
+    (tmp_path / ".env").write_text(f"IMAGE={BUSYBOX}\nGREETING_PASSWORD=first\n")
+    cluster.swarmpy(*deploy)
+    assert get(cluster, 8081).startswith("Hello from hello_web.1 on ")
+    assert "hello_check, hello_web" in cluster.docker("secret", "rm", "hello_password", check=False).stderr
+
+    (tmp_path / ".env").write_text(f"IMAGE={BUSYBOX}\nGREETING_PASSWORD=second\n")
+    planned = cluster.swarmpy(*deploy, "--plan").stdout
+    assert re.findall(r"~ service (.*)", planned) == [
+        "hello_check (restarts 1 task)",
+        "hello_web (restarts 1 task)",
+    ]
+    assert password() == "first"
+    cluster.swarmpy(*deploy)
+    assert password() == "second"
+
+    (tmp_path / "third").write_text("third")
+    cluster.swarmpy("secret", "update", "hello_password", str(tmp_path / "third"))
+    assert password() == "third"
+    cluster.swarmpy("service", "rollback", "-q", "hello_web")
+    assert password() == "second"
+    cluster.swarmpy("stack", "rm", "hello")
+
+
+def test_jobs_run_to_completion_and_a_failed_deployment_says_so(cluster, tmp_path):
+    words = ["--name", "job", "--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]
+    assert "job complete" in cluster.docker("service", "create", *words, BUSYBOX, "true").stdout
+    done = cluster.swarmpy("service", "create", "--name", "all", "--mode", "global-job", BUSYBOX, "true")
+    assert done.stdout.endswith("job complete\n")
+    listed = ["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]
+    assert cluster.docker(*listed).stdout == "all 0/0 (5/5 completed)\njob 0/2 (3/3 completed)\n"
+
+    (tmp_path / "c.yaml").write_text(
+        f"services:\n  bad:\n    image: {BUSYBOX}\n    command: sh -c 'exit 3'\n"
+        "    deploy: {restart_policy: {max_attempts: 1, delay: 1ms}}\n"
+    )
+    failed = cluster.swarmpy("stack", "deploy", "-c", str(tmp_path / "c.yaml"), "s", check=False)
+    assert failed.returncode == 1
+    assert "service s_bad failed: task: non-zero exit (3)" in failed.stderr
+
+
+def test_a_task_gets_the_cluster_api_on_the_docker_socket_unless_it_opts_out(cluster):
+    mount = [
+        "--mount",
+        "type=bind,src=/var/run/docker.sock,dst=/run/docker.sock",
+        "--constraint",
+        "node.hostname==m1",
+    ]
+    for access in ("cluster", "read-only", "engine"):
+        labels = ["--container-label", f"io.swarmpy.docker-socket={access}"] if access != "cluster" else []
+        cluster.create(access, *mount, *labels, "-e", "TOKEN=hidden-value", image=SLEEPER)
+
+    def ask(service, request):
+        cluster.await_running(service, 1)
+        [container] = cluster.container_ids(service, "m1")
+        pid = cluster.engine("inspect", "-f", "{{.State.Pid}}", container, node="m1").stdout.strip()
+        client = "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); "
+        client += "s.sendall(sys.argv[2].encode() + b' HTTP/1.0\\r\\n\\r\\n'); print(s.makefile().read())"
+        return cluster.inside(
+            "m1", sys.executable, "-c", client, f"/proc/{pid}/root/run/docker.sock", request
+        ).stdout
+
+    assert "TOKEN=hidden-value" in ask("cluster", "GET /services")
+    assert "RepoTags" in ask("cluster", "GET /images/json")
+    assert '"TOKEN="' in ask("read-only", "GET /services")
+    assert " 403 " in ask("read-only", "GET /swarm")
+    assert "not a swarm manager" in ask("engine", "GET /services")
+    stored = json.loads(cluster.swarmpy("service", "inspect", "cluster").stdout)[0]["Spec"]
+    assert stored["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Source"] == "/var/run/docker.sock"
+
+
+def test_a_swarm_scoped_network_of_another_driver_exists_on_each_node(cluster):
+    cluster.docker("network", "create", "--config-only", "--subnet", "172.29.7.0/24", "lan-config", node="w1")
+    cluster.docker(
+        "network", "create", "--scope", "swarm", "-d", "bridge", "--config-from", "lan-config", "lan"
+    )
+    cluster.swarmpy("network", "create", "-d", "overlay", "back")
+    networks = ["--network", "back", "--network", "name=lan,alias=near"]
+    cluster.create("web", *networks, "--constraint", "node.hostname==w1")
+    cluster.await_running("web", 1)
+    assert "client=172.29.7." in inside_task(cluster, "web", "wget", "-q", "-O", "-", "near")
+    assert "version=1" in inside_task(cluster, "web", "wget", "-q", "-O", "-", "web")
+    assert cluster.swarmpy("net", "doctor").returncode == 0
+    cluster.swarmpy("service", "rm", "web")
+    cluster.docker("network", "rm", "lan", "back")
+    left = ["network", "ls", "-q", "--filter", "name=^lan$"]
+    until(lambda: not cluster.engine(*left, node="w1").stdout, 30, "the node's instance is removed")
+    cluster.engine("network", "rm", "lan-config", node="w1")
+
+
+@pytest.mark.full
+@pytest.mark.destructive
+@pytest.mark.usefixtures("patience_with_nodes")
+def test_a_task_keeps_its_secret_over_a_restart_and_gets_it_again_after_a_reboot(cluster, tmp_path):
+    (tmp_path / "secret").write_text(CANARY)
+    cluster.docker("secret", "create", "s", str(tmp_path / "secret"))
+    cluster.create(
+        "user", "--secret", "src=s,target=/key", "--constraint", "node.hostname==w1", image=SLEEPER
+    )
+    [task] = cluster.await_running("user", 1)
+    assert cluster.inside("w2", "grep", "-rs", CANARY, "/run/swarmpy-tasks", check=False).stdout == ""
+    cluster.kill("w1", "daemon")
+    cluster.start("w1", "daemon")
+    assert inside_task(cluster, "user", "cat", "/key") == CANARY
+    cluster.kill("w1", "node")
+    cluster.start("w1", "node")
+    until(lambda: task_ids(cluster, "user") - {task["ID"]}, 60, "a new task runs")
+    assert inside_task(cluster, "user", "cat", "/key") == CANARY
+    assert CANARY not in nodes.log_of(cluster.lab, cluster.lab.node("w1"), "daemon").read_text()

@@ -1,0 +1,48 @@
+"""A state directory that version 0.1.0 wrote opens whole."""
+
+import subprocess
+
+from swarmpy.adapters.disk import FileDisk
+from swarmpy.adapters.raft import RaftLog
+from swarmpy.agent import journal
+from swarmpy.manager.store import Store
+from swarmpy.node import record
+from swarmpy.pki.identity import NodeIdentity
+from swarmpy.pki.seal import DataKeys
+from swarmpy.plan import reconcile
+from swarmpy.state.invariants import check
+from tests.raft.fakes import FakeClock, FakeEntropy, FakeWire, Network
+from tests.raft.one_member import leading
+from tests.upgrade.release import STATE
+
+
+async def test_the_state_directory_of_the_first_release_opens_whole(tmp_path):
+    subprocess.run(["tar", "-xzf", STATE, "--no-same-owner", "-C", tmp_path], check=True)
+    assert any("snap" in path.name for path in (tmp_path / "raft").iterdir())
+    disk, store = FileDisk(tmp_path), Store()
+    member, sealer = record.load(disk), DataKeys.load(disk).sealer()
+    assert NodeIdentity.load(disk, sealer).cert_pem.startswith(b"-----BEGIN CERTIFICATE")
+    wire = FakeWire(Network(1), member.node_id)
+    log = RaftLog(member.node_id, member.advertise, disk, wire, FakeClock(), FakeEntropy(1), store, sealer)
+    await log.start()
+    try:
+        await leading(log)
+    finally:
+        await log.stop()
+        disk.close()
+
+    state = store.world
+    assert (state.cluster.id, state.cluster.feature_level) == (member.cluster_id, 0)
+    assert state.nodes[member.node_id].view.labels == {"rack": "1"}
+    assert sorted(one.name for one in state.networks) == ["back", "ingress"]
+    assert [one.name for one in state.guests] == ["standalone"]
+    web = state.service_named("web")
+    assert web.view.task_template.container.env == ("A=2",)
+    assert "A=1" in web.previous_spec
+    assert [port.published_port for port in web.ports] == [8080]
+    running = {task.id for task in state.tasks if task.status.state.word == "running"}
+    assert len(running) == 3
+    assert running <= {one.assigned.id for one in journal.load(disk).tasks}
+    assert set(journal.load_networks(disk).tables) == set(state.networks.rows)
+    assert check(state) == []
+    assert reconcile.plan(state.at, state).changes == ()
