@@ -7,6 +7,7 @@ per noun), grammar (`flags`).
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from importlib import import_module
@@ -24,6 +25,8 @@ def main(argv: list[str] | None = None) -> int:
     """Run one command line; returns the exit code. Never raises for what a user can do."""
     sys.stdout = sys.stdout or _nowhere()  # who closed them wants to read nothing
     sys.stderr = sys.stderr or _nowhere()
+    if isinstance(sys.stdout, io.TextIOWrapper):  # users' text may not fit the locale's encoding
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         try:
             code = _dispatch(_readable(list(sys.argv[1:] if argv is None else argv)))

@@ -45,7 +45,7 @@ def config(parsed: Parsed) -> int:
     project = _load(parsed)
     for warning in project.warnings:
         warn(f"Warning: {warning}")
-    sys.stdout.write(project.dump())
+    sys.stdout.buffer.write(project.dump().encode())  # YAML is UTF-8 in every locale
     return 0
 
 
