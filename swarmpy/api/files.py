@@ -115,4 +115,4 @@ class Files:
         spec = {"Labels": {}, **parsed(item.spec)}
         if "data" not in self._kind.redacted:
             spec["Data"] = base64.b64encode(item.data).decode()
-        return {**render.head(item), "Spec": spec}
+        return {**render.head(item), "Spec": spec, "Revision": item.revision}

@@ -42,6 +42,19 @@ def _is_failure(task: Task) -> bool:
     return bool(task.status.err) or (not task.job and task.view.restart_policy.condition in ("", "any"))
 
 
+def _update(world: Snapshot, service: Service) -> render.Json | None:
+    """All tasks are searched for the error: the one that caused a rollback has another spec."""
+    if service.update is None:
+        return None
+    failed = (task for task in world.tasks_of(service.id) if ended_itself(task) and task.status.err)
+    last = max(failed, key=lambda task: task.state_since, default=None)
+    return {
+        "state": service.update.state,
+        "message": service.update.message,
+        "error": last.status.err if last else "",
+    }
+
+
 def _progress(world: Snapshot, service: Service) -> render.Json:
     counts = progress(world, service)
     tasks = [task for task in world.tasks_of(service.id) if task.spec_version == service.spec_version]
@@ -58,7 +71,7 @@ def _progress(world: Snapshot, service: Service) -> render.Json:
         "finished": finished_slots(world, service),
         "gave_up": gave_up(world, service),
         "monitor": service.view.update.monitor,
-        "update": service.update and {"state": service.update.state, "message": service.update.message},
+        "update": _update(world, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "failures": [
             {

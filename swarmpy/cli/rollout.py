@@ -50,7 +50,8 @@ class Rollout:
             status["finished"] and up == status["total"] and state != "updating"
         )
         if state in ("paused", "rollback_paused", "rollback_completed") and not self.settled:
-            self._fail(status["update"]["message"] + (f": {error}" if error else ""))
+            cause = error or status["update"].get("error")
+            self._fail(status["update"]["message"] + (f"; last failure: {cause}" if cause else ""))
         elif state == "rollback_started":
             self.text += f", {status['update']['message']}"
         elif converged:
@@ -98,7 +99,7 @@ def wait_for_services(
                 rollout.observe(status, time.monotonic())
                 screen.line(status["name"], printable(rollout.text))
                 if rollout.failed:
-                    hint = "see 'swarmpy service ps {0}' and 'swarmpy service logs {0}'".format(
+                    hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
                         status["name"]
                     )
                     failures.append(f"service {status['name']} {printable(rollout.text)}\n  {hint}")

@@ -68,14 +68,14 @@ def deploy(parsed: Parsed) -> int:
     for step in steps:
         for warning in step["warnings"]:
             warn(f"Warning: {_where(stack, step)}{step['kind']} {step['name']}: {printable(warning)}")
+    for left in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
+        warn(f"Warning: service {left} is no longer in the file and keeps running: --prune removes it")
     if parsed.on("plan"):
         _print_plan(steps)
         return 0
     _print_steps(steps)
     if not any(step["action"] != "keep" for step in steps):
         out(f"Stack {name} is up to date")
-    for left in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
-        warn(f"Warning: service {left} is no longer in the file and keeps running: --prune removes it")
     if not parsed.on("detach"):
         services = [step for step in steps if step["kind"] == "service" and step["action"] != "remove"]
         unchanged = {step["id"] for step in services if step["action"] == "keep"}
@@ -146,7 +146,7 @@ def _pin_images(
         results = list(pool.map(lambda key: registry.look_up(Client(host), *key), wanted))
     for ((image, _), specs), found in zip(wanted.items(), results, strict=True):
         if found is None:
-            warn(f"Warning: cannot look up {image} in its registry: nodes may run different versions of it")
+            warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
             continue
         for spec in specs:
             _pin(spec, *found)

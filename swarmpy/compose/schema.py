@@ -71,7 +71,7 @@ def _restart(node: Node, path: str, context: Context) -> Any:
     if value in ("", "no", "false"):
         context.warn(node.where, f"{path} is ignored: set deploy.restart_policy.condition to none instead")
     else:
-        context.warn(node.where, f"{path} applies only if deploy.restart_policy is not set; use that instead")
+        context.warn(node.where, f"{path} is used as the restart policy unless deploy.restart_policy is set")
     return value
 
 

@@ -20,6 +20,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
 from swarmpy.model.specs import (
     FileReference,
+    Mount,
     NetworkSpec,
     compact,
     file_view,
@@ -29,6 +30,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.attachments import USABLE
 from swarmpy.plan.services import rollout
 from swarmpy.plan.services.modes import mode_of
 from swarmpy.plan.services.progress import gave_up
@@ -155,8 +157,9 @@ class _Draft:
         if kind != "service" and old and new and old.id != new.id:
             found += (Difference("Revision", old.revision, new.revision),)
         restarts = self._restarts(new) if kind == "service" and old and new else 0
+        warnings = (*result.warnings, *(_unpinned_volumes(before, new) if isinstance(new, Service) else ()))
         if changes:
-            self.steps.append(Step(kind, name, action, result.id, command, found, restarts, result.warnings))
+            self.steps.append(Step(kind, name, action, result.id, command, found, restarts, warnings))
         else:
             self.steps.append(Step(kind, name, "keep", result.id))
         if isinstance(command, c.ReviseFile):  # services outside the stack file that use it are updated too
@@ -205,9 +208,15 @@ class _Draft:
 
     def _service(self, name: str, spec: dict[str, Any], auth: str) -> None:
         self._resolve_files(name, spec)
+        for one in service_view(compact(spec)).task_template.networks:
+            known = one.target in USABLE or one.target in self.world.networks
+            if not known and self.world.network_named(one.target) is None:
+                command = f"swarmpy network create -d overlay {one.target}"
+                why = f"network {one.target} not found; create it with '{command}'"
+                raise StackError("service", name, NotFound(why))
         if (old := self._own(SERVICE, name)) is None:
-            command = c.CreateService(id=self._id("service", name), spec=compact(spec), auth=auth)
-            self.admit("service", name, "create", command)
+            create = c.CreateService(id=self._id("service", name), spec=compact(spec), auth=auth)
+            self.admit("service", name, "create", create)
             return
         spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
         if any(
@@ -254,6 +263,27 @@ class _Draft:
 
     def _id(self, kind: str, name: str) -> str:
         return ids.derive(self.seed, kind, name)
+
+
+def _unpinned_volumes(world: Snapshot, service: Service) -> list[str]:
+    """Warnings for node-local volumes whose task may be placed on another node, where they are empty."""
+    template = service.view.task_template
+    by_role_only = all(
+        one.lower().startswith(("node.role", "node.platform")) for one in template.placement.constraints
+    )
+    if len(world.nodes) < 2 or mode_of(service).per_node or not by_role_only:
+        return []
+    return [
+        f"volume {one.source} is local to each node, so a task that moves finds it empty: pin the service "
+        "to a node with deploy.placement.constraints"
+        for one in template.container.mounts
+        if one.type in ("", "volume") and one.source and not _is_shared(one)
+    ]
+
+
+def _is_shared(mount: Mount) -> bool:
+    driver = mount.volume_options.driver_config if mount.volume_options else None
+    return driver is not None and (driver.name not in ("", "local") or bool(driver.options))
 
 
 def _kept_network(network: Network, wanted: NetworkSpec) -> tuple[str, ...]:

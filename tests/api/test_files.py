@@ -8,7 +8,11 @@ import socket
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import TaskStatus, UpdateStatus
+from swarmpy.state.changes import Put
 from swarmpy.state.image import load, save
 
 LABELS = {"com.docker.stack.namespace": "s"}
@@ -88,7 +92,9 @@ async def test_a_rollback_to_a_removed_secret_is_refused(rig):
         service["Spec"] | {"TaskTemplate": template()},
     )
     assert (await rig.call("DELETE", "/secrets/pw"))[0] == 204
-    assert (await update(rig, "&rollback=previous"))[1]["message"].endswith("secret not found: pw")
+    assert (await update(rig, "&rollback=previous"))[1]["message"].count(
+        "secret not found: pw; it was removed"
+    ) == 1
 
 
 @pytest.mark.parametrize(
@@ -149,6 +155,32 @@ async def test_a_plan_shows_fields_and_restarts_and_an_unchanged_stack_writes_no
     ]
     assert (list(planned), planned["s_a"]["restarts"]) == (["s_pw", "s_a"], 1)
     assert encoded(b"two") not in json.dumps(planned)
+
+
+async def test_a_volume_that_a_task_could_leave_behind_gets_a_warning(rig):
+    body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data"}])
+    assert (
+        "volume s_data is local to each node" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
+    )
+    body["Services"][0]["TaskTemplate"]["Placement"] = {"Constraints": ["node.hostname==host1"]}
+    assert (await deploy(rig, body))["s_a"]["warnings"] == []
+
+
+async def test_a_missing_external_network_is_named_with_the_command_that_creates_it(rig):
+    _, said = await rig.call("POST", "/swarmpy/v1/stacks/s/deploy", stack() | {"Networks": []})
+    assert said["message"].endswith("'swarmpy network create -d overlay s_net'")
+
+
+async def test_progress_names_the_failure_of_an_earlier_spec(rig):
+    key = await rig.create()
+    state = rig.control.current
+    failed = replace(
+        state.tasks_of(key)[0], spec_version=0, status=TaskStatus(state=TaskState.REJECTED, err="no image")
+    )
+    rolled_back = replace(state.services[key], update=UpdateStatus(state="rollback_completed", started_at=1))
+    rig.control.evolve([Put(failed), Put(rolled_back)])
+    _, said = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [key, "gone"]})
+    assert [(one["update"]["error"], one["failures"]) for one in said["services"]] == [("no image", [])]
 
 
 async def test_a_port_can_move_to_an_earlier_service_and_prune_removes_the_rest(rig):

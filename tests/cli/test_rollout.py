@@ -24,8 +24,8 @@ def crash(number):
         ({1: {"finished": 1}}, "1/1 running"),
         ({1: crash(1), 7: crash(2), 13: crash(3), 30: crash(4), 31: crash(4), 36: crash(5)}, "failed: its tasks keep failing: exit 3"),
         ({1: {"pending": "no suitable node"}, 60: {"pending": "x"}, 61: {"pending": "no room"}}, "failed: no room"),
-        ({1: {"update": {"state": "rollback_started", "message": "back"}}, 9: UP | {"update": {"state": "rollback_completed", "message": "back"}}}, "failed: back"),
-        ({1: {"update": {"state": "paused", "message": "paused"}} | crash(1)}, "failed: paused: exit 3"),
+        ({1: {"update": {"state": "rollback_started", "message": "back"}}, 9: UP | {"update": {"state": "rollback_completed", "message": "back", "error": "no image"}}}, "failed: back; last failure: no image"),
+        ({1: {"update": {"state": "paused", "message": "paused"}} | crash(1)}, "failed: paused; last failure: exit 3"),
     ],
 )  # fmt: skip
 def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):

@@ -77,7 +77,7 @@ def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
     if command.rollback == "previous":
         back = _rolled_back(now, service)
         resolve_networks(world, parsed(back.spec))  # its networks may be gone by now
-        _check_files(world, back.view)
+        _check_files(world, back.view, "; it was removed, so update the service instead of rolling it back")
         _check_mesh(world, back.view)
         back = replace(back, ports=published.resolve(world, service.id, back.view.ports, service.ports))
         return [Put(_rerun(now, world, back), "service rollback")], Result(id=service.id)
@@ -157,11 +157,11 @@ def _checked(world: Snapshot, raw: dict[str, Any]) -> tuple[str, ServiceSpec]:
     return text, spec
 
 
-def _check_files(world: Snapshot, spec: ServiceSpec) -> None:
+def _check_files(world: Snapshot, spec: ServiceSpec, advice: str = "") -> None:
     for reference in spec.task_template.container.files:
         found = world.table(REGISTRY[reference.kind]).get(reference.id)
         if found is None or found.name != reference.name:
-            raise InvalidArgument(f"{reference.kind} not found: {reference.name}")
+            raise InvalidArgument(f"{reference.kind} not found: {reference.name}{advice}")
 
 
 def _rerun(now: int, world: Snapshot, service: Service) -> Service:

@@ -204,6 +204,8 @@ def _files(container: ContainerSpec) -> None:
             raise InvalidArgument(f"malformed {one.kind} reference: it needs an ID and a name")
         if not target.name or one.path in ("/", one.folder):
             raise InvalidArgument(f"invalid target {target.name!r} of {what}: it must name a file")
+        if paths.get(one.path) == what:
+            raise InvalidArgument(f"{what} is mounted at {one.path} already: choose another target")
         if one.path in paths:
             raise InvalidArgument(f"{what} and {paths[one.path]} have a conflicting target: {one.path}")
         paths[one.path] = what
