@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarmpy.api.events import RETRY_SECONDS, SwarmEvents
 from swarmpy.manager.store import Store
+from swarmpy.model.kinds import REGISTRY
 from swarmpy.sim.invariants import Broken
 from swarmpy.sim.loop import Process
 from swarmpy.sim.stage import Box
@@ -137,17 +138,17 @@ class EventWatch:
 
 
 def told(old: Snapshot, new: Snapshot) -> Iterator[Told]:
-    """What is to be heard of a step. Of networks nobody is told what they gave away."""
-    for kind in ("node", "service", "network"):
-        before, after = getattr(old, f"{kind}s"), getattr(new, f"{kind}s")
-        if before is after:
+    """The events that a step must produce. A network has no updates, and its removal is reported when the
+    user removes it, not when its last task has stopped."""
+    for kind in ("node", "service", "network", "secret", "config"):
+        if getattr(old, f"{kind}s") is getattr(new, f"{kind}s"):
             continue
-        for key, item in after.rows.items():
-            known = before.rows.get(key)
+        before, after = ({one.id: one for one in state.listed(REGISTRY[kind])} for state in (old, new))
+        for key, item in after.items():
+            known = before.get(key)
             if known is None:
                 yield kind, "create", key, item.created_at
             elif known.version != item.version and kind != "network":
                 yield kind, "update", key, item.updated_at
-        for key in before.rows:
-            if key not in after.rows:
-                yield kind, "remove", key, new.at
+        for key in before.keys() - after.keys():
+            yield kind, "remove", key, new.at

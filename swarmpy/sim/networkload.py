@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmpy.model.commands import AnyCommand, CreateNetwork, RemoveNetwork
 from swarmpy.model.ids import derive
+from swarmpy.model.kinds import NETWORK
 from swarmpy.plan.agent import listening
 from swarmpy.state.snapshot import Snapshot
 
@@ -36,7 +37,7 @@ def network_spec(name: str, chance: random.Random) -> str:
 
 def change_networks(world: Snapshot, mark: str, chance: random.Random) -> AnyCommand | None:
     """Make a network that is not there, or remove one."""
-    known = {network.name: network for network in world.networks if not network.view.ingress}
+    known = {network.name: network for network in world.listed(NETWORK) if not network.view.ingress}
     free = [name for name in NAMES if name not in known]
     used = {one.target for service in world.services for one in service.view.task_template.networks}
     idle = [known[name] for name in sorted(known) if known[name].id not in used]
@@ -68,7 +69,9 @@ def aim(spec: dict[str, Any], dice: random.Random) -> None:
 
 def dress(spec: dict[str, Any], world: Snapshot, chance: random.Random) -> None:
     """Put the service on some networks, and perhaps on the routing mesh."""
-    known = sorted((network.name, network.id) for network in world.networks if not network.view.ingress)
+    known = sorted(
+        (network.name, network.id) for network in world.listed(NETWORK) if not network.view.ingress
+    )
     chosen = chance.sample(known, min(len(known), chance.choice((0, 1, 1, 2, 3))))
     spec["TaskTemplate"]["Networks"] = [{"Target": key, "Aliases": [f"{spec['Name']}-{name}"]}
                                         for name, key in chosen]  # fmt: skip
