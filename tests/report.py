@@ -114,7 +114,7 @@ class Report:
         words = " ".join([self._command, *(word.rpartition("/")[2] for word in sys.argv[1:])])
         before, *meanwhile = [*self._loads, os.getloadavg()[0]]
         return (
-            f"Measured on {datetime.now(UTC):%Y-%m-%d} by `python -m {words}`: Linux {platform.release()}, "
-            f"{os.cpu_count()} cores, Python {platform.python_version()}, load average {before:.1f} before it and "
-            f"{sum(meanwhile) / len(meanwhile):.1f} meanwhile."
+            f"Measured on {datetime.now(UTC):%Y-%m-%d} with `python -m {words}`: Linux {platform.release()}, "
+            f"{os.cpu_count()} cores, Python {platform.python_version()}, load average {before:.1f} before the run and "
+            f"{sum(meanwhile) / len(meanwhile):.1f} during it."
         )

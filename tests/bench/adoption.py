@@ -152,7 +152,9 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
         await machine.contain(number)
     print(f"{count} namespaces made in {time.perf_counter() - began:.1f} s", flush=True)
     notes.add(
-        "all programmed from nothing (s)", OURS, await life(first, lambda: done(first, count, services))
+        "initial programming of all containers (s)",
+        OURS,
+        await life(first, lambda: done(first, count, services)),
     )
     whole = journal.KeptNetworks(tables={NETWORK: table})
     for turn in range(options.rounds):
@@ -162,7 +164,7 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
         again = machine.agent()
         again.remember(journal.load_networks(machine.disk))
         notes.add(
-            "an agent that begins anew knows that each holds all that it needs (s)",
+            "restarted agent verifies all containers (s)",
             OURS,
             await life(again, lambda again=again: done(again, count, services)),
         )
@@ -175,7 +177,7 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
         )
         again.take(told(more, 2, table))
         notes.add(
-            "one change of a service is in all of them (s)",
+            "one service change reaches all containers (s)",
             OURS,
             await life(again, lambda again=again: done(again, count, services + 1)),
         )

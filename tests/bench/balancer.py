@@ -52,16 +52,16 @@ table ip one {{
 """
 WAYS = {
     "direct, no rules": ("", False, BACKENDS[0]),
-    "direct, connections tracked": (TRACKED, False, BACKENDS[0]),
-    "direct, the Engine's rules": (ENGINE, False, BACKENDS[0]),
-    "direct, the Engine's rules and ours": (ENGINE, True, BACKENDS[0]),
-    "floor: one rule that translates": (FLOOR, False, VIP),
-    "floor, and the Engine's rules": (ENGINE + FLOOR, False, VIP),
-    "virtual address, our rules": ("", True, VIP),
-    "virtual address, the Engine's rules and ours": (ENGINE, True, VIP),
+    "direct, connection tracking": (TRACKED, False, BACKENDS[0]),
+    "direct, Engine rules": (ENGINE, False, BACKENDS[0]),
+    "direct, Engine and swarmpy rules": (ENGINE, True, BACKENDS[0]),
+    "baseline: one DNAT rule": (FLOOR, False, VIP),
+    "baseline with Engine rules": (ENGINE + FLOOR, False, VIP),
+    "VIP, swarmpy rules": ("", True, VIP),
+    "VIP, Engine and swarmpy rules": (ENGINE, True, VIP),
 }
 """Rules of others, whether ours are there, and where to."""
-TOOK = "took (ms)"
+TOOK = "time (ms)"
 
 
 def table_of(services: int, backends: int, changed: int = -1) -> SandboxTable:
@@ -90,21 +90,24 @@ def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
         table_of(options.services, options.backends, 7),
     )
     for _ in range(options.rounds):
-        for way, run in ((OURS, library.run), ("nft, a process each time", spawned)):
+        for way, run in ((OURS, library.run), ("nft subprocess", spawned)):
             balancer = NftBalancer(run)
             steps = (
-                ("tiny transaction", lambda run=run: run("add table inet bench\ndelete table inet bench\n")),
-                ("all from nothing", lambda one=balancer: one._apply(space, first, None)),
-                ("one change", lambda one=balancer: one._apply(space, second, first)),
-                ("one backend goes", lambda one=balancer: one._apply(space, first, second)),
-                ("nothing changed", lambda one=balancer: one._apply(space, first, first)),
-                ("all, nothing known", lambda one=balancer: one._apply(space, second, None)),
-                ("all removed", balancer._clear),
+                (
+                    "minimal transaction",
+                    lambda run=run: run("add table inet bench\ndelete table inet bench\n"),
+                ),
+                ("initial programming", lambda one=balancer: one._apply(space, first, None)),
+                ("one backend added", lambda one=balancer: one._apply(space, second, first)),
+                ("one backend removed", lambda one=balancer: one._apply(space, first, second)),
+                ("no change", lambda one=balancer: one._apply(space, first, first)),
+                ("full rewrite, no cached state", lambda one=balancer: one._apply(space, second, None)),
+                ("all rules removed", balancer._clear),
             )
             for name, work in steps:
                 notes.add(f"{name}: {TOOK}", way, inside(space, timed, work))
         looked = inside(space, timed, lambda: conntrack.cut(lambda flow: False))
-        notes.add(f"open connections looked through: {TOOK}", OURS, looked)
+        notes.add(f"conntrack table scan: {TOOK}", OURS, looked)
 
 
 def listening(space: str) -> socket.socket:
@@ -161,7 +164,7 @@ def opening(spaces: dict[str, str], homes: list[str], options: argparse.Namespac
     for server in servers:
         server.close()
     base = statistics.median(found["direct, no rules"])
-    lines = ["| opening a connection | µs | |", "|---|---|---|"]
+    lines = ["| Connection setup | µs | Ratio |", "|---|---|---|"]
     for name, values in found.items():
         median = statistics.median(values)
         lines.append(f"| {name} | {median:.1f} | {median / base:.2f} |")
@@ -197,7 +200,7 @@ def main() -> None:
             opened = opening(clients(lab, options), homes, options)
         finally:
             lab.close()
-        title = f"How long it takes to program {options.services:,} services of {options.backends} tasks in a container"
+        title = f"Time to program {options.services:,} services of {options.backends} tasks in a container"
         report.chart("programming", title, notes.figures, TOOK)
         report.add(*table(notes.figures))
         report.add(*opened)

@@ -48,14 +48,14 @@ from tests.own_lab import own_lab
 from tests.report import Report, flag
 
 LIMIT = "Engines alone"
-HEALED = "others have taken over (s)"
-LOST = "worker's machine killed"
+HEALED = "recovery time (s)"
+LOST = "worker machine killed"
 SILENCE = 4.5
 """Seconds that a node may be silent with swarmpy, by default."""
 ON_SILENCE = (
-    "Before the tasks of a lost worker run elsewhere, Docker Swarm by default allows it 15 s of silence and "
-    f"swarmpy {SILENCE:g} s, which is most of the difference; where both allow the same, Docker Swarm still "
-    "waits out the restart delay (5 s), which swarmpy keeps for tasks that failed by themselves."
+    "By default, a worker is marked down after 15 s without a heartbeat in Docker Swarm and after "
+    f"{SILENCE:g} s in swarmpy, which explains most of the difference. With equal timeouts, Docker Swarm still "
+    "waits for the restart delay (5 s), which swarmpy applies only to tasks that failed on their own."
 )
 WRITE = 0.5
 """Seconds that a write may take after the leader's death: one that waits for the dead is followed by another."""
@@ -97,9 +97,9 @@ def _share(lab: Lab, spent: float, since: float) -> float:
 def _starts(notes: Notes, who: str, started: list[float], share: float) -> None:
     count = len(started)
     notes.add(f"create {count}: first container (s)", who, started[0])
-    notes.add(f"create {count}: middle container (s)", who, statistics.median(started))
+    notes.add(f"create {count}: median container (s)", who, statistics.median(started))
     notes.add(f"create {count}: last container (s)", who, started[-1])
-    notes.add(f"create {count}: Engines and daemons (% of the machine)", who, share)
+    notes.add(f"create {count}: CPU of Engines and daemons (% of all cores)", who, share)
 
 
 def plain_starts(lab: Lab, notes: Notes, count: int) -> None:
@@ -123,7 +123,7 @@ def plain_scale(lab: Lab, notes: Notes) -> None:
 
 
 def _shrunk(notes: Notes, who: str, watched: Watched, service: str, began: float) -> None:
-    for what, event in (("dead", "die"), ("removed", "destroy")):
+    for what, event in (("stopped", "die"), ("removed", "destroy")):
         notes.add(f"scale 100 to 10: all {what} (s)", who, _await(watched, event, service, 90)[-1] - began)
 
 
@@ -267,7 +267,7 @@ def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
 def equal_silence(one: Contender, notes: Notes) -> None:
     """The same, where both contenders wait equally long for a silent node."""
     with one.losing_after(SILENCE):
-        node_loss(one, notes, f"{LOST}, {SILENCE:g} s of silence allowed")
+        node_loss(one, notes, f"{LOST}, {SILENCE:g} s heartbeat timeout")
 
 
 def idle(one: Contender, notes: Notes) -> None:
@@ -291,9 +291,7 @@ def _rest(lab: Lab, notes: Notes, who: str, seconds: float = 30.0) -> None:
     time.sleep(seconds)  # the measured stretch of time itself
     for node in lab.members:
         spent, memory = _cost(lab, node)
-        notes.add(
-            f"idle {node.role}: processor (% of a core)", who, 100 * (spent - before[node.name][0]) / seconds
-        )
+        notes.add(f"idle {node.role}: CPU (% of a core)", who, 100 * (spent - before[node.name][0]) / seconds)
         notes.add(f"idle {node.role}: memory (MiB)", who, memory)
 
 
@@ -317,11 +315,11 @@ def _cost(lab: Lab, node: Node) -> tuple[float, float]:
 
 
 CHARTS = (
-    ("starts", "How long a service takes until its containers run",
-     ("first container (s)", "middle container (s)", "last container (s)")),
-    ("healing", "How soon others take over from what was killed", (HEALED,)),
-    ("idle", "What a node costs that does nothing, with 20 sleeping containers",
-     ("processor (% of a core)", "memory (MiB)")),
+    ("starts", "Time until a service's containers are running",
+     ("first container (s)", "median container (s)", "last container (s)")),
+    ("healing", "Recovery time after a leader or worker is killed", (HEALED,)),
+    ("idle", "Cost of an idle node with 20 sleeping containers",
+     ("CPU (% of a core)", "memory (MiB)")),
 )  # fmt: skip
 CORE: dict[str, Callable[[Contender, Notes], None]] = {
     "create-100": lambda one, notes: create(one, notes, 100),
@@ -329,8 +327,8 @@ CORE: dict[str, Callable[[Contender, Notes], None]] = {
     "scale": scale,
     "rolling": rolling,
     "idle": idle,
-    "failover": lambda one, notes: failover(one, notes, "leader's process killed", one.program),
-    "leader-loss": lambda one, notes: failover(one, notes, "leader's machine killed", "node"),
+    "failover": lambda one, notes: failover(one, notes, "leader process killed", one.program),
+    "leader-loss": lambda one, notes: failover(one, notes, "leader machine killed", "node"),
     "node-loss": node_loss,
     "equal-silence": equal_silence,
 }

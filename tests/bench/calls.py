@@ -36,8 +36,8 @@ from tests.bench.profiled import DUMPED, PROFILE
 from tests.own_lab import own_lab
 from tests.report import Report, flag
 
-HALF, MOST = "half within (ms)", "99 of 100 within (ms)"
-SPENT = "processor, leader (ms)", "processor, other managers (ms)"
+HALF, MOST = "p50 (ms)", "p99 (ms)"
+SPENT = "CPU, leader (ms)", "CPU, followers (ms)"
 LOOK = 0.01
 """Seconds between two looks whether a node is ready; `until` makes them longer where an answer takes long."""
 SHOWN = 45
@@ -83,7 +83,7 @@ class Bench:
     def floor(self) -> None:
         """Our server alone: an address that it does not know."""
         path = self.one.socket(self.leader)
-        self.measure("unknown page", lambda _: unixhttp.request(path, "GET", "/swarm/nothing"))
+        self.measure("unknown route", lambda _: unixhttp.request(path, "GET", "/swarm/nothing"))
 
     def disk(self) -> None:
         """What a write has to wait for at least."""
@@ -95,7 +95,7 @@ class Bench:
             os.fdatasync(file)
 
         try:
-            self.measure("4 KiB and fdatasync", write)
+            self.measure("4 KiB write + fdatasync", write)
         finally:
             os.close(file)
             path.unlink()
@@ -103,7 +103,7 @@ class Bench:
     def reads(self) -> None:
         """Of the leader, and of another manager."""
         self.one.create("asked", 0)
-        for where, node in (("leader", self.leader), ("another", self.follower)):
+        for where, node in (("leader", self.leader), ("follower", self.follower)):
             self.measure(
                 f"service inspect, {where}", lambda _, n=node: self.one.ask(n, "GET", "/services/asked")
             )
@@ -113,7 +113,7 @@ class Bench:
     def writes(self) -> None:
         """Services without tasks: made, and removed again."""
         made: list[str] = []
-        for where, node in (("leader", self.leader), ("another", self.follower)):
+        for where, node in (("leader", self.leader), ("follower", self.follower)):
             self.measure(
                 f"create, 0 replicas, {where}",
                 lambda number, n=node, w=where: made.append(
@@ -144,8 +144,8 @@ class Bench:
                     raise TimeoutError(f"the {role} is not ready")
                 time.sleep(LOOK)
             ready = time.perf_counter() - began
-        self.notes.add(f"join, {role}: its call is answered (ms)", self.one.name, 1000 * answered)
-        self.notes.add(f"join, {role}: it is ready (ms)", self.one.name, 1000 * ready)
+        self.notes.add(f"join, {role}: call returns (ms)", self.one.name, 1000 * answered)
+        self.notes.add(f"join, {role}: node ready (ms)", self.one.name, 1000 * ready)
         if role == "manager":
             self._demote(next(each for each in self._nodes() if each["ID"] not in known))
         until(
@@ -192,7 +192,7 @@ class Bench:
                 taken.append(1000 * (time.perf_counter() - began))
             self.taken.setdefault(what, []).extend(taken)
             for who, seconds in self._spent().items():
-                key = f"{what}: processor, {who} (ms)"
+                key = f"{what}: CPU, {who} (ms)"
                 self.spent[key] = self.spent.get(key, 0.0) + seconds - before[who]
 
     def sum_up(self) -> None:
@@ -206,11 +206,9 @@ class Bench:
 
     def _spent(self) -> dict[str, float]:
         """Seconds of processor that the daemons took so far."""
-        sums = dict.fromkeys(("leader", "other managers", "workers"), 0.0)
+        sums = dict.fromkeys(("leader", "followers", "workers"), 0.0)
         for node in self.one.lab.members:
-            who = (
-                "leader" if node == self.leader else "workers" if node.role == "worker" else "other managers"
-            )
+            who = "leader" if node == self.leader else "workers" if node.role == "worker" else "followers"
             sums[who] += processor(self.one.lab, node, self.one.program)
         return sums
 
@@ -269,8 +267,8 @@ def by_call(figures: Figures) -> list[str]:
     """Lines of Markdown: a row for each call, milliseconds; then whatever else was measured."""
     everyone = [one.name for one in (DockerSwarm, Swarmpy) if any(one.name in by for by in figures.values())]
     calls = [name.removesuffix(f": {HALF}") for name in figures if name.endswith(HALF)]
-    kinds = ("half within", "99 of 100 within", "processor: leader + other managers")
-    lines = [f"| ms | {' | '.join(f'{kind}: {who}' for kind in kinds for who in everyone)} |"]
+    kinds = ("p50", "p99", "CPU (leader + followers)")
+    lines = [f"| Call (times in ms) | {' | '.join(f'{kind}: {who}' for kind in kinds for who in everyone)} |"]
     lines.append("|---" * (1 + len(kinds) * len(everyone)) + "|")
     for call in calls:
         halves, most, leader, others = (figures[f"{call}: {of_it}"] for of_it in (HALF, MOST, *SPENT))
@@ -303,7 +301,7 @@ def main() -> None:
         if failed:
             print(*by_call(notes.figures), *(f"FAILED: {one}" for one in failed), sep="\n", flush=True)
             sys.exit(1)  # past the report: the page stays as it was
-        report.chart("calls", "How long a call takes", notes.figures, HALF, MOST)
+        report.chart("calls", "API latency", notes.figures, HALF, MOST)
         report.add(*by_call(notes.figures))
 
 

@@ -36,7 +36,7 @@ def whole_process(cluster: Cluster, *words: str) -> float:
 def commands(cluster: Cluster, notes: Notes) -> None:
     """`node ls` as users call it; creating with a cached image; scaling."""
     for _ in range(5):
-        notes.add("node ls, whole process (s)", OURS, whole_process(cluster, "node", "ls"))
+        notes.add("node ls, including CLI startup (s)", OURS, whole_process(cluster, "node", "ls"))
     began = time.monotonic()
     cluster.create("five", "--replicas", "5")
     cluster.await_running("five", 5)
@@ -70,7 +70,7 @@ def worker_lost(cluster: Cluster, notes: Notes) -> None:
         return len(running) == 5 and "w2" not in {task["Node"] for task in running}
 
     until(moved, 45, "all replicas run elsewhere")
-    notes.add("worker killed to replicas elsewhere (s)", OURS, time.monotonic() - began)
+    notes.add("worker killed to tasks rescheduled (s)", OURS, time.monotonic() - began)
 
 
 def mesh(cluster: Cluster, notes: Notes) -> None:
@@ -85,9 +85,9 @@ def mesh(cluster: Cluster, notes: Notes) -> None:
     shown = cluster.docker("inspect", "--format", "{{json .Status.Timestamp}}", task["ID"]).stdout
     since = datetime.fromisoformat(json.loads(shown)[:26].rstrip("Z")).replace(tzinfo=UTC).timestamp()
     first = min(at for at, why in requests if not why)
-    notes.add("healthy to first request answered through another node (s)", OURS, first - since)
+    notes.add("task healthy to first response through another node (s)", OURS, first - since)
     failed = [(round(at - first, 3), why) for at, why in requests if why and at > first]
-    notes.add("requests that failed after that one", OURS, len(failed))
+    notes.add("failed requests after that first response", OURS, len(failed))
     print("   ", failed[:10], flush=True)
 
 
@@ -96,7 +96,7 @@ def last_failure(cluster: Cluster, notes: Notes) -> None:
     requests, began, _ = node_loss.killed(cluster.lab.name, 200, 12, "w2", "m1")
     failed = [at - began for at, why in requests if why]
     notes.add("machine killed to last failed request (s)", OURS, max(failed, default=0.0))
-    notes.add("requests failed meanwhile, of 200 a second", OURS, len(failed))
+    notes.add("failed requests in that time, at 200 requests/s", OURS, len(failed))
 
 
 PARTS: dict[str, Callable[[Cluster, Notes], None]] = {

@@ -173,21 +173,21 @@ def main() -> None:
     flag(parser)
     options = parser.parse_args()
     servers: dict[str, Callable[[int], None]] = {
-        "swarmpy, a question that was asked before": remembered,
-        "swarmpy, one that was not": unremembered,
-        "a few lines on dnspython": plain,
+        "swarmpy, cached": remembered,
+        "swarmpy, uncached": unremembered,
+        "minimal dnspython server": plain,
     }
     notes = Notes()
     with Report("tests.bench.dns", write=options.write) as report, tempfile.TemporaryDirectory() as folder:
         if shutil.which("dnsmasq"):
-            servers["dnsmasq, written in C"] = functools.partial(dnsmasq, folder)
+            servers["dnsmasq (C)"] = functools.partial(dnsmasq, folder)
         for _ in range(options.rounds):
             for name, server in servers.items():
                 rate, core = measure(server, options.names, options.seconds, options.clients)
-                notes.add(name, "answers a second", rate)
-                notes.add(name, "for a second of the server's processor", core)
+                notes.add(name, "queries/s", rate)
+                notes.add(name, "queries per server CPU second", core)
         report.add(*table(notes.figures))
-        report.add(f"Asked by {'dnsperf' if shutil.which('dnsperf') else 'a loop in Python'}.")
+        report.add(f"Load generator: {'dnsperf' if shutil.which('dnsperf') else 'a loop in Python'}.")
 
 
 if __name__ == "__main__":

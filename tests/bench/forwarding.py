@@ -131,7 +131,7 @@ def main() -> None:
              for number in range(2, options.peers + 2)]  # fmt: skip
     ways = {OURS: raw, "bridge -batch": batch}
     if not options.without_objects:
-        ways["pyroute2's objects"] = objects
+        ways["pyroute2"] = objects
     notes = Notes()
     with Report("tests.bench.forwarding", write=options.write) as report, place() as overlay:
         asyncio.run(overlay.ensure(LINK))
@@ -140,8 +140,8 @@ def main() -> None:
                 for what, value in zip(("added", "listed", "removed"), way(overlay, peers), strict=True):
                     notes.add(f"{options.peers:,} peers {what} (ms)", name, value)
         made, gone = asyncio.run(plugging(overlay))
-        notes.add("a container plugged in (ms)", OURS, made)
-        notes.add("a container unplugged (ms)", OURS, gone)
+        notes.add("container attached (ms)", OURS, made)
+        notes.add("container detached (ms)", OURS, gone)
         report.add(*table(notes.figures))
 
 

@@ -138,9 +138,9 @@ async def measured(machine: Machine, homes: list[str], options: argparse.Namespa
     peers.start()
     try:
         found = {
-            "nothing": await cost(options.seconds),
-            "questions": await cost(options.seconds, questions(machine.home, 0, tables).run()),
-            "looks": await cost(options.seconds, agent.run()),
+            "process alone": await cost(options.seconds),
+            "peer probes": await cost(options.seconds, questions(machine.home, 0, tables).run()),
+            "network reconciler": await cost(options.seconds, agent.run()),
         }
         if len(agent._done_with) != options.endpoints or agent.problems:
             raise SystemExit(f"the network did not come to be as it should: {agent.problems}")

@@ -68,7 +68,11 @@ class ManagerChild(Child):
         for node in nodes:
             self._beside.append(asyncio.create_task(self._agent(node, report)))
             await asyncio.sleep(0)  # one after the other: all in one turn would cost the leader its term
-        return {"sessions begun (s)": await self._when(began, lambda: len(self.greeted) == len(nodes))}
+        return {
+            "all agent sessions established (s)": await self._when(
+                began, lambda: len(self.greeted) == len(nodes)
+            )
+        }
 
     async def do_create(self, replicas: int) -> dict[str, float]:
         """One service, until the last of its tasks was sent to its node."""
@@ -77,19 +81,21 @@ class ManagerChild(Child):
         await self.manager.control.submit(
             CreateService(id="service", spec=service(1, replicas, plain=True).spec)
         )
-        found = {"accepted (s)": time.monotonic() - began}
-        found["all placed and committed (s)"] = await self._when(
+        found = {"service create accepted (s)": time.monotonic() - began}
+        found["all tasks placed and committed (s)"] = await self._when(
             began, lambda: len(world().tasks) == replicas and not world().unplaced()
         )
-        found["all sent to their nodes (s)"] = await self._when(began, lambda: len(self.told) == replicas)
+        found["all tasks sent to their nodes (s)"] = await self._when(
+            began, lambda: len(self.told) == replicas
+        )
         longest = self.stalls.take()
-        return found | {"longest stall of the leader (ms)": 1000 * longest["stall"],
-                        "of which it had a processor (ms)": 1000 * longest["busy"]}  # fmt: skip
+        return found | {"longest event loop stall on the leader (ms)": 1000 * longest["stall"],
+                        "of which on CPU (ms)": 1000 * longest["busy"]}  # fmt: skip
 
     async def do_running(self) -> dict[str, float]:
         """All agents said that theirs run, and that is committed."""
         began, tasks = time.monotonic(), self.store.world.tasks
-        return {"all reported as running, after that (s)": await self._when(began, lambda: all(
+        return {"from then until all tasks are reported running (s)": await self._when(began, lambda: all(
             task.status.state == TaskState.RUNNING for task in self.store.world.tasks.rows.values()
         ) and bool(tasks))}  # fmt: skip
 

@@ -158,10 +158,10 @@ class Leader:
 
 
 STORY = (
-    ("created", Leader.created), ("one report", Leader.one_report), ("one task failed", Leader.one_failure),
+    ("created", Leader.created), ("one status update", Leader.one_report), ("one task failed", Leader.one_failure),
     ("one node down", Leader.node_down), ("a label changed", Leader.relabelled),
-    ("a new leader's first plan", Leader.new_leader), ("half as many that fit nowhere", Leader.grown_beyond),
-    ("one report, while they wait", Leader.one_report), ("one node down, while they wait", Leader.node_down),
+    ("first plan of a new leader", Leader.new_leader), ("unschedulable tasks added", Leader.grown_beyond),
+    ("one status update, while those are pending", Leader.one_report), ("one node down, while those are pending", Leader.node_down),
     ("scaled to half", Leader.halved), ("scaled up again", Leader.regrown),
     ("rolling update, first 10 rounds", Leader.updated), ("removed", Leader.removed),
 )  # fmt: skip
@@ -177,7 +177,11 @@ def main() -> None:
     options = parser.parse_args()
     with Report("tests.bench.large_service", write=options.write) as report:
         columns = [measure(options.nodes, size) for size in options.sizes]
-        lines = ["| longest turn in ms (turns) | " + " | ".join(f"{size:,}" for size in options.sizes) + " |"]
+        lines = [
+            "| Longest iteration in ms (iterations) | "
+            + " | ".join(f"{size:,}" for size in options.sizes)
+            + " |"
+        ]
         lines.append("|---" * (len(options.sizes) + 1) + "|")
         for row, (name, _) in enumerate(STORY):
             cells = (f"{number(column[row][0])} ({column[row][1]})" for column in columns)

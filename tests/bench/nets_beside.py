@@ -83,16 +83,20 @@ def mesh(one: Contender, notes: Notes) -> None:
             f"http://{far.address}:{PORT}/",
             str(5 * patience()),
         )
-        notes.add("published: created to the first answer (s)", one.name, time.monotonic() - began)
+        notes.add(
+            "published service of 3 tasks: create to first response from another node (s)",
+            one.name,
+            time.monotonic() - began,
+        )
         until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks run")
         told = _load(one, CLIENT, [], f"{far.address}:{PORT}")
-        notes.add("mesh: new connections a second", one.name, told["sent"] / told["seconds"])
-        notes.add("mesh: requests failed", one.name, told["failed"])
+        notes.add("routing mesh: new connections/s", one.name, told["sent"] / told["seconds"])
+        notes.add("routing mesh: failed requests", one.name, told["failed"])
         inside = _namespace(one, far, "web")
         told = _load(one, far.name, inside, f"{_vip(one, 'web')}:80")
-        notes.add("virtual address: new connections a second", one.name, told["sent"] / told["seconds"])
-        notes.add("virtual address: requests failed", one.name, told["failed"])
-        notes.add("rolling update under load: requests failed (%)", one.name, _update_under_load(one, far))
+        notes.add("VIP: new connections/s", one.name, told["sent"] / told["seconds"])
+        notes.add("VIP: failed requests", one.name, told["failed"])
+        notes.add("rolling update under load: failed requests (%)", one.name, _update_under_load(one, far))
         one.remove("web")
 
 
@@ -126,7 +130,7 @@ def many(one: Contender, notes: Notes) -> None:
             for number in range(SERVICES):
                 one.create(f"many-{number}", 2, **_spec("", 2, 1, published=False))
             watched.wait(lambda: len(watched.seen) >= 2 * SERVICES)
-            notes.add(f"{SERVICES} services of 2 tasks on a network, last container (s)", one.name,
+            notes.add(f"{SERVICES} services of 2 tasks on one network, last container (s)", one.name,
                       watched.seen[2 * SERVICES - 1][0] - began)  # fmt: skip
         for number in range(SERVICES):
             one.ask(one.first, "DELETE", f"/services/many-{number}")

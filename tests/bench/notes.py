@@ -31,7 +31,7 @@ def table(figures: Figures, beside: str = "") -> list[str]:
     columns = (
         [beside, OURS, *(who for who in everyone if who not in (beside, OURS))] if beside else [*everyone]
     )
-    heads = [*columns[:2], "ours / theirs", *columns[2:]] if beside else columns
+    heads = [*columns[:2], f"{OURS} / {beside}", *columns[2:]] if beside else columns
     lines = [f"| | {' | '.join(heads)} |", "|---" * (1 + len(heads)) + "|"]
     for what, by in figures.items():
         cells = [spread(by.get(who, ())) for who in columns]

@@ -141,8 +141,8 @@ def opened(address: str, port: int, options: argparse.Namespace) -> float:
 
 
 MEASURES: dict[str, Callable[[str, int, argparse.Namespace], float]] = {
-    "one stream (GB/s)": stream,
-    "kept connection (µs)": kept,
+    "single stream (GB/s)": stream,
+    "keep-alive request (µs)": kept,
     "new connection (µs)": opened,
 }
 
@@ -183,10 +183,10 @@ async def build(lab: Lab, folder: Path, services: int) -> dict[str, Way]:
     return {
         "veth between the nodes": Way(first.space, second.address, PORT, "veth between the nodes"),
         direct: Way(plain, BACKEND, PORT, direct),
-        "direct over VXLAN, past our rules": Way(client, BACKEND, PORT, direct),
-        "virtual address over VXLAN": Way(client, VIP, PORT, direct),
-        "mesh, by the backend's node": Way(lab.outside, second.address, PUBLISHED, direct),
-        "mesh, by the other node, over VXLAN": Way(lab.outside, first.address, PUBLISHED, direct),
+        "direct over VXLAN, swarmpy rules": Way(client, BACKEND, PORT, direct),
+        "VIP over VXLAN": Way(client, VIP, PORT, direct),
+        "mesh via the backend's node": Way(lab.outside, second.address, PUBLISHED, direct),
+        "mesh via the other node and VXLAN": Way(lab.outside, first.address, PUBLISHED, direct),
     }
 
 
@@ -245,7 +245,7 @@ def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
 
 def table(ways: dict[str, Way], figures: Figures) -> list[str]:
     """Medians, and those of the ratio to the way named, formed within each round."""
-    lines = ["| | " + " | | ".join(MEASURES) + " | |", "|---" * (1 + 2 * len(MEASURES)) + "|"]
+    lines = ["| | " + " | ratio | ".join(MEASURES) + " | ratio |", "|---" * (1 + 2 * len(MEASURES)) + "|"]
     for name, way in ways.items():
         cells = [name]
         for what in MEASURES:
@@ -284,7 +284,7 @@ def main() -> None:
         finally:
             asyncio.run(unbuild(lab))
             lab.close()
-        title = "What passes by a virtual address and by the routing mesh, beside the same without them"
+        title = "Throughput and latency through a VIP and the routing mesh, compared with direct traffic"
         report.chart("passing", title, figures, *MEASURES)
         report.add(*table(ways, figures))
 

@@ -25,7 +25,7 @@ from tests.bench.puts import Load, drive
 from tests.bench.raft_members import Ours
 from tests.report import Report, flag
 
-RATE, HALF, MOST = "writes a second", "half within (ms)", "99 of 100 within (ms)"
+RATE, HALF, MOST = "writes/s", "p50 (ms)", "p99 (ms)"
 CELLS = [(size, outstanding) for size in (256, 4096) for outstanding in (1, 64, 512)]
 
 
@@ -49,7 +49,7 @@ def measure(notes: Notes, folder: Path, rounds: int, seconds: float) -> None:
             p50, p99 = disk_of(folder)
             print(f"round {number + 1}; the disk alone: {p50 * 1000:.2f} ms, p99 {p99 * 1000:.2f} ms")
             for size, outstanding in CELLS:
-                what = f"{'256 B' if size == 256 else '4 KB'}, {outstanding} outstanding"
+                what = f"{'256 B' if size == 256 else '4 KB'}, {outstanding} in flight"
                 for contender in (ours, theirs) if number % 2 else (theirs, ours):
                     load: Load = asyncio.run(
                         drive(contender.client, contender.leader(), size, outstanding, seconds)
@@ -57,7 +57,7 @@ def measure(notes: Notes, folder: Path, rounds: int, seconds: float) -> None:
                     notes.add(f"{what}: {RATE}", contender.name, load.rate)
                     notes.add(f"{what}: {HALF}", contender.name, load.p50 * 1000)
                     notes.add(f"{what}: {MOST}", contender.name, load.p99 * 1000)
-                    notes.add(f"{what}: the client's processor (µs a write)", contender.name, load.client)
+                    notes.add(f"{what}: client CPU (µs/write)", contender.name, load.client)
 
 
 def main() -> None:
@@ -79,7 +79,7 @@ def main() -> None:
             shutil.rmtree(folder)
         report.chart(
             "log",
-            "How many writes a log of three members takes, and how soon",
+            "Raft write throughput and latency with three members",
             notes.figures,
             RATE,
             HALF,

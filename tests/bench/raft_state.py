@@ -59,8 +59,8 @@ def snapshot(ours: Ours, leader: str) -> list[Row]:
     ours.ask(leader, "begin_writing")
     found = ours.ask(leader, "snapshot")
     took = ours.ask(leader, "end_writing")
-    what = "a snapshot is taken and stored"
-    return [(what, found["seconds"]), *stalls(what, found), (f"{what}: longest write", max(took))]
+    what = "snapshot taken and stored"
+    return [(what, found["seconds"]), *stalls(what, found), (f"{what}: max write latency", max(took))]
 
 
 def begins(ours: Ours, what: str, leader: str, name: str) -> list[Row]:
@@ -72,12 +72,12 @@ def begins(ours: Ours, what: str, leader: str, name: str) -> list[Row]:
     found = ours.ask(name, "caught_up", index=index)
     took = ours.ask(leader, "end_writing")
     print(f"  {name} has {found['tasks']:,.0f} tasks, its snapshot is that of entry {found['snapshot']}")
-    return [(what, found["seconds"]), *stalls(what, found), (f"{what}: longest write", max(took)),
+    return [(what, found["seconds"]), *stalls(what, found), (f"{what}: max write latency", max(took)),
             *stalls(f"{what}: leader", ours.ask(leader, "stall"))]  # fmt: skip
 
 
 def stalls(what: str, found: dict[str, float]) -> list[Row]:
-    return [(f"{what}: stall", found["stall"]), (f"{what}: stall, its own", found["busy"])]
+    return [(f"{what}: stall", found["stall"]), (f"{what}: stall on CPU", found["busy"])]
 
 
 def measure(folder: Path, nodes: int, tasks: int) -> list[Row]:
@@ -91,16 +91,16 @@ def measure(folder: Path, nodes: int, tasks: int) -> list[Row]:
         print(
             f"  {filled['tasks']:,} tasks in {filled['bytes'] / 1e6:.0f} MB of log, in {filled['seconds']:.1f} s"
         )
-        rows = stalls("it is filled", ours.ask(leader, "stall"))
-        rows += begins(ours, "a member that missed it all gets the log", leader, away)
+        rows = stalls("initial load", ours.ask(leader, "stall"))
+        rows += begins(ours, "empty follower catches up from the log", leader, away)
         ours.end(other)
-        rows += begins(ours, "a member restarts from its log", leader, other)
+        rows += begins(ours, "restart from the log", leader, other)
         ours.end(away)
         rows += snapshot(ours, leader)
         rows += snapshot(ours, leader)  # by now the log begins after what the absent member has
-        rows += begins(ours, "a member that is far behind gets the snapshot", leader, away)
+        rows += begins(ours, "lagging follower installs a snapshot", leader, away)
         ours.end(other)
-        rows += begins(ours, "a member restarts from a snapshot", leader, other)
+        rows += begins(ours, "restart from a snapshot", leader, other)
         return rows
 
 

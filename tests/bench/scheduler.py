@@ -38,8 +38,8 @@ from tests.report import Report, flag
 
 THEIRS = "SwarmKit"
 PROGRAM = Path(__file__).resolve().parents[2] / "build/swarmkit"
-RATE, WORK = "tasks placed a second", "tasks placed per second of processor time"
-ONE, LOST = "one more service of 3 tasks (ms)", "half of the nodes lost"
+RATE, WORK = "tasks placed/s", "tasks placed per CPU second"
+ONE, LOST = "adding a service of 3 tasks (ms)", "half of the nodes down"
 ALONE = 10_000
 """Services of one task at most: each is a decision of its own, which in a large cluster takes both sides long."""
 THEIR_NODES, THEIR_TASKS = 1000, 100_000
@@ -108,10 +108,10 @@ def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
         world, spent, _ = turn(planner.plan, world, START + world.version)
         notes.add(f"{size}: {ONE}", OURS, 1000 * (spent["plan"] + spent["encode"] + spent["apply"]))
     lose_half(notes, size, world, planner)
-    size = f"{nodes:,} nodes, {tasks:,} tasks that wait already"
+    size = f"{nodes:,} nodes, {tasks:,} pending tasks"
     fill(notes, size, nodes, tasks, options.group, plain=options.plain, pending=True)
     alone = min(tasks, ALONE)
-    fill(notes, f"{nodes:,} nodes, {alone:,} services of one task", nodes, alone, 1, plain=options.plain)
+    fill(notes, f"{nodes:,} nodes, {alone:,} single-task services", nodes, alone, 1, plain=options.plain)
 
 
 def fill(
@@ -144,7 +144,7 @@ def fill(
     print(f"  {turns} turns: " + ", ".join(f"{what} {value:.2f}" for what, value in spent.items()))
     notes.add(f"{size}: {RATE}", OURS, tasks / clock)
     notes.add(f"{size}: {WORK}", OURS, tasks / processor)
-    notes.add(f"{size}: longest turn (ms)", OURS, longest * 1000)
+    notes.add(f"{size}: longest iteration (ms)", OURS, longest * 1000)
     return world, planner
 
 
@@ -172,8 +172,8 @@ def lose_half(notes: Notes, size: str, world: Snapshot, planner: reconcile.Plann
     spent = time.process_time() - start
     wanted = [task for task in world.tasks.rows.values() if task.desired == TaskState.RUNNING]
     assert not any(task.node_id in there for task in wanted), "tasks are left on nodes that are down"
-    notes.add(f"{size}, {LOST}: tasks placed elsewhere a second", OURS, count / spent)
-    notes.add(f"{size}, {LOST}: longest portion (ms)", OURS, 1000 * portions.longest)
+    notes.add(f"{size}, {LOST}: tasks rescheduled per CPU second", OURS, count / spent)
+    notes.add(f"{size}, {LOST}: longest planning step (ms)", OURS, 1000 * portions.longest)
 
 
 class Portions:
@@ -209,22 +209,20 @@ def main() -> None:
     with Report("tests.bench.scheduler", write=options.write) as report:
         if not PROGRAM.exists():
             report.add(
-                "SwarmKit was not there, so ours was measured alone: `tools/setup.sh bench` builds it."
+                "SwarmKit is not built, so only swarmpy was measured. Run `tools/setup.sh bench` to build it."
             )
         for _ in range(options.rounds):
             for nodes in options.nodes:
                 measure(notes, nodes, options)
             if max(options.nodes) >= THEIR_NODES:
-                size = f"{THEIR_NODES:,} nodes, {THEIR_TASKS:,} services of one task that fits anywhere"
+                size = f"{THEIR_NODES:,} nodes, {THEIR_TASKS:,} unconstrained single-task services"
                 fill(notes, size, THEIR_NODES, THEIR_TASKS, 1, plain=True)
-                fill(
-                    notes, f"{size} and waits already", THEIR_NODES, THEIR_TASKS, 1, plain=True, pending=True
-                )
+                fill(notes, f"{size}, tasks pending", THEIR_NODES, THEIR_TASKS, 1, plain=True, pending=True)
         rates = {what: by for what, by in notes.figures.items() if what.endswith((RATE, WORK))}
         large = {what: by for what, by in notes.figures.items() if "each: " in what}
         report.chart(
             "scheduler",
-            "How fast a leader decides, by the size of its cluster",
+            "Scheduler performance by cluster size",
             large,
             RATE,
             ONE,

@@ -40,12 +40,12 @@ def measure(contender: Contender, services: int, notes: Notes) -> None:
         subprocess.run(
             [*cli, "deploy", "--detach", "-c", str(path), "bench"], check=True, capture_output=True
         )
-        notes.add(f"{what}: the command returns (s)", contender.name, time.monotonic() - began)
+        notes.add(f"{what}: command returns (s)", contender.name, time.monotonic() - began)
         if what != "unchanged file":
             while not running(mark):
                 assert time.monotonic() - began < 300, "the stack does not converge"
                 time.sleep(0.25)
-            notes.add(f"{what}: all tasks run (s)", contender.name, time.monotonic() - began)
+            notes.add(f"{what}: all tasks running (s)", contender.name, time.monotonic() - began)
     subprocess.run([*cli, "rm", "--detach=false", "bench"], check=True, capture_output=True)
     until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are gone")
     until(

@@ -47,10 +47,10 @@ def load_case(
                 print("   ", told["failures"], flush=True)
         notes.add(name, "requests sent", sent)
         notes.add(name, "requests failed", failed)
-        notes.add(name, "times it was done meanwhile", times)
+        notes.add(name, "repetitions", times)
         if keep:
-            notes.add(name, "connections found closed", reopened)
-        notes.add(name, "requests per second", sent / seconds)
+            notes.add(name, "reconnects", reopened)
+        notes.add(name, "requests/s", sent / seconds)
 
     return run
 

@@ -61,9 +61,12 @@ def main() -> int:
     with Report("tests.faults", write=asked.write, page=RELIABILITY) as found:
         outcomes = _run(asked, chance, chosen)
         kept = earlier + outcomes
-        title = "How long until a cluster goes on after a leader or a machine was killed"
+        title = "Recovery time after a leader or a machine is killed"
         found.chart(
-            "recoveries", title, report.recoveries(kept), *(f"{what} (s)" for what in report.RECOVERED)
+            "recoveries",
+            title,
+            report.recoveries(kept),
+            *(f"{report.label(what)} (s)" for what in report.RECOVERED),
         )
         found.add(report.table(kept))
     for line in named(outcomes):

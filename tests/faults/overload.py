@@ -183,17 +183,17 @@ def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report)
     finally:
         recorder.end()
     report.add(
-        "| | half | 99 of 100 | largest |",
+        "| | p50 | p99 | max |",
         "|---|---|---|---|",
-        spread("load average of the last minute", samples),
-        spread("a write is answered (s)", (ended - began for began, ended in recorder.acks)),
-        spread(f"a new service's {TASKS} tasks run (s)", (ran for ran, _ in figures)),
-        spread("nothing is left of a removed service (s)", (gone for _, gone in figures)),
+        spread("1-minute load average", samples),
+        spread("write latency (s)", (ended - began for began, ended in recorder.acks)),
+        spread(f"service create to {TASKS} tasks running (s)", (ran for ran, _ in figures)),
+        spread("service rm to all containers stopped (s)", (gone for _, gone in figures)),
     )
     report.add(
         f"Elections: {len(new)}. Writes acknowledged: {recorder.acked():,}; reads: {recorder.reads():,}; services "
-        f"created and removed: {len(figures)}. Lost, stale or late: {'; '.join(problems) or 'nothing'}.",
-        f"The {hogs} processes played {seeds.played:,} seeds from {first} on; broken: {', '.join(seeds.broken) or 'none'}.",
+        f"created and removed: {len(figures)}. Lost writes, stale reads or timeouts: {'; '.join(problems) or 'none'}.",
+        f"The {hogs} processes ran {seeds.played:,} seeds starting at {first}; failing seeds: {', '.join(seeds.broken) or 'none'}.",
     )
     for line in new:
         print(line)

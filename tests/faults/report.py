@@ -26,6 +26,19 @@ CONTRADICTIONS = ("was acknowledged", "was read", "which nobody wrote", "and is 
 """What problems say that registers and the book found (registers.py)."""
 RECOVERED = {FAILOVER: FAILOVERS, ELSEWHERE: LOSSES}
 """What is drawn, and of which cases."""
+LABELS = {
+    ELSEWHERE: "tasks rescheduled",
+    "mended to recovery": "disk repaired to recovery",
+    "room to recovery": "space freed to recovery",
+    "from starting them to the first write": "restart to first write",
+    "first write after the cables are mended": "partition healed to first write",
+}
+"""Display names for keys of `Outcome.figures`. The keys themselves are stored in results files."""
+
+
+def label(key: str) -> str:
+    """The name under which a timing appears in tables and charts."""
+    return LABELS.get(key, key)
 
 
 def load(path: Path) -> list[Outcome]:
@@ -61,8 +74,8 @@ def table(outcomes: Sequence[Outcome]) -> str:
     for one in sorted(outcomes, key=lambda one: (one.family, one.case)):
         by_case.setdefault(one.case, []).append(one)
     lines = [
-        "| Fault | Case | Times | Writes acknowledged | Reads | Next write (s) | Whole again (s) | Containers touched "
-        "| Requests: sent | failed | slowest (s) | Problems |",
+        "| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | Containers affected "
+        "| Requests sent | Requests failed | Slowest request (s) | Problems |",
         "|---|---|---|---|---|---|---|---|---|---|---|---|",
     ]
     for name, all_of_it in by_case.items():
@@ -93,9 +106,9 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
     slow = [one.patience for one in outcomes if one.patience != 1]
     longer = ""
     if slow:
-        longer = f" In {len(slow)} of them the machine was slow, and deadlines up to {max(slow):.1f} times as long."
+        longer = f" In {len(slow)} of them the machine was slow, and deadlines were up to {max(slow):.1f} times as long."
     return (
-        f"The {len(outcomes)} cases below were played from {days[0]} to {days[-1]}, at load averages of {loads[0]:.1f} to "
+        f"The {len(outcomes)} cases below ran from {days[0]} to {days[-1]}, at load averages of {loads[0]:.1f} to "
         f"{loads[-1]:.1f}, with commit {commits}.{longer}"
     )
 
@@ -105,7 +118,7 @@ def _judged(values: Iterable[int | None]) -> str:
     seen = list(values)
     known = [one for one in seen if one is not None]
     missing = len(seen) - len(known)
-    return (f"{sum(known):,}" if known else "–") + (f" ({missing} not judged)" if missing else "")
+    return (f"{sum(known):,}" if known else "–") + (f" ({missing} not checked)" if missing else "")
 
 
 def recoveries(outcomes: Sequence[Outcome]) -> Figures:
@@ -114,7 +127,8 @@ def recoveries(outcomes: Sequence[Outcome]) -> Figures:
     for one in outcomes:
         for what, cases in RECOVERED.items():
             if one.case in cases and what in one.figures:
-                found.setdefault(f"{one.case}: {what} (s)", {}).setdefault(OURS, []).append(one.figures[what])
+                row = f"{one.case}: {label(what)} (s)"
+                found.setdefault(row, {}).setdefault(OURS, []).append(one.figures[what])
     return found
 
 
@@ -135,16 +149,16 @@ def _totals(outcomes: Sequence[Outcome]) -> list[str]:
     said = [text for one in outcomes for text in one.problems]
     contradictions = sum(any(words in text for words in CONTRADICTIONS) for text in said)
     return [
-        f"- In all {len(outcomes)} cases in {sum(one.seconds for one in outcomes) / 60:.0f} minutes, "
-        f"{sum(bool(one.problems) for one in outcomes)} of them with a problem: {done}.",
+        f"- Total: {len(outcomes)} cases in {sum(one.seconds for one in outcomes) / 60:.0f} minutes, "
+        f"{sum(bool(one.problems) for one in outcomes)} with a problem. Faults injected: {done}.",
         f"- {sum(one.acked for one in outcomes):,} acknowledged writes and "
         f"{sum(one.reads for one in outcomes):,} reads: {contradictions} were lost, stale or never written.",
-        f"- {sum(one.restarts or 0 for one in kept)} containers touched by {killed} kills of daemons, and by "
-        f"{sum(not one.counts.get(DAEMONS) for one in kept)} other cases that must not touch any. Cases in which "
-        "that was not judged, since a daemon took longer to start than a node may be away, or since they broke off: "
+        f"- {sum(one.restarts or 0 for one in kept)} containers affected by {killed} daemon kills and by "
+        f"{sum(not one.counts.get(DAEMONS) for one in kept)} other cases that must not affect any. Cases "
+        "not checked, because a daemon's restart exceeded the heartbeat timeout or the case was aborted: "
         f"{len(keeping) - len(kept)}.",
         *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
-        *_combined(outcomes, ELSEWHERE, LOSSES, "Replicas elsewhere, {} kills of a machine"),
+        *_combined(outcomes, ELSEWHERE, LOSSES, "Tasks rescheduled, {} machine kills"),
     ]
 
 
@@ -157,11 +171,11 @@ def _histogram(outcomes: Sequence[Outcome]) -> list[str]:
     for value in values:
         counts[next(step for step in STEPS if value <= step)] += 1
     last = max(step for step, count in counts.items() if count)
-    lines = ["| Failover within | Kills of the leader | |", "|---|---|---|"]
+    lines = ["| Failover time up to | Leader kills | |", "|---|---|---|"]
     for step, count in counts.items():
         bar = "█" * math.ceil(WIDEST * count / max(counts.values()))
         if step <= last:
-            lines.append(f"| {'any time' if step == math.inf else f'{step:g} s'} | {count} | {bar} |")
+            lines.append(f"| {'no limit' if step == math.inf else f'{step:g} s'} | {count} | {bar} |")
     return [*lines, ""]
 
 
@@ -174,17 +188,17 @@ def _combined(outcomes: Sequence[Outcome], what: str, cases: Sequence[str], word
     values = _values(outcomes, what, cases)
     if not values:
         return []
-    most = f", 99 of 100 within {percentile(values, 0.99):.2f} s" if len(values) >= 100 else ""
+    most = f", p99 {percentile(values, 0.99):.2f} s" if len(values) >= 100 else ""
     return [
-        f"- {words.format(len(values))}: half within {statistics.median(values):.2f} s{most}, all within {max(values):.2f} s."
+        f"- {words.format(len(values))}: p50 {statistics.median(values):.2f} s{most}, max {max(values):.2f} s."
     ]
 
 
 def _others(groups: Iterable[Sequence[Outcome]]) -> list[str]:
     """Figures beside the usual two."""
     lines = [
-        f"- `{group[0].case}`, {what}: {_figures(group, what)} s"
+        f"- `{group[0].case}`, {label(what)}: {_figures(group, what)} s"
         for group in groups
         for what in sorted({name for one in group for name in one.figures} - {FAILOVER, "whole again"})
     ]
-    return ["Also measured (median / largest):", "", *lines] if lines else []
+    return ["Other timings (median / maximum):", "", *lines] if lines else []

@@ -18,11 +18,8 @@ def outcome(case: str, seconds: float, **more) -> Outcome:
 def test_two_samples_have_a_median_and_no_percentile() -> None:
     assert report.spread([1.0, 2.0]) == "1.50 / 2.00"
     kills = [outcome("daemon-leader", float(seconds)) for seconds in range(1, 101)]
-    assert (
-        "99 kills of the leader's daemon or machine: half within 50.00 s, all within 99.00 s."
-        in report.table(kills[:99])
-    )
-    assert ": half within 50.50 s, 99 of 100 within 99.00 s, all within 100.00 s." in report.table(kills)
+    assert "99 kills of the leader's daemon or machine: p50 50.00 s, max 99.00 s." in report.table(kills[:99])
+    assert ": p50 50.50 s, p99 99.00 s, max 100.00 s." in report.table(kills)
 
 
 def test_the_table_counts_kills_restarts_and_problems() -> None:
@@ -43,17 +40,17 @@ def test_the_table_counts_kills_restarts_and_problems() -> None:
     bad.problems.append("2 containers were restarted, removed or made")
     text = report.table([good, bad])
     assert "| f | `daemon-leader` | 2 | 1,000 | 0 | 1.00 / 1.50 | – | 2 | 10 | 1 | 0.25 | 1 |" in text
-    assert "2 cases in 2 minutes, 1 of them with a problem: daemons killed 2." in text
-    assert "2 containers touched by 2 kills of daemons" in text
+    assert "2 cases in 2 minutes, 1 with a problem. Faults injected: daemons killed 2." in text
+    assert "2 containers affected by 2 daemon kills" in text
 
 
 def test_what_was_not_judged_is_no_zero() -> None:
     broken = outcome("engine", 1.0, keeps=True, problems=["OSError: it broke off"])
     well = outcome("engine", 1.0, keeps=True, restarts=0, requests=50, failed=0)
-    assert "| – (1 not judged) | 0 | – (1 not judged) | 0.00 | 1 |" in report.table([broken])
+    assert "| – (1 not checked) | 0 | – (1 not checked) | 0.00 | 1 |" in report.table([broken])
     text = report.table([broken, well])
-    assert "| 0 (1 not judged) | 50 | 0 (1 not judged) | 0.00 | 1 |" in text
-    assert "or since they broke off: 1." in text
+    assert "| 0 (1 not checked) | 50 | 0 (1 not checked) | 0.00 | 1 |" in text
+    assert "or the case was aborted: 1." in text
 
 
 def test_the_table_says_of_which_runs_it_is() -> None:
@@ -62,8 +59,8 @@ def test_the_table_says_of_which_runs_it_is() -> None:
         outcome("engine", 1.0, date="2026-12-24", commit="def", load=30.0, patience=1.4),
     ]
     assert report.table(runs).splitlines()[0] == (
-        "The 2 cases below were played from 2026-12-22 to 2026-12-24, at load averages of 1.5 to 30.0, with commit abc, "
-        "def. In 1 of them the machine was slow, and deadlines up to 1.4 times as long."
+        "The 2 cases below ran from 2026-12-22 to 2026-12-24, at load averages of 1.5 to 30.0, with commit abc, "
+        "def. In 1 of them the machine was slow, and deadlines were up to 1.4 times as long."
     )
 
 

@@ -189,14 +189,14 @@ def _checked(identity: NodeIdentity) -> NodeIdentity:
 
 
 def outcome(whole: Content, found: Content) -> str:
-    """`noticed`, `as it was` (the damage hit what counts for nothing), or what was served that should not."""
+    """`detected`, `benign` (the damage hit what counts for nothing), or what was served that should not."""
     noticed = False
     for name, content in whole.items():
         if isinstance(found[name], Exception) or (found[name] in NOTHING and content not in NOTHING):
             noticed = True
         elif found[name] != content:
             return f"SERVED: {name} is {found[name]!r:.300}"
-    return "noticed" if noticed else "as it was"
+    return "detected" if noticed else "benign"
 
 
 def campaign(count: int, seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
@@ -226,14 +226,14 @@ def main(argv: list[str]) -> int:
         counted, wrong = campaign(args.count, args.seed)
         kinds = sorted({what for _, what in counted})
         report.add(
-            f"| damaged file | {' | '.join(kinds)} |",
+            f"| Corrupted file | {' | '.join(kinds)} |",
             f"|---{'|---' * len(kinds)}|",
             *(
                 f"| {path} | {' | '.join(f'{counted[path, what]:,}' for what in kinds)} |"
                 for path in sorted({path for path, _ in counted})
             ),
         )
-        report.add(f"Damages: {args.count:,}. Served: {len(wrong) or 'none'}.")
+        report.add(f"Trials: {args.count:,}. Undetected corruptions: {len(wrong) or 'none'}.")
     for line in wrong[:20]:
         print(line)
     return 1 if wrong else 0

@@ -11,11 +11,11 @@ def test_nothing_damaged_is_served() -> None:
     paths = {path for path, _ in counted}
     assert len(paths) == 7
     for path in paths:
-        assert counted[path, "noticed"] >= 30, path
+        assert counted[path, "detected"] >= 30, path
 
 
 def test_what_is_served_is_told() -> None:
     whole = Disk().whole
-    assert outcome(whole, whole) == "as it was"
-    assert outcome(whole, whole | {"record": ValueError()}) == "noticed"
+    assert outcome(whole, whole) == "benign"
+    assert outcome(whole, whole | {"record": ValueError()}) == "detected"
     assert outcome(whole, whole | {"record": None}).startswith("SERVED: record is None")

@@ -140,7 +140,7 @@ def main() -> int:
         campaign.run()
         tally = campaign.tally
         report.add(
-            "| seeds | on | virtual hours | faults | requests acknowledged | broken |",
+            "| Seeds | Date | Virtual hours | Faults | Requests acknowledged | Failing seeds |",
             "|---|---|---|---|---|---|",
             *before,
             f"| {first}..{campaign.reached} | {datetime.now(UTC):%Y-%m-%d} | {tally.virtual / 3600:.1f} | "

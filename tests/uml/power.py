@@ -107,8 +107,8 @@ def main() -> None:
         with Report("tests.uml.power", write=asked.write, page=RELIABILITY) as report:
             found = cuts(asked.cuts, asked.seed, unsynced=asked.unsynced)
             report.add(
-                f"{found['cuts']} cuts, in {found['seconds']:.0f} s; the log opened {found['opened']} times in between (the other "
-                f"cuts fell before that). Of {found['acked']:,} acknowledged entries none was lost."
+                f"{found['cuts']} power cuts in {found['seconds']:.0f} s. The log was reopened {found['opened']} times (the other "
+                f"cuts came before it was open). Of {found['acked']:,} acknowledged entries, none was lost."
             )
 
 
