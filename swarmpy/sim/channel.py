@@ -8,15 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgpack
 
 from swarmpy.ports import Body, Peer, RefusedError, WireError
-from swarmpy.sim.net import SimNet
-
-if TYPE_CHECKING:
-    from swarmpy.sim.wire import SimWire
+from swarmpy.sim.net import Endpoint, SimNet
 
 ACCEPT, REFUSE, DATA, CLOSE = 1, 2, 3, 5
 WINDOW = 256 * 1024
@@ -54,7 +51,7 @@ class ChannelRefusedError(WireError, RefusedError):
 class SimChannel:
     """See ports.Channel. `opened` is the dialling side's future, None on the serving side."""
 
-    def __init__(self, net: SimNet, wire: SimWire, peer: Peer, opened: asyncio.Future[Any] | None) -> None:
+    def __init__(self, net: SimNet, wire: Endpoint, peer: Peer, opened: asyncio.Future[Any] | None) -> None:
         self.peer = peer
         self.arriving = False  # here all of a body comes at once
         self.wire = wire

@@ -11,6 +11,9 @@ from collections.abc import Callable
 EPOCH = 1_700_000_000 * 1_000_000_000
 """The wall clock at virtual time zero, ns since 1970."""
 
+LONGER_THAN_ANY_RUN = 3600 * 10**9
+"""A duration, in nanoseconds, that never elapses in a simulation."""
+
 
 class SimClock:
     """Clocks of one node: the wall clock may be wrong and may jump, the monotonic one may only drift.

@@ -9,10 +9,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from typing import Any, NoReturn
 
 from swarmpy.adapters.raft import CorruptError, RaftLog, RaftSettings
@@ -23,22 +22,22 @@ from swarmpy.model import codec
 from swarmpy.model.errors import Refusal
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.node.node import Node
-from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.ports import Control, Image, InitRequest, JoinRequest, Log, LogRole, Machine, Peer
 from swarmpy.sim.bugs import Patch, patched
-from swarmpy.sim.consensus import Outcome
+from swarmpy.sim.checker import Broken, Checker, Transition
 from swarmpy.sim.containers import Container
 from swarmpy.sim.eventwatch import EventWatch
 from swarmpy.sim.history import check_indexed
 from swarmpy.sim.images import Images
-from swarmpy.sim.invariants import check_containers, check_owners, check_rest, check_step, waiting_for_room
+from swarmpy.sim.invariants import ContainerChecker, TaskChecker, waiting_for_room
 from swarmpy.sim.keeper import Keeper
 from swarmpy.sim.memberwatch import MemberWatch
 from swarmpy.sim.nemesis import REGISTRY, Nemesis, subset
-from swarmpy.sim.netinvariants import check_network_step, waiting
+from swarmpy.sim.netinvariants import AddressChecker, waiting
 from swarmpy.sim.netoracle import Oracle
-from swarmpy.sim.netrest import check_networks_rest
+from swarmpy.sim.netrest import NetworkConvergenceChecker
 from swarmpy.sim.netwatch import NetWatch
+from swarmpy.sim.outcome import Outcome
 from swarmpy.sim.raftwatch import RaftWatch
 from swarmpy.sim.slotwatch import SlotWatch
 from swarmpy.sim.stage import Box, Stage, Violation
@@ -82,21 +81,30 @@ class Cluster:
         self.states: dict[int, dict[str, Any]] = {0: {}}
         self.formed = False
         self.tokens: dict[str, str] = {}
-        stage.keeper = self.keeper = Keeper(self)
-        self.members = MemberWatch(self)
+        self.keeper = Keeper(self, self.watch, self.add_machine)
         self.slots = SlotWatch(stage)
         self.events = EventWatch(self)
-        for number in range(1, managers + 1):
-            stage.add(f"m{number}", f"192.168.0.{number}", self.program)
-        for number in range(1, workers + 1):
-            stage.add(f"w{number}", f"192.168.1.{number}", self.program, "worker")
-        self.nets = NetWatch(self)
+        self.nets = NetWatch(stage)
         self.oracle = Oracle(self.nets)
-        for box in stage.boxes.values():
-            self.furnish(box)
+        self.checkers: list[Checker] = [
+            MemberWatch(self, self.watch, self.keeper.held),
+            TaskChecker(),
+            self.slots,
+            self.events,
+            ContainerChecker(stage),
+            AddressChecker(),
+            self.nets,
+            self.oracle,
+            NetworkConvergenceChecker(stage),
+        ]
+        """Called in this order. Only the first violation is reported."""
+        for number in range(1, managers + 1):
+            self.add_machine(f"m{number}", f"192.168.0.{number}", "manager")
+        for number in range(1, workers + 1):
+            self.add_machine(f"w{number}", f"192.168.1.{number}", "worker")
         self.workload = Workload(self, clients, networks=networks)
         names = list(faults) if faults is not None else subset(chance, sorted(REGISTRY))
-        self.nemesis = Nemesis(stage, names, pace=(0.3, 2.5))
+        self.nemesis = Nemesis(stage, names, pace=(0.3, 2.5), keeper=self.keeper)
         stage.loop.watch = self.watch.look
         stage.net.tap = self.watch.tap
 
@@ -218,14 +226,10 @@ class Cluster:
             self.stage.violate("deposed-writes-nothing", f"entry {index} was decided on world "
                                f"{batch.based_on} but changes world {before.version}")  # fmt: skip
         self.newest = after
-        self.members.step(name, before, after)
-        steps = (
-            check_step(before, after), check_owners(before, batch.changes), self.slots.step(before, after),
-            check_network_step(before, after),
-        )  # fmt: skip
-        for rule, sentence in chain(*steps):
-            self.stage.violate(rule, sentence)
-        self.nets.step(before, after)
+        step = Transition(name, before, after, batch.changes)
+        for checker in self.checkers:
+            for rule, message in checker.check_step(step):
+                self.stage.violate(rule, message)
 
     # ------------------------------------------------------------ looking at it
 
@@ -234,11 +238,13 @@ class Cluster:
         node: Node | None = box.program_state.get("node") if box.running else None
         return node.control if node is not None else None
 
-    def furnish(self, box: Box) -> None:
-        """Watch the machine's Engine."""
+    def add_machine(self, name: str, host: str, kind: str) -> Box:
+        """Create a stopped machine and report its Engine's container events to the checkers."""
+        box = self.stage.add(name, host, self.program, kind)
         box.dockerd.on_start = partial(self._container_starts, box)
         box.dockerd.on_signal = partial(self.nets.signal, box)
         box.dockerd.on_loss = self.slots.updates.lost
+        return box
 
     def _container_starts(self, box: Box, container: Container) -> None:
         running = [(one, other.name) for other in self.stage.boxes.values() for one in other.dockerd.listed
@@ -303,8 +309,8 @@ class Cluster:
                 box.start()
         await self._until(self._all_ready, "every node is ready")
         self.formed = True
-        self.nets.begin()
-        self.oracle.begin()
+        for checker in self.checkers:
+            checker.start()
         stage.trace.emit("operator", f"{len(stage.boxes)} nodes are ready")
 
     def _all_ready(self) -> bool:
@@ -339,20 +345,13 @@ class Cluster:
             broken = found
         stage.violate(broken[0], f"{CONVERGE:g} s after the last fault: {broken[1]}")
 
-    def _at_rest(self, world: Snapshot) -> Any:
+    def _at_rest(self, world: Snapshot) -> Iterator[Broken]:
         addressless, broken = waiting(world)
         yield from broken
         cramped, broken = waiting_for_room(world)
         yield from broken
-        yield from self.members.rest(world)
-        yield from check_rest(world, addressless | cramped)
-        yield from self.slots.updates.rest(world, addressless | cramped)
-        yield from self.events.rest()
-        running = [(container.labels[TASK_LABEL], box.name) for box in self.stage.boxes.values()
-                   for container in box.dockerd.listed
-                   if container.state == "running" and TASK_LABEL in container.labels]  # fmt: skip
-        yield from check_containers(world, running)
-        yield from check_networks_rest(world, self.stage.boxes)
+        for checker in self.checkers:
+            yield from checker.check_at_rest(world, addressless | cramped)
 
     def last_checks(self) -> None:
         """Histories are linearizable; no container was ever started twice; no handler failed."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 import msgpack
@@ -19,6 +18,7 @@ from swarmpy.pki.seal import PlainSealer
 from swarmpy.ports import AmbiguousError, LogError, Member, NoQuorumError, NotLeaderError, Peer
 from swarmpy.sim.history import INFINITY, Op, check_effects, check_indexed
 from swarmpy.sim.nemesis import BASIC, REGISTRY, Nemesis, subset
+from swarmpy.sim.outcome import Outcome
 from swarmpy.sim.raftwatch import RaftWatch
 from swarmpy.sim.registers import Registers, entry
 from swarmpy.sim.stage import Box, Stage, Violation
@@ -30,21 +30,6 @@ CONVERGE = 20.0
 
 class LogDied(OSError):
     """The log stopped by itself; the program ends and is started again."""
-
-
-@dataclass(slots=True)
-class Outcome:
-    """What a run was: `violation` None when nothing was wrong."""
-
-    seed: int | str
-    violation: Violation | None
-    hash: str
-    steps: int
-    time: float
-    lines: list[str]
-    faults: dict[str, int] = field(default_factory=dict)
-    acked: int = 0
-    events: int = 0
 
 
 class Consensus:

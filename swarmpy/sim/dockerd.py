@@ -13,7 +13,7 @@ import asyncio
 import math
 import random
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from swarmpy.ports import EngineError, EngineEvent, EngineGoneError, NameTakenError
 from swarmpy.sim.clock import SimClock
@@ -21,10 +21,26 @@ from swarmpy.sim.containers import Behaviour, Container, published
 from swarmpy.sim.loop import NEUTRAL, SimLoop
 from swarmpy.sim.trace import Trace
 
-if TYPE_CHECKING:
-    from swarmpy.sim.libnetwork import Libnetwork
-
 T = TypeVar("T")
+
+
+class ContainerNetworking(Protocol):
+    """The part of the Engine that connects containers to networks."""
+
+    def work(self, container: Container, run: Callable[[], None]) -> Coroutine[Any, Any, None] | None:
+        """A coroutine that connects the container and then calls `run`, or None if it has no networks."""
+
+    def busy(self, network: str) -> bool:
+        """Whether a starting container uses the network."""
+
+    def ended(self, container: Container) -> None:
+        """Release the endpoints of a container that has exited."""
+
+    def revive(self) -> None:
+        """Finish pending cleanup after an Engine restart."""
+
+    def power_cut(self) -> None:
+        """Drop all state, as on power loss."""
 
 
 class Dockerd:
@@ -55,7 +71,7 @@ class Dockerd:
         """Every start of a container: (virtual time, container id, labels)."""
         self.on_start: Callable[[Container], None] | None = None
         """Told of every container that starts."""
-        self.plumbing: Libnetwork | None = None
+        self.plumbing: ContainerNetworking | None = None
         """How containers get their networks; without it they only know their names."""
         self.on_signal: Callable[[Container], None] | None = None
         """Told of every container that is asked to stop, before it is."""

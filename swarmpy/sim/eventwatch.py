@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any
 from swarmpy.api.events import RETRY_SECONDS, SwarmEvents
 from swarmpy.manager.store import Store
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.sim.invariants import Broken
+from swarmpy.sim.checker import Broken, Checker
+from swarmpy.sim.cluster_view import ClusterView
 from swarmpy.sim.loop import Process
 from swarmpy.sim.stage import Box
 from swarmpy.state.snapshot import Snapshot
 
 if TYPE_CHECKING:
     from swarmpy.node.node import Node
-    from swarmpy.sim.cluster import Cluster
 
 Told = tuple[str, str, str, int]
 """Of one event: what kind of object, what became of it, its id, and when (ns)."""
@@ -63,10 +63,10 @@ class Ear:
         return ""
 
 
-class EventWatch:
+class EventWatch(Checker):
     """See the file's charter."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterView) -> None:
         self._cluster = cluster
         self._stage = cluster.stage
         self.ears: dict[str, Ear] = {}
@@ -125,7 +125,7 @@ class EventWatch:
         if why:
             self._stage.violate("events-heard", f"on {box.name} {why}")
 
-    def rest(self) -> Iterator[Broken]:
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
         """A cluster at rest has told everything."""
         for box in self._stage.up:
             control, ear = self._cluster.control(box), self.ears.get(box.name)

@@ -12,10 +12,15 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from swarmpy.sim.keeper import Keeper
 from swarmpy.sim.net import Conditions
 from swarmpy.sim.stage import Box, Stage
 
 Undo = Callable[[], None]
+Inject = Callable[[Stage, random.Random], Undo | None]
+"""Injects a fault and returns the function that reverts it, or None if the fault does not apply now."""
+InjectWithOperator = Callable[[Stage, Keeper | None, random.Random], Undo | None]
+"""Like `Inject`, with the cluster's operator. The consensus scenario has none."""
 
 
 def nothing() -> None:
@@ -38,20 +43,29 @@ class Fault:
     name: str
     group: str
     what: str
-    begin: Callable[[Stage, random.Random], Undo | None]
+    begin: InjectWithOperator
 
 
 REGISTRY: dict[str, Fault] = {}
 
 
-def fault(name: str, group: str) -> Callable[[Callable[[Stage, random.Random], Undo | None]], Fault]:
+def fault(name: str, group: str) -> Callable[[Inject], Fault]:
     """Register the decorated fault; its docstring is what people read."""
 
-    def register(begin: Callable[[Stage, random.Random], Undo | None]) -> Fault:
-        REGISTRY[name] = Fault(name, group, (begin.__doc__ or name).strip().rstrip("."), begin)
-        return REGISTRY[name]
+    def register(begin: Inject) -> Fault:
+        return _register(name, group, begin.__doc__, lambda stage, _keeper, chance: begin(stage, chance))
 
     return register
+
+
+def operator_fault(name: str, group: str) -> Callable[[InjectWithOperator], Fault]:
+    """Like `fault`, for a function that also takes the cluster's operator."""
+    return lambda begin: _register(name, group, begin.__doc__, begin)
+
+
+def _register(name: str, group: str, doc: str | None, begin: InjectWithOperator) -> Fault:
+    REGISTRY[name] = Fault(name, group, (doc or name).strip().rstrip("."), begin)
+    return REGISTRY[name]
 
 
 def _any(stage: Stage, chance: random.Random, *, kind: str = "") -> Box | None:
@@ -302,11 +316,11 @@ def _sync_error(stage: Stage, chance: random.Random) -> Undo | None:
     return undo
 
 
-@fault("bit-rot", "disk")
-def _bit_rot(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("bit-rot", "disk")
+def _bit_rot(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A stopped manager's disk changes a bit by itself (never on as many as a majority needs)."""
     box = _any(stage, chance, kind="manager")
-    if box is None or box.rotted or not _can_spare(stage, box):
+    if box is None or box.rotted or not _can_spare(stage, keeper, box):
         return None
     down(box, power=False)
     files = [path for path in sorted(box.platter.live) if box.platter.live[path].data]
@@ -319,9 +333,9 @@ def _bit_rot(stage: Stage, chance: random.Random) -> Undo | None:
     return box.start
 
 
-def _can_spare(stage: Stage, box: Box) -> bool:
-    if stage.keeper is not None:
-        return stage.keeper.can_spare(box)
+def _can_spare(stage: Stage, keeper: Keeper | None, box: Box) -> bool:
+    if keeper is not None:
+        return keeper.can_spare(box)
     # Not how many machines there are counts, but who votes: some have joined and do not yet, others are gone.
     leader = next((one for one in stage.up if one.leads()), None)
     if leader is None:

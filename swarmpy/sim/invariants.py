@@ -13,16 +13,44 @@ from swarmpy.model.lifecycle import DESIRED, TERMINAL, Availability, NodeState, 
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs.task import Reservations
 from swarmpy.plan import addresses
+from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.scheduler.constraints import satisfied
 from swarmpy.plan.services.policy import may_restart, occupants
 from swarmpy.plan.services.slots import slots_of
+from swarmpy.sim.checker import Broken, Checker, Transition
+from swarmpy.sim.stage import Stage
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot
 
-Broken = tuple[str, str]
-"""(rule, sentence)."""
 REPORTED = "node reported"
 """In the causes of what nodes say of their tasks."""
+
+
+class TaskChecker(Checker):
+    """Checks task transitions and placement, and that nodes and services converge."""
+
+    def check_step(self, step: Transition) -> Iterator[Broken]:
+        """Check each changed task, and which component changed it."""
+        yield from check_step(step.old, step.new)
+        yield from check_owners(step.old, step.changes)
+
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+        """Check that all nodes are ready and all services run their desired tasks."""
+        return check_rest(state, excused)
+
+
+class ContainerChecker(Checker):
+    """Compares the cluster state with the containers on the simulated Engines."""
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+        """Check that running tasks and running containers correspond one to one."""
+        running = [(container.labels[TASK_LABEL], box.name) for box in self._stage.boxes.values()
+                   for container in box.dockerd.listed
+                   if container.state == "running" and TASK_LABEL in container.labels]  # fmt: skip
+        return check_containers(state, running)
 
 
 def check_step(old: Snapshot, new: Snapshot) -> Iterator[Broken]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.adapters.raft.errors import MembershipError
 from swarmpy.model.commands import AnyCommand, RemoveNode, UpdateNode
@@ -19,13 +19,12 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.node import record
 from swarmpy.ports import LogError
+from swarmpy.sim.cluster_view import ClusterView
 from swarmpy.sim.disk import SimDisk
+from swarmpy.sim.raftwatch import RaftWatch
 from swarmpy.sim.stage import Box
 from swarmpy.sim.wire import STRANGER
 from swarmpy.state.snapshot import Snapshot
-
-if TYPE_CHECKING:
-    from swarmpy.sim.cluster import Cluster
 
 PATIENCE = 15.0
 """Virtual seconds after which the operator gives up on an answer."""
@@ -35,13 +34,17 @@ NEWCOMERS = 3
 """Machines that may be added to the cluster in one run."""
 
 Make = Callable[[Snapshot], AnyCommand | None]
+AddMachine = Callable[[str, str, str], Box]
+"""Creates a stopped machine from its name, IP address and role."""
 
 
 class Keeper:
     """See the file's charter."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterView, raft: RaftWatch, add_machine: AddMachine) -> None:
         self.cluster = cluster
+        self._raft = raft
+        self._add_machine = add_machine
         self.stage = cluster.stage
         self.chance = cluster.stage.chance("keeper")
         self.newcomers = 0
@@ -86,7 +89,7 @@ class Keeper:
         leaving = demoted + sum(
             bool(node.manager_address) and node.view.role == "worker" for node in world.nodes
         )
-        for membership in self.cluster.watch.memberships():
+        for membership in self._raft.memberships():
             everybody = {member.id for member in membership.members}
             for seats in (set(membership.voters()), everybody):
                 alive = len(seats & keepers) - leaving
@@ -221,9 +224,7 @@ class Keeper:
             return None
         self.newcomers += 1
         number = 50 + self.newcomers
-        box = self.stage.add(f"n{self.newcomers}", f"192.168.2.{number}", self.cluster.program, kind)
-        self.cluster.furnish(box)
-        return box
+        return self._add_machine(f"n{self.newcomers}", f"192.168.2.{number}", kind)
 
     def wipe(self, box: Box) -> None:
         """The machine's disk is replaced by an empty one while it is down; its containers may be gone too."""

@@ -22,7 +22,7 @@ from swarmpy.sim.nemesis import REGISTRY
 from swarmpy.sim.runs import WORLDS, run_seed
 
 if TYPE_CHECKING:
-    from swarmpy.sim.consensus import Outcome
+    from swarmpy.sim.outcome import Outcome
 
 
 def parser() -> Parser:

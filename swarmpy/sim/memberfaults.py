@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import TYPE_CHECKING
 
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.sim.faults import Undo, down, fault, nothing
+from swarmpy.sim.faults import Undo, down, fault, nothing, operator_fault
+from swarmpy.sim.keeper import Keeper
 from swarmpy.sim.stage import Box, Stage
-
-if TYPE_CHECKING:
-    from swarmpy.sim.keeper import Keeper
 
 LATE = 1.5
 """Virtual seconds within which a machine crashes after its part in a change began."""
@@ -54,62 +51,63 @@ def _soon(stage: Stage, chance: random.Random, box: Box) -> Undo:
     return undo
 
 
-@fault("join-worker", "membership")
-def _join_worker(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("join-worker", "membership")
+def _join_worker(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A new machine joins with the worker token."""
-    return _join(stage, "worker")
+    return _join(keeper, "worker")
 
 
-@fault("join-manager", "membership")
-def _join_manager(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("join-manager", "membership")
+def _join_manager(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A new machine joins with the manager token."""
-    return _join(stage, "manager")
+    return _join(keeper, "manager")
 
 
-def _join(stage: Stage, kind: str) -> Undo | None:
-    box = stage.keeper.add(kind) if stage.keeper is not None else None
+def _join(keeper: Keeper | None, kind: str) -> Undo | None:
+    box = keeper.add(kind) if keeper is not None else None
     if box is None:
         return None
     box.start()
     return nothing
 
 
-@fault("crash-joining", "membership")
-def _crash_joining(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("crash-joining", "membership")
+def _crash_joining(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A new machine crashes in the middle of joining."""
-    box = stage.keeper.add(chance.choice(("worker", "manager"))) if stage.keeper is not None else None
+    box = keeper.add(chance.choice(("worker", "manager"))) if keeper is not None else None
     if box is None:
         return None
     box.start()
     return _soon(stage, chance, box)
 
 
-@fault("promote", "membership")
-def _promote(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("promote", "membership")
+def _promote(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A worker is promoted."""
-    return _turn(stage, chance, "worker", "manager", crash=False)
+    return _turn(stage, keeper, chance, "worker", "manager", crash=False)
 
 
-@fault("demote", "membership")
-def _demote(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("demote", "membership")
+def _demote(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A manager is demoted; where the quorum would be lost that has to be refused."""
-    return _turn(stage, chance, "manager", "worker", crash=False)
+    return _turn(stage, keeper, chance, "manager", "worker", crash=False)
 
 
-@fault("crash-promoted", "membership")
-def _crash_promoted(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("crash-promoted", "membership")
+def _crash_promoted(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A worker crashes in the middle of its promotion."""
-    return _turn(stage, chance, "worker", "manager", crash=True)
+    return _turn(stage, keeper, chance, "worker", "manager", crash=True)
 
 
-@fault("crash-demoted", "membership")
-def _crash_demoted(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("crash-demoted", "membership")
+def _crash_demoted(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A manager crashes in the middle of its demotion."""
-    return _turn(stage, chance, "manager", "worker", crash=True)
+    return _turn(stage, keeper, chance, "manager", "worker", crash=True)
 
 
-def _turn(stage: Stage, chance: random.Random, old: str, new: str, *, crash: bool) -> Undo | None:
-    keeper = stage.keeper
+def _turn(
+    stage: Stage, keeper: Keeper | None, chance: random.Random, old: str, new: str, *, crash: bool
+) -> Undo | None:
     found = _one_of(keeper, chance, old) if keeper is not None else None
     if keeper is None or found is None or (new == "worker" and not keeper.can_spare(None, demoted=1)):
         return None
@@ -122,10 +120,9 @@ async def _as_asked(keeper: Keeper, node_id: str, role: str) -> None:
     await keeper.set_role(node_id, role)
 
 
-@fault("role-flips", "membership")
-def _role_flips(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("role-flips", "membership")
+def _role_flips(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A node is made the other thing and soon what it was, and may be off meanwhile."""
-    keeper = stage.keeper
     old, new = chance.choice((("manager", "worker"), ("worker", "manager")))
     found = _one_of(keeper, chance, old) if keeper is not None else None
     if keeper is None or found is None or (new == "worker" and not keeper.can_spare(None, demoted=1)):
@@ -143,10 +140,9 @@ def _role_flips(stage: Stage, chance: random.Random) -> Undo | None:
     return undo
 
 
-@fault("demote-leader", "membership")
-def _demote_leader(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("demote-leader", "membership")
+def _demote_leader(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """The leader is demoted: it has to hand over first."""
-    keeper = stage.keeper
     box = next((box for box in stage.up if box.leads()), None)
     node_id = keeper.node_of(box) if keeper is not None and box is not None else ""
     if keeper is None or not node_id or not keeper.can_spare(None, demoted=1):
@@ -155,20 +151,19 @@ def _demote_leader(stage: Stage, chance: random.Random) -> Undo | None:
     return nothing
 
 
-@fault("transfer", "membership")
-def _transfer(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("transfer", "membership")
+def _transfer(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """The leader hands over to another manager."""
     box = next((box for box in stage.up if box.leads()), None)
-    if stage.keeper is None or box is None:
+    if keeper is None or box is None:
         return None
-    stage.keeper.begin(stage.keeper.transfer(box))
+    keeper.begin(keeper.transfer(box))
     return nothing
 
 
-@fault("leave", "membership")
-def _leave(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("leave", "membership")
+def _leave(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A node leaves by itself, and its machine joins again as another."""
-    keeper = stage.keeper
     boxes = [box for box in keeper.held().values() if box.running] if keeper is not None else []
     if keeper is None or not boxes:
         return None
@@ -179,21 +174,20 @@ def _leave(stage: Stage, chance: random.Random) -> Undo | None:
     return nothing
 
 
-@fault("restart", "process")
-def _restart(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("restart", "process")
+def _restart(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A program is told to end, and is back after a while, as in an upgrade."""
     boxes = [box for box in stage.up if "node" in box.program_state]
-    if stage.keeper is None or not boxes:
+    if keeper is None or not boxes:
         return None
     box = chance.choice(boxes)
-    ending = stage.keeper.begin(stage.keeper.end_daemon(box))
+    ending = keeper.begin(keeper.end_daemon(box))
     return lambda: ending.add_done_callback(lambda _: box.start())
 
 
-@fault("remove-node", "membership")
-def _remove_node(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("remove-node", "membership")
+def _remove_node(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A worker that runs is removed by force; its machine joins again as another node."""
-    keeper = stage.keeper
     found = _one_of(keeper, chance, "worker") if keeper is not None else None
     if keeper is None or found is None:
         return None
@@ -205,10 +199,9 @@ async def _removed(keeper: Keeper, node_id: str, *, force: bool) -> None:
     await keeper.remove(node_id, force=force)
 
 
-@fault("remove-lost", "membership")
-def _remove_lost(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("remove-lost", "membership")
+def _remove_lost(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A worker that is down is removed, though its machine may come back."""
-    keeper = stage.keeper
     if keeper is None:
         return None
     lost = [node.id for node in keeper.cluster.newest_world().nodes
@@ -219,10 +212,9 @@ def _remove_lost(stage: Stage, chance: random.Random) -> Undo | None:
     return nothing
 
 
-@fault("wipe", "membership")
-def _wipe(stage: Stage, chance: random.Random) -> Undo | None:
+@operator_fault("wipe", "membership")
+def _wipe(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
     """A machine's disk is lost; it comes back empty and joins as a new node."""
-    keeper = stage.keeper
     boxes = [box for box in stage.up if not box.rotted]
     if keeper is None or not boxes:
         return None

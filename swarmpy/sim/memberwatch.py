@@ -7,27 +7,29 @@ log itself (raftwatch.py), tasks (invariants.py, slotwatch.py), doing any of it 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.model.ids import node_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.ports import Peer
-from swarmpy.sim.invariants import Broken
-from swarmpy.sim.wire import SimWire
+from swarmpy.sim.checker import Broken, Checker, Transition
+from swarmpy.sim.cluster_view import ClusterView
+from swarmpy.sim.net import Endpoint
+from swarmpy.sim.raftwatch import RaftWatch
+from swarmpy.sim.stage import Box
 from swarmpy.state.snapshot import Snapshot
-
-if TYPE_CHECKING:
-    from swarmpy.sim.cluster import Cluster
 
 MANAGERS_ONLY = ("control.submit", "control.join_raft", "logs.subscribe")
 """What only a manager may ask. Not `raft`: a seat is what counts there, and the log refuses spent ones."""
 
 
-class MemberWatch:
-    """See the file's charter."""
+class MemberWatch(Checker):
+    """Checks roles, certificates and Raft membership. `held` returns the machines by node id."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterView, raft: RaftWatch, held: Callable[[], dict[str, Box]]) -> None:
         self._cluster = cluster
+        self._raft = raft
+        self._held = held
         self._stage = cluster.stage
         self.removed: dict[str, int] = {}
         """Nodes that were removed, and the version of the world since when."""
@@ -37,32 +39,33 @@ class MemberWatch:
 
     # ------------------------------------------------------------ at every step
 
-    def step(self, box_name: str, old: Snapshot, new: Snapshot) -> None:
-        """A batch changed the world, first on that machine."""
+    def check_step(self, step: Transition) -> Iterator[Broken]:
+        """Check that removed and demoted nodes have left Raft, and that removed nodes do not return."""
+        old, new = step.old, step.new
         if old.nodes is new.nodes:
             return
         for key, before in old.nodes.rows.items():
             after = new.nodes.get(key)
             if after is None:
                 self.removed[key] = new.version
-                self._no_seat(box_name, key, "was removed")
+                yield from self._no_seat(step.machine, key, "was removed")
             elif before.role is Role.MANAGER and after.role is Role.WORKER:
                 self.demoted[key] = new.version
-                self._no_seat(box_name, key, "was demoted")
+                yield from self._no_seat(step.machine, key, "was demoted")
             elif after.role is Role.MANAGER:
                 self.demoted.pop(key, None)
         for key in new.nodes.rows:
             if key in self.removed:
-                self._stage.violate("removed-stays-out", f"node {key} is a member again after it was removed")
+                yield "removed-stays-out", f"node {key} is a member again after it was removed"
 
-    def _no_seat(self, box_name: str, node_id: str, why: str) -> None:
+    def _no_seat(self, box_name: str, node_id: str, why: str) -> Iterator[Broken]:
         """A demoted manager has lost its seat before its role changes (37)."""
-        membership = self._cluster.watch.membership_of(box_name)
+        membership = self._raft.membership_of(box_name)
         left = [one.id for one in membership.members if node_of(one.id) == node_id] if membership else []
         if left:
-            self._stage.violate("seat-is-lost", f"node {node_id} {why} but still has the seat {left[0]}")
+            yield "seat-is-lost", f"node {node_id} {why} but still has the seat {left[0]}"
 
-    def serving(self, wire: SimWire, peer: Peer, method: str) -> Callable[[], None]:
+    def serving(self, wire: Endpoint, peer: Peer, method: str) -> Callable[[], None]:
         """A request or a message of a channel is about to be served; the result is called when it was.
 
         A manager that knows of a removal serves the removed node nothing (34), and one that knows of a
@@ -81,17 +84,17 @@ class MemberWatch:
         sentence = f"{wire.process.name} serves {method} to node {peer.node_id}, {why}"
         return lambda: self._stage.violate("revoked-is-refused", sentence)
 
-    def _known(self, wire: SimWire) -> int:
+    def _known(self, wire: Endpoint) -> int:
         box = next(box for box in self._stage.boxes.values() if box.host == wire.host)
         world = self._cluster.world_of(box) if box.process is wire.process else None
         return world.version if world is not None else 0
 
     # ------------------------------------------------------------ at rest
 
-    def rest(self, world: Snapshot) -> Iterator[Broken]:
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
         """What a cluster that had time to settle must look like."""
-        held = self._cluster.keeper.held()
-        for node in world.nodes:
+        held = self._held()
+        for node in state.nodes:
             if node.id not in held:
                 yield "lost-is-forgotten", f"node {node.hostname} ({node.id}) is on no machine"
                 continue
@@ -105,15 +108,15 @@ class MemberWatch:
                                        f"{node.role.word}, and its certificate says {said}")  # fmt: skip
             if (member.control is not None) != (node.role is Role.MANAGER) or member.problem:
                 yield "role-follows", f"node {node.hostname} does not act as its role: {member.problem}"
-        strangers = [box.name for key, box in held.items() if key not in world.nodes]
+        strangers = [box.name for key, box in held.items() if key not in state.nodes]
         outside = [box.name for box in self._stage.boxes.values() if box not in held.values()]
         if strangers or outside:
             yield "is-member", f"{(strangers or outside)[0]} is no member of the cluster"
-        yield from self._seats(world)
+        yield from self._seats(state)
 
     def _seats(self, world: Snapshot) -> Iterator[Broken]:
         leader = next((box for box in self._stage.up if box.leads()), None)
-        membership = self._cluster.watch.membership_of(leader.name) if leader is not None else None
+        membership = self._raft.membership_of(leader.name) if leader is not None else None
         if membership is None:
             return
         seated = sorted(node_of(seat) for seat in membership.voters())

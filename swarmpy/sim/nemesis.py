@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from swarmpy.sim import enginefaults, memberfaults, netfaults
 from swarmpy.sim.faults import REGISTRY, Fault, Undo
+from swarmpy.sim.keeper import Keeper
 from swarmpy.sim.stage import Stage
 
 __all__ = ["BASIC", "REGISTRY", "Nemesis", "subset"]
@@ -32,8 +33,9 @@ class Nemesis:
     """Plays faults for a while, each undone after a time of its own."""
 
     def __init__(self, stage: Stage, names: Sequence[str], *, pace: tuple[float, float] = (0.1, 1.5),
-                 spell: tuple[float, float] = (0.1, 4.0)) -> None:  # fmt: skip
+                 spell: tuple[float, float] = (0.1, 4.0), keeper: Keeper | None = None) -> None:  # fmt: skip
         self.stage = stage
+        self.keeper = keeper
         self.faults = [REGISTRY[name] for name in names]
         self.pace = pace
         self.spell = spell
@@ -54,7 +56,7 @@ class Nemesis:
 
     def _strike(self, fault: Fault, chance: random.Random) -> None:
         self.stage.trace.emit("nemesis", fault.name)
-        undo = fault.begin(self.stage, chance)
+        undo = fault.begin(self.stage, self.keeper, chance)
         if undo is None:
             return
         self.played[fault.name] = self.played.get(fault.name, 0) + 1

@@ -13,15 +13,11 @@ import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import product
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from swarmpy.sim.loop import NEUTRAL, SimLoop
+from swarmpy.ports import Peer
+from swarmpy.sim.loop import NEUTRAL, Process, SimLoop
 from swarmpy.sim.trace import Trace
-
-if TYPE_CHECKING:
-    from swarmpy.ports import Peer
-    from swarmpy.sim.channel import SimChannel
-    from swarmpy.sim.wire import SimWire
 
 RESEND = 0.2
 """Seconds after which TCP first sends a lost packet again."""
@@ -39,6 +35,29 @@ class Conditions:
     """The connection breaks under the message, which may or may not have arrived."""
 
 
+class Endpoint(Protocol):
+    """A process's RPC transport, as the network sees it."""
+
+    host: str
+    process: Process
+
+
+class ChannelEnd(Protocol):
+    """One end of an open channel, as the network sees it."""
+
+    wire: Endpoint
+    peer: Peer
+
+    def between(self, one: str, other: str) -> bool:
+        """Whether the channel connects these two hosts."""
+
+    def thaw(self) -> None:
+        """Deliver the frames that a partition delayed, if it has healed."""
+
+    def cut(self, reason: str) -> None:
+        """Abort the connection."""
+
+
 class SimNet:
     """All hosts and the links between them. A host is an IP address."""
 
@@ -48,8 +67,8 @@ class SimNet:
         self.trace = trace
         self.usual = Conditions()
         self.links: dict[tuple[str, str], Conditions] = {}
-        self.listening: dict[str, SimWire] = {}
-        self.channels: dict[int, SimChannel] = {}
+        self.listening: dict[str, Endpoint] = {}
+        self.channels: dict[int, ChannelEnd] = {}
         """Every end of every channel that has not ended, by number."""
         self.dark: set[str] = set()
         """Hosts without power: they answer nothing, not even with a reset."""
@@ -59,7 +78,7 @@ class SimNet:
         self.delivered = 0
         self.tap: Callable[[str, str, Any], None] | None = None
         """Sees every body as it is sent on a channel: (from host, to host, body)."""
-        self.serving: Callable[[SimWire, Peer, str], Callable[[], None]] | None = None
+        self.serving: Callable[[Endpoint, Peer, str], Callable[[], None]] | None = None
         """Told of every request and every message of a served channel; what it returns is called when it was
         served: (the server's wire, who asks, method)."""
         self._walls: dict[tuple[str, str], int] = {}

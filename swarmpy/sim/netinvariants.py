@@ -14,18 +14,21 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Network
 from swarmpy.plan import pools
 from swarmpy.plan.addresses import MESSAGE
-from swarmpy.sim.invariants import Broken
+from swarmpy.sim.checker import Broken, Checker, Transition
 from swarmpy.state.snapshot import Snapshot
 
 
-def check_network_step(old: Snapshot, new: Snapshot) -> Iterator[Broken]:
-    """What one committed batch may not do to networks."""
-    for key, task in new.tasks.rows.items():
-        before = old.tasks.rows.get(key)
-        if before is None or before is task or before.status.state < TaskState.ASSIGNED:
-            continue
-        if before.networks != task.networks:
-            yield "address-kept", f"task {task.name} has other addresses than when it was assigned"
+class AddressChecker(Checker):
+    """Checks address allocation in the cluster state."""
+
+    def check_step(self, step: Transition) -> Iterator[Broken]:
+        """Check that an assigned task keeps its addresses."""
+        for key, task in step.new.tasks.rows.items():
+            before = step.old.tasks.rows.get(key)
+            if before is None or before is task or before.status.state < TaskState.ASSIGNED:
+                continue
+            if before.networks != task.networks:
+                yield "address-kept", f"task {task.name} has other addresses than when it was assigned"
 
 
 def _used(world: Snapshot, network: Network) -> Iterator[str]:

@@ -16,8 +16,8 @@ from swarmpy.model.links import Question
 from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import Port
 from swarmpy.plan.agent import listening
+from swarmpy.sim.checker import Broken, Checker
 from swarmpy.sim.containers import Container
-from swarmpy.sim.invariants import Broken
 from swarmpy.sim.netwatch import CALM, DEAD, NetWatch, addresses_of, of_container
 from swarmpy.sim.stage import Box
 
@@ -27,7 +27,7 @@ SETTLED = 2.0
 """Seconds after which everybody who is well knows of a task in traffic."""
 
 
-class Oracle:
+class Oracle(Checker):
     """See the file's charter."""
 
     def __init__(self, watch: NetWatch) -> None:
@@ -38,7 +38,7 @@ class Oracle:
         self.asked_six = 0
         """Those among them that came to the routing mesh over IPv6."""
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Ask every now and then, from now on."""
         self.stage.net.later(EVERY, self._round)
 

@@ -12,16 +12,26 @@ from swarmpy.model.fabric import NetworkTable
 from swarmpy.plan.agent.connections import OPTION
 from swarmpy.plan.agent.share import Sandboxes, link_of, mesh_of, neighbours, served_at
 from swarmpy.plan.tables import of_node, table
+from swarmpy.sim.checker import Broken, Checker
 from swarmpy.sim.containers import Container
-from swarmpy.sim.invariants import Broken
 from swarmpy.sim.netwatch import agent_of, of_container
 from swarmpy.sim.overlay import SimOverlay
-from swarmpy.sim.stage import Box
+from swarmpy.sim.stage import Box, Stage
 from swarmpy.state.snapshot import Snapshot
 
 
-def check_networks_rest(world: Snapshot, boxes: dict[str, Box]) -> Iterator[Broken]:
-    """See the file's charter."""
+class NetworkConvergenceChecker(Checker):
+    """Checks that the data plane converges to the cluster state."""
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+        """Compare each node's network tables, kernel and Engine with the leader's state."""
+        return _check_nodes(state, self._stage.boxes)
+
+
+def _check_nodes(world: Snapshot, boxes: dict[str, Box]) -> Iterator[Broken]:
     made = {network.id: table(world, network) for network in world.networks}
     for node in world.nodes:
         box = boxes.get(node.hostname)

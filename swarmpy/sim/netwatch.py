@@ -10,7 +10,7 @@ A machine is judged once it and its way to the leader were well for a while: a p
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
@@ -19,15 +19,12 @@ from swarmpy.plan.agent import listening
 from swarmpy.plan.agent.connections import OPTION
 from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.leaving import PATIENCE, drain_of
+from swarmpy.sim.checker import Broken, Checker, Transition
 from swarmpy.sim.containers import Container
 from swarmpy.sim.disk import Platter
-from swarmpy.sim.invariants import Broken
 from swarmpy.sim.net import Conditions
-from swarmpy.sim.stage import Box
+from swarmpy.sim.stage import Box, Stage
 from swarmpy.state.snapshot import Snapshot
-
-if TYPE_CHECKING:
-    from swarmpy.sim.cluster import Cluster
 
 NODE_LABEL = "com.docker.swarm.node.id"
 EVERY = 0.25
@@ -75,12 +72,11 @@ def in_traffic(tasks: Iterable[Task], world: Snapshot) -> Iterator[Task]:
             yield task
 
 
-class NetWatch:
+class NetWatch(Checker):
     """See the file's charter."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.stage = cluster.stage
+    def __init__(self, stage: Stage) -> None:
+        self.stage = stage
         self.world = Snapshot()
         """The newest world."""
         self.began: dict[str, float] = {}
@@ -101,8 +97,9 @@ class NetWatch:
 
     # ------------------------------------------------------------ what the leader decides
 
-    def step(self, old: Snapshot, new: Snapshot) -> None:
+    def check_step(self, step: Transition) -> Iterator[Broken]:
         """The store moved."""
+        old, new = step.old, step.new
         self.world = new
         now = self.stage.loop.instant
         if old.services is not new.services:
@@ -129,26 +126,26 @@ class NetWatch:
             for task in tasks:
                 known = old.tasks.rows.get(task.id)
                 if known is None or known.status.state is not TaskState.RUNNING:
-                    self._enters(task)
+                    yield from self._enters(task)
         for key in sorted(set(self._serving) - {network.id for network in new.networks}):
             for address in self._serving.pop(key):
                 self.ended[address] = now
                 self.began.pop(address, None)
 
-    def _enters(self, task: Task) -> None:
+    def _enters(self, task: Task) -> Iterator[Broken]:
         """A task gets traffic for the first time: it is well, and its namespace is ready."""
         box = self.box_of(task.node_id)
         container = self.container_of(task.id, box)
         if box is None or container is None or container.state != "running":
             return
         if container.health not in ("", "healthy"):
-            self.stage.violate("healthy-first", f"task {task.name} gets traffic but is {container.health}")
+            yield "healthy-first", f"task {task.name} gets traffic but is {container.health}"
         meddled = box.kernel.flushed > 0 and self.stage.loop.instant - box.kernel.flushed < MENDED
         if container.places and not meddled and container.sandbox not in box.kernel.filter.sandboxes:
-            self.stage.violate("wired-first", f"task {task.name} gets traffic before it is connected")
+            yield "wired-first", f"task {task.name} gets traffic before it is connected"
         self.late += container.opens > container.began and bool(listening.awaited(task.endpoint))
         for port in self.refusing(task, container):
-            self.stage.violate("listens-first", f"task {task.name} gets traffic before it listens on {port}")
+            yield "listens-first", f"task {task.name} gets traffic before it listens on {port}"
 
     def refusing(self, task: Task, container: Container) -> list[int]:
         """The ports of a running task on which a connection is refused though its bound has not passed; none
@@ -266,7 +263,7 @@ class NetWatch:
 
     # ------------------------------------------------------------ looks
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Look every now and then, from now on."""
         self.stage.net.later(EVERY, self._look)
 

@@ -17,7 +17,7 @@ from swarmpy.sim.stage import Violation
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from swarmpy.sim.consensus import Outcome
+    from swarmpy.sim.outcome import Outcome
 
 WORLDS = ("cluster", "consensus")
 

@@ -21,10 +21,10 @@ from swarmpy.model.objects import Task
 from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.leaving import PATIENCE, drain_of
 from swarmpy.plan.services.policy import ended_itself
+from swarmpy.sim.checker import Broken, Checker, Transition
+from swarmpy.sim.clock import LONGER_THAN_ANY_RUN
 from swarmpy.sim.containers import Container
-from swarmpy.sim.invariants import Broken
 from swarmpy.sim.stage import Stage
-from swarmpy.sim.updateload import AGE
 from swarmpy.sim.updatewatch import UpdateWatch, overlaps, place_of, taken_out_early
 from swarmpy.state.invariants import check, check_transition
 from swarmpy.state.snapshot import Snapshot
@@ -34,8 +34,8 @@ OVERDUE = 60 * 10**9
 on to leave traffic."""
 
 
-class SlotWatch:
-    """See the file's charter. `step` is fed every new world, in order."""
+class SlotWatch(Checker):
+    """See the file's charter. `check_step` is fed every new world, in order."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
@@ -53,8 +53,9 @@ class SlotWatch:
 
     # ------------------------------------------------------------ worlds
 
-    def step(self, old: Snapshot, new: Snapshot) -> Iterator[Broken]:
+    def check_step(self, step: Transition) -> Iterator[Broken]:
         """A batch changed the world."""
+        old, new = step.old, step.new
         for violation in (*check(new), *check_transition(old, new)):
             yield violation.name, violation.why
         fresh: list[Task] = []
@@ -78,6 +79,10 @@ class SlotWatch:
         yield from _drained(new)
         yield from self.updates.step(old, new, fresh)
 
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+        """Check that every update has finished."""
+        return self.updates.rest(state, excused)
+
     def _abandon(self, world: Snapshot) -> None:
         for node in world.nodes.rows.values():
             if node.status.state is NodeState.DOWN:
@@ -100,7 +105,7 @@ class SlotWatch:
         crashed = ended_itself(new.tasks.get(before.id) or before)  # who lost its node did not
         count = self.restarts[task.id] = self.restarts.get(before.id, 0) + crashed
         policy = before.view.restart_policy
-        if 0 < policy.max_attempts < count and (not policy.window or policy.window >= AGE):
+        if 0 < policy.max_attempts < count and (not policy.window or policy.window >= LONGER_THAN_ANY_RUN):
             yield "restart-attempts", (f"task {task.name} is restart {count} of its slot; "
                                        f"{policy.max_attempts} are allowed")  # fmt: skip
         node = new.nodes.get(before.node_id)

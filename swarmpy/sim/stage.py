@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarmpy.ports import FabricPorts, Peer
 from swarmpy.sim.clock import SimClock, SimEntropy
@@ -22,9 +22,6 @@ from swarmpy.sim.net import SimNet
 from swarmpy.sim.sockets import SimSockets
 from swarmpy.sim.trace import Trace
 from swarmpy.sim.wire import STRANGER, SimWire
-
-if TYPE_CHECKING:
-    from swarmpy.sim.keeper import Keeper
 
 PORT = 2377
 
@@ -220,8 +217,6 @@ class Stage:
         self.boxes: dict[str, Box] = {}
         self.moves = 0
         """How often a machine came up with another address."""
-        self.keeper: Keeper | None = None
-        """Who changes the membership, where there is one."""
         self.violation: Violation | None = None
         self.honest: tuple[type[Exception], ...] = (OSError,)
         """Errors with which a program may end: the world's fault, not its own."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.objects import Service
+from swarmpy.sim.clock import LONGER_THAN_ANY_RUN
 
 SECOND = 10**9
 ILL_FATED = 0.5
@@ -22,11 +23,9 @@ IMAGES = ("crash", "fleeting", "sick", "broken", "missing")
 BACK = 0.15
 """The part of all changes of a service that take back the one before."""
 ATTEMPTS = 2
-"""Restarts of what fails..."""
+"""Restart limit of a failing version."""
 WINDOWED = 0.3
-"""...within a time, for this part of them..."""
-AGE = 3600 * SECOND
-"""...which is longer than any run: else they would fail for ever."""
+"""Share of those whose restart policy has a window. It outlasts the run, or they would restart forever."""
 
 
 def settle(spec: dict[str, Any], dice: random.Random) -> None:
@@ -58,7 +57,7 @@ def doom(spec: dict[str, Any], dice: random.Random) -> None:
     container["Image"] = f"{dice.choice(IMAGES)}:{container['Image'].partition(':')[2]}"
     spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = ATTEMPTS
     if dice.random() < WINDOWED:
-        spec["TaskTemplate"]["RestartPolicy"]["Window"] = AGE
+        spec["TaskTemplate"]["RestartPolicy"]["Window"] = LONGER_THAN_ANY_RUN
 
 
 def back(service: Service, dice: random.Random) -> UpdateService | None:

@@ -18,8 +18,9 @@ from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig
 from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.services.policy import ended_itself
+from swarmpy.sim.checker import Broken
 from swarmpy.sim.containers import Container
-from swarmpy.sim.invariants import Broken, may_hold
+from swarmpy.sim.invariants import may_hold
 from swarmpy.state.snapshot import Snapshot
 
 Place = tuple[str, int | str]

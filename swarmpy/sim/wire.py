@@ -150,6 +150,7 @@ class SimWire:
             if not net.blocked(target, self.host):
                 net.later(net.delay(target, self.host), _fail, answer, f"{address} refuses connections")
             return None
+        assert isinstance(server, SimWire)
         return server
 
     def _arrive_call(self, address: str, method: str, data: bytes, answer: asyncio.Future[Any]) -> None:

@@ -24,7 +24,7 @@ from swarmpy.sim.stage import Box
 from swarmpy.sim.updateload import back, doom, settle
 
 if TYPE_CHECKING:
-    from swarmpy.sim.cluster import Cluster
+    from swarmpy.sim.cluster_view import ClusterView
     from swarmpy.state.snapshot import Snapshot
 
 PATIENCE = 15.0
@@ -69,7 +69,7 @@ def mark_of(spec: str | None) -> str | None:
 class Workload:
     """Several clients, each with one request at a time, against any manager."""
 
-    def __init__(self, cluster: Cluster, count: int, *, networks: bool = False) -> None:
+    def __init__(self, cluster: ClusterView, count: int, *, networks: bool = False) -> None:
         self.networks = networks
         """Whether clients use overlay networks."""
         self.cluster = cluster
