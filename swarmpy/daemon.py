@@ -32,7 +32,7 @@ from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.heap import Heap
 from swarmpy.adapters.interfaces import address_towards, has_address, interfaces
 from swarmpy.adapters.ipvs import IpvsBalancer, sweep
-from swarmpy.adapters.netns import ends_with_us
+from swarmpy.adapters.linux.netns import ends_with_us
 from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.prober import UdpProber

@@ -21,7 +21,7 @@ OWN_MOUNTS = {
     "ProtectSystem", "ReadOnlyPaths", "ReadWritePaths", "RootDirectory", "RootImage", "TemporaryFileSystem",
 }  # fmt: skip
 """What gives a unit mounts of its own, or namespaces (systemd.exec)."""
-ASK = "from swarmpy.adapters.netns import ends_with_us; print(ends_with_us())"
+ASK = "from swarmpy.adapters.linux.netns import ends_with_us; print(ends_with_us())"
 
 
 def test_nothing_gives_the_unit_mounts_of_its_own() -> None:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Collection
 from typing import Protocol
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.ports import Balancer, FabricError, SandboxTable
 
 logger = logging.getLogger(__name__)

@@ -26,7 +26,7 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from math import inf
 
-from swarmpy.adapters.netns import OWN, inside
+from swarmpy.adapters.linux.netns import OWN, inside
 from swarmpy.ports import FabricError, Heard
 
 logger = logging.getLogger(__name__)

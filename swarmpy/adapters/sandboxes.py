@@ -16,9 +16,10 @@ import threading
 import time
 from contextlib import suppress
 
+from swarmpy.adapters.linux.netns import OWN
+
 logger = logging.getLogger(__name__)
 
-OWN = "/proc/self/ns/net"
 MOUNTS = "/proc/self/mountinfo"
 RETRY = 0.5
 """Seconds between attempts to read them."""

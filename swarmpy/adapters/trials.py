@@ -21,7 +21,7 @@ from contextlib import suppress
 from subprocess import DEVNULL
 
 from swarmpy.adapters.descriptors import readable
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import blockers
 from swarmpy.adapters.overlay.identity import TUNNEL
 from swarmpy.ports import FabricError, Station

@@ -30,13 +30,12 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from swarmpy.adapters.netns import OWN, apart, inside
-from swarmpy.adapters.nftables.netlink import REQUEST, Message, Netlink, attribute, attributes
+from swarmpy.adapters.linux.netlink import XFRM, Message, Netlink, attribute, attributes
+from swarmpy.adapters.linux.netns import OWN, apart, inside
 from swarmpy.ports import CipherTable, FabricError, Secret
 
 logger = logging.getLogger(__name__)
 
-XFRM = 6
 REQUEST_ID = 0x53574D50
 PAIR, BLOCK = 0x53570001, 0x53570002
 """Priorities: the lower number goes first."""
@@ -197,8 +196,8 @@ def _look() -> Held:
 
 
 def _read(kernel: Netlink) -> Held:
-    associations = (_association_of(one) for one in kernel.ask(_GET_SA, b""))
-    policies = (_policy_of(one) for one in kernel.ask(_GET_POLICY, b""))
+    associations = (_association_of(one) for one in kernel.dump(_GET_SA, b""))
+    policies = (_policy_of(one) for one in kernel.dump(_GET_POLICY, b""))
     return Held(
         frozenset(one for one in associations if one is not None and one.rest[0] == REQUEST_ID),
         frozenset(one for one in policies if one is not None),
@@ -246,10 +245,10 @@ def _apply(table: CipherTable) -> str:
         _remove(kernel, changed)
         new = sorted(wants.associations - held.associations)
         # Of two that share a target and an index the first is there: only the other's peer is not heard.
-        kernel.tell([_addition(one) for one in new], "keys (ESP with AES-GCM)", fine=(errno.EEXIST,))
+        kernel.execute([_addition(one) for one in new], "keys (ESP with AES-GCM)", ignore=(errno.EEXIST,))
         # those that block go first
         news = sorted(wants.policies - held.policies, key=lambda one: -one.rest[4])
-        kernel.tell([_rule(one) for one in news], "policies of encryption")
+        kernel.execute([_rule(one) for one in news], "policies of encryption")
         chosen = {(one.way, *_place(one)) for one in wants.policies}
         old = [one for one in held.policies - wants.policies if (one.way, *_place(one)) not in chosen]
         if table.secrets:
@@ -277,7 +276,7 @@ def _remove(kernel: Netlink, held: Iterable[Association | Policy]) -> None:
     associations = [one for one in held if isinstance(one, Association)]
     messages = [_rule_removal(one) for one in sorted(policies, key=lambda one: one.rest[4])]
     messages += [_removal(one) for one in sorted(associations)]
-    kernel.tell(messages, "removing what encrypts", fine=(errno.ENOENT, errno.ESRCH))
+    kernel.execute(messages, "removing what encrypts", ignore=(errno.ENOENT, errno.ESRCH))
 
 
 def _addition(one: Association) -> Message:
@@ -285,12 +284,12 @@ def _addition(one: Association) -> Message:
     aead = _NAME.ljust(64, b"\0") + struct.pack("=II", len(one.key) * 8, _CHECK) + one.key
     body = _ASSOCIATION.pack(bytes(56), one.target, one.spi, _ESP, one.source, _FOREVER, bytes(32), bytes(12),
                              0, REQUEST_ID, family, 0, 0, 0)  # fmt: skip
-    return Message(_NEW_SA, REQUEST, body + attribute(_AEAD, aead))
+    return Message(_NEW_SA, 0, body + attribute(_AEAD, aead))
 
 
 def _removal(one: Association) -> Message:
     body = struct.pack("=16s4sHBx", one.target, one.spi, _family(one.target), _ESP)
-    return Message(_DELETE_SA, REQUEST, body)
+    return Message(_DELETE_SA, 0, body)
 
 
 def _selector(one: Policy) -> bytes:
@@ -306,11 +305,11 @@ def _rule(one: Policy) -> Message:
         pattern = _PATTERN.pack(one.target, one.spi, kind, one.family, one.source, request, mode, 0, optional,
                                 _EVERY, _EVERY, _EVERY)  # fmt: skip
         body += attribute(_TEMPLATE, pattern)
-    return Message(_UPDATE_POLICY, REQUEST, body)
+    return Message(_UPDATE_POLICY, 0, body)
 
 
 def _rule_removal(one: Policy) -> Message:
-    return Message(_DELETE_POLICY, REQUEST, _selector(one) + struct.pack("=IB3x", 0, one.way))
+    return Message(_DELETE_POLICY, 0, _selector(one) + struct.pack("=IB3x", 0, one.way))
 
 
 def _family(raw: bytes) -> int:

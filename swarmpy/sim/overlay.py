@@ -10,9 +10,9 @@ import asyncio
 import errno
 from collections.abc import Callable, Mapping, Sequence
 
+from swarmpy.adapters.linux.netns import FOLDER
 from swarmpy.adapters.overlay import identity, sentences
 from swarmpy.adapters.overlay.identity import Identity, free_name, port_name, room_name
-from swarmpy.adapters.overlay.netns import FOLDER
 from swarmpy.adapters.overlay.sentences import doing
 from swarmpy.model.fabric import mac_of
 from swarmpy.ports import Link, LinkSeen, Neighbour, Plug

@@ -24,7 +24,7 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftBalancer, conntrack, library
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.bench.notes import OURS, Notes, table

@@ -22,7 +22,8 @@ from typing import Any
 
 from pyroute2 import IPRoute
 
-from swarmpy.adapters.overlay import KernelOverlay, netns
+from swarmpy.adapters.linux import netns
+from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.model.fabric import mac_of
 from swarmpy.ports import Link, Neighbour, Plug
 from tests.bench.notes import OURS, Notes, table

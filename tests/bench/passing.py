@@ -35,7 +35,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.ports import MeshPort, Neighbour, Plug, Return, SandboxTable
 from tests.bench.balancer import pin, table_of

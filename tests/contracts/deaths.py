@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
+from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.nftables import library
-from swarmpy.adapters.nftables.netlink import Netlink
 
 
 class Died(Exception):
@@ -39,7 +39,7 @@ def _dying(at: int) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         for place, name, changes in (
-            (Netlink, "_send", lambda _, messages, flags=0: bool(flags)),  # questions have none here
+            (Netlink, "_send_batch", lambda *_: True),
             (library, "run", lambda commands: True),
             (Path, "write_text", lambda *_: True),
             (subprocess, "run", lambda command: "-S" not in command),  # by which iptables shows rules

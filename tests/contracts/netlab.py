@@ -23,7 +23,7 @@ from pathlib import Path
 
 import google_crc32c
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 
 _numbers = itertools.count(1)
 

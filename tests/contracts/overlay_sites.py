@@ -22,7 +22,8 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.adapters.overlay import KernelOverlay, netns
+from swarmpy.adapters.linux import netns
+from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.identity import free_name, port_name, room_name
 from swarmpy.ports import Overlay
 from swarmpy.sim.loop import Killed, Process, SimLoop

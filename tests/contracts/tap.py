@@ -11,7 +11,7 @@ import struct
 import threading
 from typing import Any
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 
 
 class Tap(threading.Thread):

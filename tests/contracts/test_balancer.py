@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
-from swarmpy.adapters.netns import apart, inside
+from swarmpy.adapters.linux.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, library
 from swarmpy.ports import Balancer, FabricError, SandboxTable, VirtualService
 from tests.contracts.netlab import (

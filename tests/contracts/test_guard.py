@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftGuard, library
 from swarmpy.adapters.nftables.guard import rules as text
 from swarmpy.ports import FabricError, GuardTable

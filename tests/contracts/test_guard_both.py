@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftGuard, library
 from swarmpy.ports import Guard, GuardTable
 from swarmpy.sim.balancer import Netfilter

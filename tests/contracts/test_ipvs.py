@@ -18,7 +18,7 @@ from swarmpy.adapters.balancers import FirstThatWorks, Successor
 from swarmpy.adapters.ipvs import IpvsBalancer, kernel, steps, sweep
 from swarmpy.adapters.ipvs.nftmarks import NftMarks
 from swarmpy.adapters.ipvs.steps import EMPTY, MARK, Server, Service, Step, Verb
-from swarmpy.adapters.netns import apart, inside
+from swarmpy.adapters.linux.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, library, routes
 from swarmpy.daemon import BALANCERS, parser
 from swarmpy.ports import FabricError, Return, SandboxTable, VirtualService

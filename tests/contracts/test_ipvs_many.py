@@ -13,7 +13,8 @@ import pytest
 from swarmpy.adapters.ipvs import IpvsBalancer, kernel, steps
 from swarmpy.adapters.ipvs.marks import Held
 from swarmpy.adapters.ipvs.steps import Server, Service, Verb
-from swarmpy.adapters.nftables import conntrack, netlink
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.nftables import conntrack
 from swarmpy.ports import FabricError, SandboxTable, VirtualService
 
 VIPS = ("10.50.0.2", "10.50.0.3")
@@ -53,7 +54,7 @@ def test_large_tables_cost_no_more_than_they_are_long() -> None:
 
 def listed(mark: int) -> bytes:
     """A service in the words of the kernel."""
-    about = netlink.attribute(5, struct.pack("=I", mark)) + netlink.text(6, "rr")
+    about = netlink.attribute(5, struct.pack("=I", mark)) + netlink.string(6, "rr")
     return bytes(4) + netlink.nested(1, about + netlink.attribute(7, bytes(8)))
 
 
@@ -72,18 +73,18 @@ class Forgetful:
     def __exit__(self, *_: object) -> None:
         """Nothing is held."""
 
-    def ask(self, _kind: int, body: bytes) -> list[bytes]:
+    def dump(self, _kind: int, body: bytes) -> list[bytes]:
         return [listed(mark) for mark, told in self.held.items() if told] if body[0] == 4 else []
 
-    def get(self, _kind: int, body: bytes, *, missing: Collection[int] = ()) -> bytes | None:
+    def get(self, _kind: int, body: bytes, *, ignore: Collection[int] = ()) -> bytes | None:
         assert body[0] == 4
         [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(body[4:])[1])[5])
         if mark in self.held:
             return listed(mark)
-        assert errno.ESRCH in missing
+        assert errno.ESRCH in ignore
         return None
 
-    def tell(self, messages: Sequence[netlink.Message], what: str, **_: object) -> None:
+    def execute(self, messages: Sequence[netlink.Message], what: str, **_: object) -> None:
         for one in messages:
             [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(one.body[4:])[1])[5])
             if one.body[0] == Verb.ADD_SERVICE:

@@ -16,7 +16,7 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, blockers, library
 from swarmpy.adapters.nftables.meshrender import INNER
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable

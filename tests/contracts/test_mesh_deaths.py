@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftMesh, library, routes
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.deaths import die_everywhere

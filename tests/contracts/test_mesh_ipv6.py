@@ -17,7 +17,7 @@ from dataclasses import replace
 import pytest
 
 from swarmpy.adapters.ipvs.nftmarks import NftMarks
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, library
 from swarmpy.ports import MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, say

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.nftables import NftMesh
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.netlab import Lab, call, ip

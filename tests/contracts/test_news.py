@@ -11,9 +11,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.netns import OWN, inside
-from swarmpy.adapters.nftables import NftBalancer, library, netlink, news, routes
-from swarmpy.adapters.nftables.netlink import Message, Netlink, attribute
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import Message, Netlink, attribute
+from swarmpy.adapters.linux.netns import OWN, inside
+from swarmpy.adapters.nftables import NftBalancer, library, news, routes
 from swarmpy.adapters.nftables.news import News
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, ip
@@ -68,7 +69,7 @@ def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: News, what: s
 def test_changes_of_the_own_namespace_are_heard_too() -> None:
     """By a process in a new one: the machine's own is left alone."""
     work = """
-from swarmpy.adapters.netns import OWN, inside
+from swarmpy.adapters.linux.netns import OWN, inside
 from swarmpy.adapters.nftables import library
 from swarmpy.adapters.nftables.news import News
 news = News()
@@ -103,7 +104,7 @@ def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(lab: 
         added = [Message(20, netlink.CREATE, head + attribute(2, struct.pack("!I", 0x0A000000 + number)))
                  for number in range(5000)]  # fmt: skip
         with Netlink(netlink.ROUTE) as kernel:
-            kernel.tell(added, "addresses")
+            kernel.execute(added, "addresses")
 
     inside(one, many)
     assert not heard.quiet(before)

@@ -22,7 +22,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.overlay import KernelOverlay, netns
+from swarmpy.adapters.linux import netns
+from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.identity import Identity, read_network, read_plug, write_plug
 from swarmpy.model.fabric import mac_of
 from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.prober import LEAST, UdpProber
 from swarmpy.ports import FabricError, Prober
 from swarmpy.sim.loop import SimLoop

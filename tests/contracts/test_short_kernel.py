@@ -11,8 +11,8 @@ from collections.abc import Callable, Coroutine, Iterator
 
 import pytest
 
+from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
-from swarmpy.adapters.nftables.netlink import Netlink
 from swarmpy.ports import FabricError, GuardTable, MeshTable, SandboxTable
 from tests.contracts.netlab import Lab
 

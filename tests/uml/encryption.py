@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.adapters import xfrm
-from swarmpy.adapters.netns import inside
-from swarmpy.adapters.nftables import netlink
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.xfrm import KernelCipher
 from swarmpy.lab.processes import patience

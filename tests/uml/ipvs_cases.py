@@ -16,7 +16,7 @@ from swarmpy.adapters.ipvs import IpvsBalancer, kernel, steps, sweep
 from swarmpy.adapters.ipvs.iptmarks import IptMarks
 from swarmpy.adapters.ipvs.nftmarks import NftMarks
 from swarmpy.adapters.ipvs.steps import MARK, Step, Verb
-from swarmpy.adapters.netns import apart, inside
+from swarmpy.adapters.linux.netns import apart, inside
 from swarmpy.adapters.nftables import NftBalancer, routes
 from swarmpy.adapters.nftables.render import MARKING, TABLE
 from swarmpy.ports import FabricError, Return, SandboxTable

@@ -8,8 +8,8 @@ import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer, kernel
 from swarmpy.adapters.ipvs.steps import MARK, Step, Verb
-from swarmpy.adapters.netns import inside
-from swarmpy.adapters.nftables.netlink import Netlink
+from swarmpy.adapters.linux.netlink import Netlink
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.ports import SandboxTable
 from tests.contracts.netlab import Lab
 from tests.contracts.test_balancer import BACKENDS, balancer, big, lab  # noqa: F401  fixtures

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.ports import Link, Neighbour, Plug, SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, call, ip

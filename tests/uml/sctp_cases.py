@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.netns import inside
+from swarmpy.adapters.linux.netns import inside
 from swarmpy.ports import Balancer, MeshPort
 from tests.contracts import test_mesh as mesh4
 from tests.contracts import test_mesh_ipv6 as mesh6

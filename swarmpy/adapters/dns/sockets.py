@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 
-from swarmpy.adapters import netns
+from swarmpy.adapters.linux import netns
 from swarmpy.ports.fabric import FabricError
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78

@@ -20,7 +20,7 @@ from swarmpy.adapters.ipvs import kernel, steps
 from swarmpy.adapters.ipvs.iptmarks import IptMarks
 from swarmpy.adapters.ipvs.marks import Marks
 from swarmpy.adapters.ipvs.nftmarks import NftMarks
-from swarmpy.adapters.netns import apart, inside
+from swarmpy.adapters.linux.netns import apart, inside
 from swarmpy.adapters.nftables import conntrack
 from swarmpy.ports import FabricError, SandboxTable
 

@@ -22,24 +22,24 @@ from functools import cache
 from pathlib import Path
 
 from swarmpy.adapters.ipvs.steps import EMPTY, MARK, MASK, Server, Service, Step, Verb, ours, six
-from swarmpy.adapters.nftables import netlink, routes
-from swarmpy.adapters.nftables.netlink import (
-    ACK,
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
     REPLACE,
-    REQUEST,
     Message,
     Netlink,
     attribute,
     attributes,
-    name,
     nested,
-    text,
+    read_string,
+    read_uint,
+    string,
+    u32,
 )
+from swarmpy.adapters.nftables import routes
 from swarmpy.ports import FabricError
 
-_GENERIC = 16
 _CONTROL, _GET_FAMILY = 16, struct.pack("=BBH", 3, 1, 0)
 _NEW_LINK, _NEW_ROUTE, _DELETE_ROUTE = 16, 24, 25
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
@@ -82,8 +82,8 @@ def is_loaded() -> bool:
 
 @cache
 def _family() -> int:
-    with Netlink(_GENERIC) as kernel:
-        answer = kernel.get(_CONTROL, _GET_FAMILY + text(2, "IPVS"), missing=(errno.ENOENT,))
+    with Netlink(netlink.GENERIC) as kernel:
+        answer = kernel.get(_CONTROL, _GET_FAMILY + string(2, "IPVS"), ignore=(errno.ENOENT,))
     if answer is None:
         raise FabricError("the kernel has no IPVS")
     return int(struct.unpack_from("=H", attributes(answer[4:])[1])[0])
@@ -93,8 +93,8 @@ def services(expected: Iterable[int] = ()) -> dict[int, Service]:
     """Services of ours by mark; those that are expected are among them if they are there. The kernel's list
     leaves some out while other namespaces change theirs: it finds its place again by counting those, too.
     Raises FabricError."""
-    with Netlink(_GENERIC) as kernel:
-        listed = map(service_of, kernel.ask(_family(), struct.pack("=BBH", _GET_SERVICE, 1, 0)))
+    with Netlink(netlink.GENERIC) as kernel:
+        listed = map(service_of, kernel.dump(_family(), struct.pack("=BBH", _GET_SERVICE, 1, 0)))
         found = {mark: Service(dict(_servers(kernel, mark)), right) for mark, right in listed if ours(mark)}
     return found | single(mark for mark in expected if mark not in found)
 
@@ -102,10 +102,10 @@ def services(expected: Iterable[int] = ()) -> dict[int, Service]:
 def single(marks: Iterable[int]) -> dict[int, Service]:
     """Those of these services that are there, each asked for by itself. Raises FabricError."""
     found = {}
-    with Netlink(_GENERIC) as kernel:
+    with Netlink(netlink.GENERIC) as kernel:
         for mark in marks:
             asked = struct.pack("=BBH", _GET_SERVICE, 1, 0) + _service(mark)
-            answer = kernel.get(_family(), asked, missing=(errno.ESRCH,))
+            answer = kernel.get(_family(), asked, ignore=(errno.ESRCH,))
             if answer is not None:
                 found[mark] = Service(dict(_servers(kernel, mark)), service_of(answer)[1])
     return found
@@ -113,7 +113,7 @@ def single(marks: Iterable[int]) -> dict[int, Service]:
 
 def _servers(kernel: Netlink, mark: int) -> Iterator[tuple[str, Server]]:
     asked = struct.pack("=BBH", _GET_SERVERS, 1, 0) + _service(mark)
-    for answer in kernel.ask(_family(), asked):
+    for answer in kernel.dump(_family(), asked):
         yield server_of(answer, six(mark))
 
 
@@ -121,49 +121,43 @@ def service_of(body: bytes) -> tuple[int, bool]:
     """(mark, whether it takes its servers in turn and does nothing else) out of the kernel's answer."""
     parts = attributes(attributes(body[4:])[1])
     flags = int(struct.unpack_from("=I", parts[7])[0]) & ~_HASHED
-    return _value(parts.get(5)), name(parts[6]) == "rr" and not flags
+    return read_uint(parts.get(5)), read_string(parts[6]) == "rr" and not flags
 
 
 def server_of(body: bytes, v6: bool) -> tuple[str, Server]:
     """(address, server) out of the kernel's answer."""
     parts = attributes(attributes(body[4:])[2])
     address = str(ipaddress.ip_address(parts[1] if v6 else parts[1][:4]))
-    method = _value(parts[3]) & _METHODS
-    return address, Server(_value(parts[4]), _value(parts[7]) + _value(parts[8]), right=not method)
-
-
-def _value(payload: bytes | None) -> int:
-    return int(struct.unpack("=I", payload)[0]) if payload else 0
+    method = read_uint(parts[3]) & _METHODS
+    return address, Server(read_uint(parts[4]), read_uint(parts[7]) + read_uint(parts[8]), right=not method)
 
 
 def carry_out(steps: Iterable[Step]) -> int:
     """Tell the kernel, in this order; how many steps. Raises FabricError."""
-    messages = [
-        Message(_family(), REQUEST | ACK, struct.pack("=BBH", one.verb, 1, 0) + _body(one)) for one in steps
-    ]
+    messages = [Message(_family(), 0, struct.pack("=BBH", one.verb, 1, 0) + _body(one)) for one in steps]
     if messages:
-        with Netlink(_GENERIC) as kernel:
-            kernel.tell(messages, "a change of IPVS's services")
+        with Netlink(netlink.GENERIC) as kernel:
+            kernel.execute(messages, "a change of IPVS's services")
     return len(messages)
 
 
 def _service(mark: int) -> bytes:
     family = socket.AF_INET6 if six(mark) else socket.AF_INET
-    return nested(1, attribute(1, struct.pack("=H", family)) + _number(5, mark))
+    return nested(1, attribute(1, struct.pack("=H", family)) + u32(5, mark))
 
 
 def _body(step: Step) -> bytes:
     family, netmask = (10, 128) if six(step.mark) else (2, 0xFFFFFFFF)
-    service = attribute(1, struct.pack("=H", family)) + _number(5, step.mark)
+    service = attribute(1, struct.pack("=H", family)) + u32(5, step.mark)
     if step.verb in (Verb.ADD_SERVICE, Verb.SET_SERVICE):
-        service += text(6, "rr") + attribute(7, struct.pack("=II", 0, 0xFFFFFFFF))
-        service += attribute(8, bytes(4)) + attribute(9, struct.pack("=I", netmask))
+        service += string(6, "rr") + attribute(7, struct.pack("=II", 0, 0xFFFFFFFF))
+        service += attribute(8, bytes(4)) + u32(9, netmask)
     body = nested(1, service)
     if step.server:
         packed = ipaddress.ip_address(step.server).packed
         server = attribute(1, packed + bytes(16 - len(packed))) + attribute(2, bytes(2))
         # translate the address; no limits
-        server += attribute(3, bytes(4)) + attribute(4, struct.pack("=I", step.weight))
+        server += attribute(3, bytes(4)) + u32(4, step.weight)
         body += nested(2, server + attribute(5, bytes(4)) + attribute(6, bytes(4)))
     return body
 
@@ -178,11 +172,11 @@ def set_ways() -> None:
     for family in _families():
         # type 2 and scope 254: local to this host
         route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
-        messages.append(Message(_NEW_ROUTE, CREATE | REPLACE, route + _number(15, MARK) + _number(4, 1)))
+        messages.append(Message(_NEW_ROUTE, CREATE | REPLACE, route + u32(15, MARK) + u32(4, 1)))
         if _ways(family) != 1:
             messages += [Message(_NEW_RULE, CREATE | EXCL, _rule(family))]
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell(messages, "the way of packets to IPVS", fine=(errno.EEXIST,))
+        kernel.execute(messages, "the way of packets to IPVS", ignore=(errno.EEXIST,))
 
 
 def has_ways() -> bool:
@@ -208,27 +202,23 @@ def clear_ways() -> None:
     messages = [Message(_DELETE_RULE, 0, _rule(one)) for one in families]
     for family in families:
         route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
-        messages.append(Message(_DELETE_ROUTE, 0, route + _number(15, MARK) + _number(4, 1)))
+        messages.append(Message(_DELETE_ROUTE, 0, route + u32(15, MARK) + u32(4, 1)))
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell(messages, "removing the way of packets to IPVS", fine=(errno.ENOENT, errno.ESRCH))
+        kernel.execute(messages, "removing the way of packets to IPVS", ignore=(errno.ENOENT, errno.ESRCH))
 
 
 def _rule(family: int) -> bytes:
     head = struct.pack("=8BI", family, 0, 0, 0, 0, 0, 0, 1, 0)
-    return head + _number(6, _PRIORITY) + _number(10, MARK) + _number(16, MASK | EMPTY) + _number(15, MARK)
+    return head + u32(6, _PRIORITY) + u32(10, MARK) + u32(16, MASK | EMPTY) + u32(15, MARK)
 
 
 def _ways(family: int) -> int:
     """How many of the rules are ours."""
     with Netlink(netlink.ROUTE) as kernel:
-        answers = kernel.ask(_GET_RULE, struct.pack("=B11x", family))
+        answers = kernel.dump(_GET_RULE, struct.pack("=B11x", family))
     wanted = attributes(_rule(family)[12:])
     held = (attributes(answer[12:]) for answer in answers)
     return sum(all(one.get(kind) == value for kind, value in wanted.items()) for one in held)
-
-
-def _number(kind: int, value: int) -> bytes:
-    return attribute(kind, struct.pack("=I", value))
 
 
 def set_up() -> None:
@@ -238,12 +228,10 @@ def set_up() -> None:
         if setting not in _OPTIONAL or routes.switch(f"ipv4/vs/{setting}"):
             routes.set_switch(f"ipv4/vs/{setting}", value)
     if timeouts() != TIMEOUTS:
-        body = b"".join(
-            attribute(4 + number, struct.pack("=I", value)) for number, value in enumerate(TIMEOUTS)
-        )
-        with Netlink(_GENERIC) as kernel:
-            told = Message(_family(), REQUEST | ACK, struct.pack("=BBH", _SET_CONFIG, 1, 0) + body)
-            kernel.tell([told], "IPVS's timeouts")
+        body = b"".join(u32(4 + number, value) for number, value in enumerate(TIMEOUTS))
+        with Netlink(netlink.GENERIC) as kernel:
+            told = Message(_family(), 0, struct.pack("=BBH", _SET_CONFIG, 1, 0) + body)
+            kernel.execute([told], "IPVS's timeouts")
 
 
 def is_set_up() -> bool:
@@ -257,7 +245,7 @@ def is_set_up() -> bool:
 
 def timeouts() -> tuple[int, ...]:
     """Seconds, in the order of TIMEOUTS."""
-    with Netlink(_GENERIC) as kernel:
+    with Netlink(netlink.GENERIC) as kernel:
         answer = kernel.get(_family(), struct.pack("=BBH", _GET_CONFIG, 1, 0)) or b""
     parts = attributes(answer[4:])
-    return tuple(int(struct.unpack("=I", parts.get(kind, bytes(4)))[0]) for kind in (4, 5, 6))
+    return tuple(read_uint(parts.get(kind)) for kind in (4, 5, 6))

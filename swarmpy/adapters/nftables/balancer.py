@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
-from swarmpy.adapters.netns import apart, inside
+from swarmpy.adapters.linux.netns import apart, inside
 from swarmpy.adapters.nftables import conntrack, errands, library, meshrender, render, seal, ways
 from swarmpy.adapters.nftables.news import Kept
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable, VirtualService

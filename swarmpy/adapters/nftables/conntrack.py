@@ -16,8 +16,9 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from swarmpy.adapters.nftables import netlink, routes
-from swarmpy.adapters.nftables.netlink import ACK, REQUEST, Message, Netlink, attributes, nested
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import Message, Netlink, attributes, nested
+from swarmpy.adapters.nftables import routes
 
 _GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE = 1, 2, 3, 12, 18
@@ -46,13 +47,12 @@ def cut(condition: Callable[[Flow], bool]) -> int:
         return 0  # else the kernel looks through the flows of all namespaces to find none
     with Netlink(netlink.NETFILTER) as kernel:
         doomed: list[Message] = []
-        for answer in kernel.ask(
-            _GET, bytes(4)
-        ):  # of both families: the kernel walks all its flows each time
+        # of both families: the kernel walks all its flows each time
+        for answer in kernel.dump(_GET, bytes(4)):
             flow = _flow(answer)
             if flow is not None and condition(flow):
-                doomed.append(Message(_DELETE, REQUEST | ACK, flow.key))
-        kernel.tell(doomed, "deleting flows to a backend that went", fine=(errno.ENOENT,))
+                doomed.append(Message(_DELETE, 0, flow.key))
+        kernel.execute(doomed, "deleting flows to a backend that went", ignore=(errno.ENOENT,))
         return len(doomed)
 
 

@@ -19,5 +19,7 @@ async def run(what: str, work: Callable[..., T], *arguments: object) -> T:
     looked at, or files be short, and who asked goes on with the rest. Raises FabricError."""
     try:
         return await asyncio.to_thread(work, *arguments)
+    except FabricError:  # a NetlinkError is also an OSError, and already names the failed operation
+        raise
     except OSError as error:
         raise FabricError(f"{what} cannot be looked at or changed: {error}") from None

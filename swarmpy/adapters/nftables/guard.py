@@ -28,7 +28,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_address
 
-from swarmpy.adapters.netns import OWN, inside
+from swarmpy.adapters.linux.netns import OWN, inside
 from swarmpy.adapters.nftables import errands, library, render, seal
 from swarmpy.adapters.nftables.news import Kept
 from swarmpy.adapters.nftables.render import checked

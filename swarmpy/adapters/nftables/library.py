@@ -7,11 +7,10 @@ What belongs here: running commands in the calling thread's namespace. What does
 from __future__ import annotations
 
 import ctypes
-import socket
 import threading
 from functools import cache
 
-from swarmpy.adapters.nftables import netlink
+from swarmpy.adapters.linux import netlink
 from swarmpy.ports import FabricError
 
 SONAME = "libnftables.so.1"
@@ -73,7 +72,7 @@ def run(commands: str) -> str:
 def _try_socket() -> None:
     """The library ends the whole process where it gets no socket of this kind. Raises FabricError."""
     try:
-        socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.NETFILTER).close()
+        netlink.open_socket(netlink.NETFILTER).close()
     except OSError as error:
         raise FabricError(f"nftables cannot be reached: {error.strerror}") from None
 
@@ -82,5 +81,5 @@ def _settle() -> None:
     """Wait until the kernel has let go of what was removed in the namespace: 5 to 30 ms, where anything was.
     It does so whenever a socket like this one is closed. The context has one too: closed first, it would have
     everybody else wait for the library."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.NETFILTER) as one:
+    with netlink.open_socket(netlink.NETFILTER) as one:
         one.bind((0, 0))

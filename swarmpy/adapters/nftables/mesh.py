@@ -11,7 +11,7 @@ import os
 import socket
 from collections.abc import Callable, Iterable, Mapping
 
-from swarmpy.adapters.netns import OWN, inside
+from swarmpy.adapters.linux.netns import OWN, inside
 from swarmpy.adapters.nftables import conntrack, errands, library, meshrender, pair, render, routes, seal, six
 from swarmpy.adapters.nftables.meshrender import HOST_MAPS, INNER, MAPS, NAME, OUTER, SHUT, Host, Pair
 from swarmpy.adapters.nftables.news import Kept

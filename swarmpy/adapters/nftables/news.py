@@ -20,20 +20,20 @@ import logging
 import os
 import socket
 import struct
-import sys
 import threading
 from collections import Counter
 from functools import cache
 from typing import NamedTuple
 
-from swarmpy.adapters.netns import OWN, apart, inside
-from swarmpy.adapters.nftables import library, netlink
-from swarmpy.adapters.nftables.netlink import Message, Netlink, attribute
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import SOL_NETLINK, Message, Netlink, attribute
+from swarmpy.adapters.linux.netns import OWN, apart, inside
+from swarmpy.adapters.nftables import library
 from swarmpy.ports import FabricError
 
 logger = logging.getLogger(__name__)
 
-_NETLINK, _JOIN, _ALL_SPACES = 270, 1, 8
+_JOIN, _ALL_SPACES = 1, 8
 _RULES = (7,)
 _PLACES = (1, 5, 7, 8, 9, 11, 19, 24, 25, 28)
 """Groups of rtnetlink: links; addresses, routes, rules and settings of both IP versions; numbers."""
@@ -168,11 +168,12 @@ def _told(ear: socket.socket) -> tuple[list[int], bool]:
                 raise
             whole = False  # there was no room for some: what follows can be read
         else:
-            if int.from_bytes(head[4:6], sys.byteorder) in (_NEW_NUMBER, _LOST_NUMBER):
-                numbers.append(_number_in(head[20:]))  # it is another namespace's from now on
+            event, _, _, body = next(netlink.iter_messages(head))
+            if event in (_NEW_NUMBER, _LOST_NUMBER):
+                numbers.append(_number_in(body[4:]))  # it is another namespace's from now on
             else:
                 numbers.append(next((struct.unpack("=i", value)[0] for level, kind, value in about
-                                     if (level, kind) == (_NETLINK, _ALL_SPACES)), _NONE))  # fmt: skip
+                                     if (level, kind) == (SOL_NETLINK, _ALL_SPACES)), _NONE))  # fmt: skip
 
 
 def _known_as(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
@@ -182,7 +183,7 @@ def _known_as(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         place = _place(os.fstat(handle))
-        named = bytes(4) + attribute(_BY_HANDLE, struct.pack("=I", handle))
+        named = bytes(4) + netlink.u32(_BY_HANDLE, handle)
         own = place == _place(os.stat(OWN))
         number = inside(OWN, _number, named, not own)
     finally:
@@ -200,7 +201,7 @@ def _number(named: bytes, make: bool) -> int:
         if number != _NONE or not make:
             return number
         any_number = attribute(_BY_NUMBER, struct.pack("=i", _NONE))
-        kernel.tell([Message(_NEW_NUMBER, 0, named + any_number)], "a number", fine=(errno.EEXIST,))
+        kernel.execute([Message(_NEW_NUMBER, 0, named + any_number)], "a number", ignore=(errno.EEXIST,))
         return _number_in((kernel.get(_GET_NUMBER, named) or b"")[4:])
 
 
@@ -231,14 +232,12 @@ def _ears() -> tuple[socket.socket, ...] | None:
 
 
 def _ear(family: int, groups: tuple[int, ...]) -> socket.socket:
-    made = socket.socket(
-        socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, family
-    )
+    made = netlink.open_socket(family, socket.SOCK_NONBLOCK)
     try:
-        made.setsockopt(_NETLINK, _ALL_SPACES, 1)
+        made.setsockopt(SOL_NETLINK, _ALL_SPACES, 1)
         made.bind((0, 0))
         for group in groups:
-            made.setsockopt(_NETLINK, _JOIN, group)
+            made.setsockopt(SOL_NETLINK, _JOIN, group)
     except OSError:
         made.close()
         raise
@@ -250,5 +249,5 @@ def _stir() -> int:
     _, [number] = _known_as("/proc/thread-self/ns/net")
     library.run("add table inet swarmpy_news\n")
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell([Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, _UP, _UP))], "a link's state")
+        kernel.execute([Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, _UP, _UP))], "a link's state")
     return number

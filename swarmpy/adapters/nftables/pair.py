@@ -18,11 +18,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from swarmpy.adapters.netns import inside
-from swarmpy.adapters.nftables import netlink, routes
-from swarmpy.adapters.nftables import six as host6
-from swarmpy.adapters.nftables.meshrender import INNER, OUTER, Pair
-from swarmpy.adapters.nftables.netlink import (
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
     Message,
@@ -30,8 +27,13 @@ from swarmpy.adapters.nftables.netlink import (
     attribute,
     attributes,
     nested,
-    text,
+    string,
+    u32,
 )
+from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.nftables import routes
+from swarmpy.adapters.nftables import six as host6
+from swarmpy.adapters.nftables.meshrender import INNER, OUTER, Pair
 from swarmpy.ports import FabricError
 
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
@@ -62,12 +64,12 @@ class Link(NamedTuple):
 def link(name: str) -> Link | None:
     """The link of this name, None where there is none."""
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_LINK, bytes(16)):
+        for answer in kernel.dump(_GET_LINK, bytes(16)):
             parts = attributes(answer[16:])
-            if netlink.name(parts.get(3, b"")) == name:
+            if netlink.read_string(parts.get(3, b"")) == name:
                 index, flags = struct.unpack_from("=4xiI", answer)
-                alias, mac = netlink.name(parts.get(20, b"")), parts.get(1, b"").hex()
-                (group,) = struct.unpack("=I", parts.get(_GROUP, bytes(4)))
+                alias, mac = netlink.read_string(parts.get(20, b"")), parts.get(1, b"").hex()
+                group = netlink.read_uint(parts.get(_GROUP))
                 return Link(index, bool(flags & _UP), alias, mac, group)
     return None
 
@@ -91,7 +93,7 @@ def note_shut() -> None:
     if outer is not None and outer.group != _SHUT:
         body = struct.pack("=BxHiII", 0, 0, outer.number, 0, 0) + attribute(_GROUP, struct.pack("=I", _SHUT))
         with Netlink(netlink.ROUTE) as kernel:
-            kernel.tell([Message(_NEW_LINK, 0, body)], f"the group of {OUTER}")
+            kernel.execute([Message(_NEW_LINK, 0, body)], f"the group of {OUTER}")
 
 
 def ensure(network_id: str, space: str, six: bool) -> Pair:
@@ -140,18 +142,16 @@ def _ensure(network_id: str, space: str) -> Pair:
     outer, inner = (str(host) for host in place.hosts())
     handle = os.open(space, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        peer = (
-            struct.pack("=BxHiII", 0, 0, 0, 0, 0) + text(3, INNER) + attribute(28, struct.pack("=I", handle))
-        )
-        info = nested(18, text(1, "veth"), nested(2, nested(1, peer)))
-        body = struct.pack("=BxHiII", 0, 0, 0, 0, 0) + text(3, OUTER)
+        peer = struct.pack("=BxHiII", 0, 0, 0, 0, 0) + string(3, INNER) + u32(28, handle)
+        info = nested(18, string(1, "veth"), nested(2, nested(1, peer)))
+        body = struct.pack("=BxHiII", 0, 0, 0, 0, 0) + string(3, OUTER)
         # udev replaces a MAC address that the kernel chose (MACAddressPolicy=persistent), which is drift.
         mac = attribute(_ADDRESS, b"\x02" + os.urandom(5))
         alias = attribute(20, (_ALIAS + network_id).encode())
         # Sent at once, as no death comes between the two then: a pair without its alias is nobody's for ever.
         messages = [Message(_NEW_LINK, CREATE | EXCL, body + mac + info), Message(_NEW_LINK, 0, body + alias)]
         with Netlink(netlink.ROUTE) as kernel:
-            kernel.tell(messages, "the links to the ingress network")
+            kernel.execute(messages, "the links to the ingress network")
     finally:
         os.close(handle)
     inside(space, _bring_up, INNER, inner)
@@ -201,10 +201,10 @@ def _bring_up(link: str, address: str) -> None:
     packed = ipaddress.ip_address(address).packed
     up = struct.pack("=BxHiII", 0, 0, index, _UP, _UP)
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell(
+        kernel.execute(
             [Message(_NEW_ADDRESS, CREATE, place + attribute(2, packed) + attribute(1, packed)),
              Message(_NEW_LINK, 0, up)],
-            f"the address {address} of {link}", fine=(errno.EEXIST,),
+            f"the address {address} of {link}", ignore=(errno.EEXIST,),
         )  # fmt: skip
 
 
@@ -215,7 +215,7 @@ def remove() -> None:
         return
     body = struct.pack("=BxHiII", 0, 0, outer.number, 0, 0)
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell([Message(_DELETE_LINK, 0, body)], "removing links", fine=(errno.ENODEV,))
+        kernel.execute([Message(_DELETE_LINK, 0, body)], "removing links", ignore=(errno.ENODEV,))
 
 
 # ---------------------------------------------------------------- Docker's filter

@@ -13,8 +13,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from swarmpy.adapters.nftables import netlink
-from swarmpy.adapters.nftables.netlink import CREATE, REPLACE, Message, Netlink, attribute, attributes
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import (
+    CREATE,
+    REPLACE,
+    Message,
+    Netlink,
+    attribute,
+    attributes,
+    read_uint,
+    u32,
+)
 from swarmpy.ports import FabricError
 
 NEW_ROUTE, DELETE_ROUTE, _GET_ROUTE = 24, 25, 26
@@ -51,7 +60,7 @@ def addresses() -> list[Address]:
     """All IPv4 and IPv6 addresses."""
     with Netlink(netlink.ROUTE) as kernel:
         found = []
-        for answer in kernel.ask(_GET_ADDRESS, bytes(8)):
+        for answer in kernel.dump(_GET_ADDRESS, bytes(8)):
             _, prefix, _, _, link = struct.unpack_from("=BBBBI", answer)
             parts = attributes(answer[8:])
             address = parts.get(2) or parts.get(1)
@@ -92,15 +101,15 @@ def routes(family: int = socket.AF_INET) -> list[Route]:
     """All unicast routes of an IP version."""
     with Netlink(netlink.ROUTE) as kernel:
         found = []
-        for answer in kernel.ask(_GET_ROUTE, struct.pack("=B11x", family)):
+        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", family)):
             of, length, _, _, table, _, _, kind, flags = struct.unpack_from("=8BI", answer)
             if kind != 1 or of != family or flags & _CLONED:
                 continue
             parts = attributes(answer[12:])
             target = parts.get(1, bytes(4 if family == socket.AF_INET else 16))
-            number = _number(parts.get(15)) or table
-            found.append(Route(f"{_address(target)}/{length}" if length else "", _number(parts.get(4)),
-                               _address(parts.get(5)), number, _number(parts.get(6)),
+            number = read_uint(parts.get(15)) or table
+            found.append(Route(f"{_address(target)}/{length}" if length else "", read_uint(parts.get(4)),
+                               _address(parts.get(5)), number, read_uint(parts.get(6)),
                                _address(parts.get(7))))  # fmt: skip
         return found
 
@@ -108,9 +117,9 @@ def routes(family: int = socket.AF_INET) -> list[Route]:
 def keeps_all(table: int, family: int) -> bool:
     """Whether a table sends whatever is not known to this host itself."""
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_ROUTE, struct.pack("=B11x", family)):
+        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", family)):
             of, length, _, _, short, _, _, kind, _ = struct.unpack_from("=8BI", answer)
-            number = _number(attributes(answer[12:]).get(15)) or short
+            number = read_uint(attributes(answer[12:]).get(15)) or short
             if (of, length, kind, number) == (family, 0, _LOCAL, table):
                 return True
     return False
@@ -122,7 +131,7 @@ def route_body(table: int, gateway: str, link: int, source: str = "") -> bytes:
     family = socket.AF_INET if hop.version == 4 else socket.AF_INET6
     # protocol 4 is static, scope 0 the universe, type 1 unicast
     head = struct.pack("=8BI", family, 0, 0, 0, table if table < 256 else 0, 4, 0, 1, 0)
-    body = head + _attribute(15, table) + _attribute(4, link) + attribute(5, hop.packed)
+    body = head + u32(15, table) + u32(4, link) + attribute(5, hop.packed)
     return body + (attribute(7, ipaddress.ip_address(source).packed) if source else b"")
 
 
@@ -130,7 +139,7 @@ def set_default(gateway: str, link: str) -> None:
     """Make this the default route. Raises FabricError."""
     with Netlink(netlink.ROUTE) as kernel:
         body = route_body(MAIN, gateway, socket.if_nametoindex(link))
-        kernel.tell([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the default route")
+        kernel.execute([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the default route")
 
 
 def set_way_out(arriving: str, gateway: str, link: str) -> None:
@@ -138,18 +147,21 @@ def set_way_out(arriving: str, gateway: str, link: str) -> None:
     Raises FabricError."""
     with Netlink(netlink.ROUTE) as kernel:
         body = route_body(_OUT, gateway, socket.if_nametoindex(link))
-        kernel.tell([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the way out")
+        kernel.execute([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the way out")
         if not sent_out(arriving):
-            rule = struct.pack("=8BI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 1, 0) + netlink.text(3, arriving)
-            rule += _attribute(6, _OUT_PRIORITY) + _attribute(15, _OUT)
-            kernel.tell([Message(_NEW_RULE, CREATE, rule)], "the rule of the way out")
+            rule = struct.pack("=8BI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 1, 0) + netlink.string(3, arriving)
+            rule += u32(6, _OUT_PRIORITY) + u32(15, _OUT)
+            kernel.execute([Message(_NEW_RULE, CREATE, rule)], "the rule of the way out")
 
 
 def sent_out(arriving: str) -> bool:
     """Whether there is the rule of `set_way_out`."""
     with Netlink(netlink.ROUTE) as kernel:
-        held = (attributes(one[12:]) for one in kernel.ask(_GET_RULE, struct.pack("=B11x", socket.AF_INET)))
-        return any(netlink.name(one.get(3, b"")) == arriving and _number(one.get(15)) == _OUT for one in held)
+        held = (attributes(one[12:]) for one in kernel.dump(_GET_RULE, struct.pack("=B11x", socket.AF_INET)))
+        return any(
+            netlink.read_string(one.get(3, b"")) == arriving and read_uint(one.get(15)) == _OUT
+            for one in held
+        )
 
 
 def switch(path: str) -> str:
@@ -168,14 +180,6 @@ def set_switch(path: str, value: str) -> None:
         (Path("/proc/sys/net") / path).write_text(value)
     except OSError as error:
         raise FabricError(f"the setting net/{path} cannot be set to {value}: {error.strerror}") from None
-
-
-def _attribute(kind: int, value: int) -> bytes:
-    return attribute(kind, struct.pack("=I", value))
-
-
-def _number(payload: bytes | None) -> int:
-    return int(struct.unpack("=I", payload[:4])[0]) if payload and len(payload) >= 4 else 0
 
 
 def _address(payload: bytes | None) -> str:

@@ -21,8 +21,9 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from swarmpy.adapters.nftables import library, netlink
-from swarmpy.adapters.nftables.netlink import Netlink, attributes, name, text
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import Netlink, attributes, read_string, string
+from swarmpy.adapters.nftables import library
 
 _NFT = 10 << 8
 _GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_ELEMENTS, _GET_GENERATION = (
@@ -67,8 +68,8 @@ def read(table: str, maps: Sequence[str], left: Seal | None = None) -> Seal:
     with Netlink(netlink.NETFILTER) as kernel:
         generation = _generation(kernel)
         if left and left.generation == generation:
-            named = _INET + text(1, table) + text(3, left.seals[-1])
-            if kernel.get(_GET_CHAIN, named, missing=_MISSING):
+            named = _INET + string(1, table) + string(3, left.seals[-1])
+            if kernel.get(_GET_CHAIN, named, ignore=_MISSING):
                 return left
     chains, shape, seals = _look(table, maps)
     for one in seals:
@@ -111,7 +112,7 @@ def _generation(kernel: Netlink) -> int:
 
 def _look(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[str, ...]]:
     """(names of chains, digest of the shape, names of seals)."""
-    ours = text(1, table)
+    ours = string(1, table)
     shape = hashlib.blake2b(digest_size=8)
     names: list[str] = []
     seals: list[str] = []
@@ -119,7 +120,7 @@ def _look(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[
         for body in _ask(kernel, _GET_CHAIN):
             if not body.startswith(ours):
                 continue
-            called = next(name(value) for kind, value in netlink.each(body) if kind == 3)
+            called = next(read_string(value) for kind, value in netlink.iter_attributes(body) if kind == 3)
             if called.startswith(_PREFIX):
                 seals.append(called)
             else:
@@ -134,12 +135,12 @@ def _look(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[
         shape.update(b"".join(_ask(kernel, _GET_RULE, ours)))
         for one in maps:
             elements: list[bytes] = []
-            for body in _ask(kernel, _GET_ELEMENTS, ours, text(2, one)):
-                elements += [payload for _, payload in netlink.each(attributes(body).get(3, b""))]
+            for body in _ask(kernel, _GET_ELEMENTS, ours, string(2, one)):
+                elements += [payload for _, payload in netlink.iter_attributes(attributes(body).get(3, b""))]
             shape.update(b"".join(sorted(elements)))
     return tuple(names), shape.hexdigest(), tuple(seals)
 
 
 def _ask(kernel: Netlink, kind: int, *parts: bytes) -> list[bytes]:
-    answers = kernel.ask(kind, _INET + b"".join(parts), missing=_MISSING)
+    answers = kernel.dump(kind, _INET + b"".join(parts), ignore=_MISSING)
     return [answer[_HEAD:] for answer in answers]

@@ -18,9 +18,10 @@ import socket
 import struct
 from contextlib import suppress
 
-from swarmpy.adapters.nftables import netlink, routes
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import CREATE, Message, Netlink, attribute, attributes
+from swarmpy.adapters.nftables import routes
 from swarmpy.adapters.nftables.meshrender import OUTER
-from swarmpy.adapters.nftables.netlink import CREATE, Message, Netlink, attribute, attributes
 
 _FORWARDING = "ipv6/conf/all/forwarding"
 _LOCAL_TABLE, _LOCAL_ROUTE, _ADVERTISED = 255, 2, 9
@@ -56,10 +57,10 @@ def begin() -> None:
     outer = _outer()
     if outer not in _loopbacks():
         body = struct.pack("=8BI", socket.AF_INET6, 128, 0, 0, _LOCAL_TABLE, 4, 0, _LOCAL_ROUTE, 0)
-        body += attribute(1, _LOOPBACK) + _word(4, outer) + _word(6, _METRIC)
+        body += attribute(1, _LOOPBACK) + netlink.u32(4, outer) + netlink.u32(6, _METRIC)
         with Netlink(netlink.ROUTE) as kernel:
-            kernel.tell([Message(routes.NEW_ROUTE, CREATE, body)], "the route back to ::1",
-                        fine=(errno.EEXIST,))  # fmt: skip
+            kernel.execute([Message(routes.NEW_ROUTE, CREATE, body)], "the route back to ::1",
+                        ignore=(errno.EEXIST,))  # fmt: skip
 
 
 def close() -> None:
@@ -85,7 +86,7 @@ def _places() -> set[int]:
 def _bridges() -> set[int]:
     found = set()
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_LINK, bytes(16)):
+        for answer in kernel.dump(_GET_LINK, bytes(16)):
             about = attributes(attributes(answer[16:]).get(_LINK_INFO, b""))
             if about.get(_KIND, b"").rstrip(b"\0") == b"bridge":
                 found.add(int(struct.unpack_from("=i", answer, 4)[0]))
@@ -110,7 +111,7 @@ def _advertised() -> set[int]:
     """The links by which the kernel learned default routes from advertisements."""
     found = set()
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
+        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
             family, length, protocol = answer[0], answer[1], answer[5]
             link = attributes(answer[12:]).get(4, b"")
             if (family, length, protocol) == (socket.AF_INET6, 0, _ADVERTISED) and len(link) == 4:
@@ -122,13 +123,9 @@ def _loopbacks() -> set[int]:
     """The links that ::1 is on."""
     found = set()
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
+        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
             family, length, kind = answer[0], answer[1], answer[7]
             parts = attributes(answer[12:])
             if (family, length, kind) == (socket.AF_INET6, 128, _LOCAL_ROUTE) and parts.get(1) == _LOOPBACK:
                 found.add(struct.unpack("=I", parts.get(4, bytes(4)))[0])
     return found
-
-
-def _word(kind: int, value: int) -> bytes:
-    return attribute(kind, struct.pack("=I", value))

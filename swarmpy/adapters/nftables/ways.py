@@ -21,8 +21,18 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarmpy.adapters.nftables import netlink, routes
-from swarmpy.adapters.nftables.netlink import CREATE, REPLACE, Message, Netlink, attribute, attributes
+from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.netlink import (
+    CREATE,
+    REPLACE,
+    Message,
+    Netlink,
+    attribute,
+    attributes,
+    read_uint,
+    u32,
+)
+from swarmpy.adapters.nftables import routes
 from swarmpy.adapters.nftables.render import MARK, MARKS, Way
 from swarmpy.ports import FabricError, Return, SandboxTable
 
@@ -116,16 +126,16 @@ def _change(
     family: int, rules: set[_Rule], hops: set[_Hop], wanted_rules: set[_Rule], wanted_hops: set[_Hop]
 ) -> None:
     with Netlink(netlink.ROUTE) as kernel:
-        kernel.tell(
+        kernel.execute(
             _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, wanted_hops - hops), "routes of replies"
         )
-        kernel.tell(_rule_messages(_NEW_RULE, CREATE, family, wanted_rules - rules), "rules of replies",
-                    fine=(errno.EEXIST,))  # fmt: skip
-        kernel.tell(_rule_messages(_DELETE_RULE, 0, family, rules - wanted_rules), "removing rules",
-                    fine=_GONE)  # fmt: skip
+        kernel.execute(_rule_messages(_NEW_RULE, CREATE, family, wanted_rules - rules), "rules of replies",
+                    ignore=(errno.EEXIST,))  # fmt: skip
+        kernel.execute(_rule_messages(_DELETE_RULE, 0, family, rules - wanted_rules), "removing rules",
+                    ignore=_GONE)  # fmt: skip
         replaced = {one.table for one in wanted_hops}
         stale = {one for one in hops - wanted_hops if one.table not in replaced}
-        kernel.tell(_hop_messages(routes.DELETE_ROUTE, 0, stale), "removing routes", fine=_GONE)
+        kernel.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "removing routes", ignore=_GONE)
 
 
 def _wanted(table: SandboxTable, way: Way | None, family: int) -> tuple[set[_Rule], set[_Hop]]:
@@ -165,10 +175,10 @@ def _about(ours: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[object, ...]:
 def _ours(family: int) -> tuple[set[_Rule], set[_Hop]]:
     rules = set()
     with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.ask(_GET_RULE, struct.pack("=B11x", family)):
+        for answer in kernel.dump(_GET_RULE, struct.pack("=B11x", family)):
             parts = attributes(answer[12:])
-            rule = _Rule(_number(parts.get(6)), _number(parts.get(10)), _text(parts.get(2)),
-                         (parts.get(22) or b"\0")[0], _number(parts.get(15)))  # fmt: skip
+            rule = _Rule(read_uint(parts.get(6)), read_uint(parts.get(10)), _text(parts.get(2)),
+                         (parts.get(22) or b"\0")[0], read_uint(parts.get(15)))  # fmt: skip
             if answer[0] == family and rule.priority in (_PRIORITY, _LAST) and rule.table & MARKS == MARK:
                 rules.add(rule)
     hops = {_Hop(one.table, one.gateway, one.link, one.source)
@@ -180,24 +190,16 @@ def _rule_messages(kind: int, flags: int, family: int, rules: Iterable[_Rule]) -
     found = []
     for one in sorted(rules):
         source = ipaddress.ip_address(one.source).packed if one.source else b""
-        body = struct.pack("=8BI", family, 0, 8 * len(source), 0, 0, 0, 0, 1, 0) + _word(6, one.priority)
+        body = struct.pack("=8BI", family, 0, 8 * len(source), 0, 0, 0, 0, 1, 0) + u32(6, one.priority)
         body += attribute(2, source) if source else b""
-        body += _word(10, one.mark) + _word(16, 0xFFFFFFFF) if one.mark else b""
+        body += u32(10, one.mark) + u32(16, 0xFFFFFFFF) if one.mark else b""
         body += attribute(22, bytes([one.protocol])) if one.protocol else b""
-        found.append(Message(kind, flags, body + _word(15, one.table)))
+        found.append(Message(kind, flags, body + u32(15, one.table)))
     return found
 
 
 def _hop_messages(kind: int, flags: int, hops: Iterable[_Hop]) -> list[Message]:
     return [Message(kind, flags, routes.route_body(*one)) for one in sorted(hops)]
-
-
-def _word(kind: int, value: int) -> bytes:
-    return attribute(kind, struct.pack("=I", value))
-
-
-def _number(payload: bytes | None) -> int:
-    return int(struct.unpack("=I", payload[:4])[0]) if payload and len(payload) >= 4 else 0
 
 
 def _text(payload: bytes | None) -> str:

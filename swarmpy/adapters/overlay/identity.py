@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from swarmpy.adapters.overlay.netlink import order, plain
+from swarmpy.adapters.overlay.addresses import order, plain
 from swarmpy.model.ids import SHORT
 from swarmpy.ports import FabricError, Link, Plug
 

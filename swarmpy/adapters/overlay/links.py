@@ -10,11 +10,23 @@ import errno
 import ipaddress
 import socket
 import struct
-import sys
 from dataclasses import dataclass
 
-from swarmpy.adapters.overlay import netlink as nl
-from swarmpy.adapters.overlay.netlink import Message, Netlink, attribute, nested
+from swarmpy.adapters.linux.netlink import (
+    CREATE,
+    EXCL,
+    REPLACE,
+    Message,
+    Netlink,
+    attribute,
+    attributes,
+    nested,
+    read_string,
+    read_uint,
+    string,
+    u32,
+)
+from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, packed, unpacked
 
 UP = 0x1
 _NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
@@ -32,7 +44,7 @@ _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _NODAD = 0x2
 
 
-OURS = attribute(_GROUP, struct.pack("=I", 0x5357))
+OURS = u32(_GROUP, 0x5357)
 """The group of all links that we make: they can be removed at once; one by one costs 20 ms each."""
 
 
@@ -55,60 +67,41 @@ class Device:
     proxy: bool = False
 
 
-def _u32(value: int) -> bytes:
-    return struct.pack("=I", value)
-
-
-def _text(value: str) -> bytes:
-    return value.encode() + b"\0"
-
-
 def devices(netlink: Netlink) -> dict[str, Device]:
     """All links of the namespace, by name."""
-    found = (_device(body) for body in netlink.dump(_GETLINK, _LINK.pack(0, 0, 0, 0, 0)))
+    found = (_device(body) for body in netlink.dump(_GETLINK, _LINK.pack(0, 0, 0, 0, 0), best_effort=True))
     return {device.name: device for device in found}
 
 
 def device(netlink: Netlink, name: str) -> Device | None:
     """The link of that name."""
-    try:
-        return _device(netlink.ask(_GETLINK, _LINK.pack(0, 0, 0, 0, 0) + attribute(_NAME, _text(name))))
-    except OSError as error:
-        if error.errno == errno.ENODEV:
-            return None
-        raise
+    request = _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name)
+    body = netlink.get(_GETLINK, request, ignore=(errno.ENODEV,))
+    return None if body is None else _device(body)
 
 
 def _device(body: bytes) -> Device:
     _, _, index, flags, _ = _LINK.unpack_from(body)
-    found = nl.attributes(body, _LINK.size)
-    info = nl.attributes(found.get(_INFO, b""))
-    kind = _string(info.get(_KIND, b""))
-    data = nl.attributes(info.get(_DATA, b"")) if kind == "vxlan" else {}
+    found = attributes(body, _LINK.size)
+    info = attributes(found.get(_INFO, b""))
+    kind = read_string(info.get(_KIND, b""))
+    data = attributes(info.get(_DATA, b"")) if kind == "vxlan" else {}
     local = data.get(_LOCAL) or data.get(_LOCAL6)
     return Device(
         index=index,
-        name=_string(found.get(_NAME, b"")),
+        name=read_string(found.get(_NAME, b"")),
         kind=kind,
         up=bool(flags & UP),
-        mtu=_number(found.get(_MTU)),
-        master=_number(found.get(_MASTER)),
-        mac=nl.mac_text(found.get(_MAC, b"")),
-        alias=_string(found.get(_ALIAS, b"")),
-        vni=_number(data.get(_VNI)),
-        local=nl.unpacked(local) if local else "",
+        mtu=read_uint(found.get(_MTU)),
+        master=read_uint(found.get(_MASTER)),
+        mac=mac_text(found.get(_MAC, b"")),
+        alias=read_string(found.get(_ALIAS, b"")),
+        vni=read_uint(data.get(_VNI)),
+        local=unpacked(local) if local else "",
         port=int.from_bytes(data.get(_PORT, b""), "big"),
-        learning=bool(_number(data.get(_LEARNING))),
-        proxy=bool(_number(data.get(_PROXY))),
+        learning=bool(read_uint(data.get(_LEARNING))),
+        proxy=bool(read_uint(data.get(_PROXY))),
     )
-
-
-def _string(raw: bytes) -> str:
-    return raw.rstrip(b"\0").decode(errors="replace")
-
-
-def _number(raw: bytes | None) -> int:
-    return int.from_bytes(raw or b"", sys.byteorder)
 
 
 # ---------------------------------------------------------------- links
@@ -122,10 +115,10 @@ def add_bridge(name: str, *, mac: str, mtu: int) -> tuple[Message, Message]:
     """
     other = mtu - 1
     data = nested(_DATA, attribute(_SNOOPING, b"\0"))
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + attribute(_NAME, _text(name)) + attribute(_MTU, _u32(other))
-            + attribute(_MAC, nl.mac_bytes(mac))
+    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name) + u32(_MTU, other)
+            + attribute(_MAC, mac_bytes(mac))
             + nested(_INFO, attribute(_KIND, b"bridge\0"), data))  # fmt: skip
-    return Message(_NEWLINK, nl.CREATE | nl.EXCL, body), change(name, mtu=mtu)
+    return Message(_NEWLINK, CREATE | EXCL, body), change(name, mtu=mtu)
 
 
 def add_vxlan(
@@ -133,30 +126,30 @@ def add_vxlan(
 ) -> Message:
     """A VXLAN device in another namespace, up and in its bridge at once. Its own socket lives in the
     namespace of the netlink socket that this is sent on: no moving, no half-made device at home."""
-    family, raw = nl.packed(local)
+    family, raw = packed(local)
     data = nested(
         _DATA,
-        attribute(_VNI, _u32(vni)),
+        u32(_VNI, vni),
         attribute(_LOCAL if family == socket.AF_INET else _LOCAL6, raw),
         attribute(_PORT, struct.pack("!H", port)),
         attribute(_LEARNING, b"\0"),
         attribute(_PROXY, b"\1"),
     )
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + attribute(_NAME, _text(name)) + attribute(_MTU, _u32(mtu))
-            + attribute(_NETNS, _u32(namespace)) + attribute(_MASTER, _u32(master))
+    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name) + u32(_MTU, mtu)
+            + u32(_NETNS, namespace) + u32(_MASTER, master)
             + nested(_INFO, attribute(_KIND, b"vxlan\0"), data))  # fmt: skip
-    return Message(_NEWLINK, nl.CREATE | nl.EXCL, body)
+    return Message(_NEWLINK, CREATE | EXCL, body)
 
 
 def add_pair(name: str, master: int, peer: str, namespace: int, *, mac: str, mtu: int) -> Message:
     """A pair: one end here, up and in its bridge; the other, `peer`, in another namespace."""
-    other = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + attribute(_NAME, _text(peer))
-                      + attribute(_MTU, _u32(mtu)) + attribute(_MAC, nl.mac_bytes(mac))
-                      + attribute(_NETNS, _u32(namespace)))  # fmt: skip
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + attribute(_NAME, _text(name))
-            + attribute(_MTU, _u32(mtu)) + attribute(_MASTER, _u32(master))
+    other = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, peer)
+                      + u32(_MTU, mtu) + attribute(_MAC, mac_bytes(mac))
+                      + u32(_NETNS, namespace))  # fmt: skip
+    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name)
+            + u32(_MTU, mtu) + u32(_MASTER, master)
             + nested(_INFO, attribute(_KIND, b"veth\0"), nested(_DATA, other)))  # fmt: skip
-    return Message(_NEWLINK, nl.CREATE | nl.EXCL, body)
+    return Message(_NEWLINK, CREATE | EXCL, body)
 
 
 def change(
@@ -172,13 +165,13 @@ def change(
     """Set what is given on the link of that name (or index)."""
     body = _LINK.pack(0, 0, index, UP if up else 0, UP if up else 0)
     if not index:
-        body += attribute(_NAME, _text(name))
+        body += string(_NAME, name)
     if mtu:
-        body += attribute(_MTU, _u32(mtu))
+        body += u32(_MTU, mtu)
     if master:
-        body += attribute(_MASTER, _u32(master))
+        body += u32(_MASTER, master)
     if mac:
-        body += attribute(_MAC, nl.mac_bytes(mac))
+        body += attribute(_MAC, mac_bytes(mac))
     if alias:
         body += attribute(_ALIAS, alias.encode())
     return Message(_NEWLINK, 0, body)
@@ -186,7 +179,7 @@ def change(
 
 def delete(name: str) -> Message:
     """Remove the link of that name."""
-    return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + attribute(_NAME, _text(name)))
+    return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name))
 
 
 def delete_ours() -> Message:
@@ -200,18 +193,18 @@ def delete_ours() -> Message:
 def addresses(netlink: Netlink) -> list[tuple[int, str]]:
     """(link's index, CIDR) of all addresses but IPv6's link-local ones."""
     found: list[tuple[int, str]] = []
-    for body in netlink.dump(_GETADDR, _ADDRESS.pack(0, 0, 0, 0, 0)):
+    for body in netlink.dump(_GETADDR, _ADDRESS.pack(0, 0, 0, 0, 0), best_effort=True):
         _, length, _, _, index = _ADDRESS.unpack_from(body)
-        words = nl.attributes(body, _ADDRESS.size)
+        words = attributes(body, _ADDRESS.size)
         raw = words.get(_IFA_LOCAL) or words.get(_IFA_ADDRESS)
         if raw and not (len(raw) == 16 and raw[0] == 0xFE and raw[1] & 0xC0 == 0x80):
-            found.append((index, f"{nl.unpacked(raw)}/{length}"))
+            found.append((index, f"{unpacked(raw)}/{length}"))
     return found
 
 
 def add_address(index: int, cidr: str) -> Message:
     """Give the link an address; no search for duplicates, which there are by design: one on every node."""
-    return Message(_NEWADDR, nl.CREATE | nl.REPLACE, _address(index, cidr))
+    return Message(_NEWADDR, CREATE | REPLACE, _address(index, cidr))
 
 
 def drop_address(index: int, cidr: str) -> Message:
@@ -221,7 +214,7 @@ def drop_address(index: int, cidr: str) -> Message:
 
 def _address(index: int, cidr: str) -> bytes:
     face = ipaddress.ip_interface(cidr)
-    family, raw = nl.packed(str(face.ip))
+    family, raw = packed(str(face.ip))
     head = _ADDRESS.pack(family, face.network.prefixlen, 0, 0, index)
-    flags = attribute(_IFA_FLAGS, _u32(_NODAD)) if family == socket.AF_INET6 else b""
+    flags = u32(_IFA_FLAGS, _NODAD) if family == socket.AF_INET6 else b""
     return head + attribute(_IFA_LOCAL, raw) + attribute(_IFA_ADDRESS, raw) + flags

@@ -9,11 +9,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterable, Sequence
 
-from swarmpy.adapters.overlay import identity, links, netlink, rooms, sentences
+from swarmpy.adapters.linux.netlink import Message, Netlink
+from swarmpy.adapters.linux.netns import Spaces
+from swarmpy.adapters.overlay import fdb, identity, links, rooms, sentences
 from swarmpy.adapters.overlay.identity import BRIDGE, LOOPBACK, TUNNEL, Identity
 from swarmpy.adapters.overlay.links import Device
-from swarmpy.adapters.overlay.netlink import Message, Netlink
-from swarmpy.adapters.overlay.netns import Spaces
 from swarmpy.adapters.overlay.rooms import Room
 from swarmpy.adapters.overlay.sentences import doing
 from swarmpy.model.fabric import mac_of
@@ -50,14 +50,14 @@ class Mender:
     def _furnish(self) -> None:
         self._step("identity")
         with Netlink() as inside:
-            inside.do(links.change(LOOPBACK, up=True, alias=self._identity.alias))
+            inside.execute([links.change(LOOPBACK, up=True, alias=self._identity.alias)])
 
     def _house(self, room: Room) -> None:
         loop = room.devices[LOOPBACK]
         with doing("set up the namespace", self._link.network_id):
             if not loop.up or loop.alias != self._identity.alias:
                 self._step("loopback")
-                room.inside.do(links.change(LOOPBACK, up=True, alias=self._identity.alias))
+                room.inside.execute([links.change(LOOPBACK, up=True, alias=self._identity.alias)])
             if not room.knobs:
                 self._step("knobs")
                 with self._spaces.inside(room.descriptor):
@@ -69,13 +69,13 @@ class Mender:
         with doing("make the bridge", link.network_id, sentences.BRIDGE):
             if bridge is not None and bridge.kind != "bridge":
                 self._step("bridge-wrong")
-                room.inside.do(links.delete(BRIDGE))
+                room.inside.execute([links.delete(BRIDGE)])
                 bridge = None
             if bridge is None:
                 # A bridge without a MAC of its own takes on those of its ports, and changes with them.
                 mac = link.bridge_mac or mac_of("bridge", link.network_id, link.local)
                 self._step("bridge")
-                room.inside.do(*links.add_bridge(BRIDGE, mac=mac, mtu=link.mtu))
+                room.inside.execute(links.add_bridge(BRIDGE, mac=mac, mtu=link.mtu))
                 return rooms.read(room.descriptor, room.inside, knobs=True)
             self._tune(room, bridge, link.mtu, mac=link.bridge_mac)
         return room
@@ -90,7 +90,7 @@ class Mender:
                 _forgive(room.inside, links.drop_address(index, cidr))
             for cidr in missing:
                 self._step("address")
-                room.inside.do(links.add_address(index, cidr))
+                room.inside.execute([links.add_address(index, cidr)])
 
     def _tunnel(self, room: Room) -> None:
         link, tunnel = self._link, room.devices.get(TUNNEL)
@@ -105,13 +105,21 @@ class Mender:
                     if tunnel.kind == "vxlan":
                         kept = whole_entries(rooms.known_neighbours(room.inside, tunnel).values())
                     self._step("tunnel-wrong")
-                    room.inside.do(links.delete(TUNNEL))
+                    room.inside.execute([links.delete(TUNNEL)])
                     tunnel = None
             if tunnel is None:
                 self._step("tunnel")
+                request = links.add_vxlan(
+                    TUNNEL,
+                    room.descriptor,
+                    bridge,
+                    vni=link.vni,
+                    local=link.local,
+                    port=link.port,
+                    mtu=link.mtu,
+                )
                 with Netlink() as home:
-                    home.do(links.add_vxlan(TUNNEL, room.descriptor, bridge, vni=link.vni, local=link.local,
-                                            port=link.port, mtu=link.mtu))  # fmt: skip
+                    home.execute([request])
                 self._keep(room, kept)
                 return
             self._tune(room, tunnel, link.mtu, master=bridge)
@@ -137,7 +145,7 @@ class Mender:
                  or (mac and one.mac != mac))  # fmt: skip
         if wrong:
             self._step(f"tune-{one.name}")
-            room.inside.do(links.change(one.name, up=True, mtu=mtu, master=master, mac=mac))
+            room.inside.execute([links.change(one.name, up=True, mtu=mtu, master=master, mac=mac)])
 
 
 def whole_entries(known: Iterable[Neighbour]) -> list[Neighbour]:
@@ -147,11 +155,7 @@ def whole_entries(known: Iterable[Neighbour]) -> list[Neighbour]:
 
 def _forgive(inside: Netlink, message: Message) -> None:
     """Removing what went meanwhile is fine."""
-    try:
-        inside.do(message)
-    except OSError as error:
-        if error.errno not in GONE:
-            raise
+    inside.execute([message], ignore=GONE)
 
 
 def program(
@@ -161,13 +165,13 @@ def program(
     gone: list[Message] = []
     come: list[Message] = []
     for one in remove:
-        gone.append(netlink.drop_forward(index, one.mac))
-        gone += [netlink.drop_neighbour(index, address) for address in one.addresses]
+        gone.append(fdb.drop_forward(index, one.mac))
+        gone += [fdb.drop_neighbour(index, address) for address in one.addresses]
     for one in add:
-        come.append(netlink.set_forward(index, one.mac, one.vtep))
-        come += [netlink.set_neighbour(index, address, one.mac) for address in one.addresses]
-    refused = [error for error in inside.bulk(gone) if error and error.errno not in GONE]
-    refused += [error for error in inside.bulk(come) if error and error.errno != errno.EEXIST]
+        come.append(fdb.set_forward(index, one.mac, one.vtep))
+        come += [fdb.set_neighbour(index, address, one.mac) for address in one.addresses]
+    refused = [error for error in inside.bulk(gone) if error.errno not in GONE]
+    refused += [error for error in inside.bulk(come) if error.errno != errno.EEXIST]
     return len(refused), refused[0] if refused else None
 
 

@@ -11,11 +11,12 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
-from swarmpy.adapters.overlay import identity, links, mending, netns, rooms, sentences
+from swarmpy.adapters.linux import netns
+from swarmpy.adapters.linux.netlink import Netlink
+from swarmpy.adapters.linux.netns import FOLDER, OWN, Spaces, Worker
+from swarmpy.adapters.overlay import identity, links, mending, rooms, sentences
 from swarmpy.adapters.overlay.identity import BRIDGE, LOOPBACK, TUNNEL, free_name, port_name
 from swarmpy.adapters.overlay.mending import Mender
-from swarmpy.adapters.overlay.netlink import Netlink
-from swarmpy.adapters.overlay.netns import FOLDER, OWN, Spaces, Worker
 from swarmpy.adapters.overlay.sentences import doing
 from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug
 
@@ -116,13 +117,15 @@ class KernelOverlay:
         found: set[str] = set()
         with doing("try what the kernel can do", ""), self._spaces.fresh(), Netlink() as netlink:
             try:
-                netlink.do(*links.add_bridge(BRIDGE, mac="02:00:00:00:00:01", mtu=1450))
+                netlink.execute(links.add_bridge(BRIDGE, mac="02:00:00:00:00:01", mtu=1450))
                 index = links.devices(netlink)[BRIDGE].index
                 with open("/proc/thread-self/ns/net") as here:
-                    netlink.do(links.add_vxlan(TUNNEL, here.fileno(), index, vni=1, local="127.0.0.1",
-                                               port=4789, mtu=1450))  # fmt: skip
+                    tunnel = links.add_vxlan(
+                        TUNNEL, here.fileno(), index, vni=1, local="127.0.0.1", port=4789, mtu=1450
+                    )
+                    netlink.execute([tunnel])
                 found.add("overlay")
-                netlink.do(links.add_address(index, "fd00::1/64"))
+                netlink.execute([links.add_address(index, "fd00::1/64")])
                 found.add("ipv6")
             except OSError as error:
                 if error.errno in (errno.EPERM, errno.EMFILE, errno.ENOMEM, errno.ENOBUFS):
@@ -184,12 +187,16 @@ class KernelOverlay:
                     _drop(home, free)
                 # Both at once: there is no moment at which a process could die and leave a nameless port.
                 self._step("plug")
-                inside.do(
-                    links.add_pair(port, bridge.index, free, self._spaces.home, mac=plug.mac, mtu=plug.mtu),
-                    links.change(port, alias=alias),
+                inside.execute(
+                    [
+                        links.add_pair(
+                            port, bridge.index, free, self._spaces.home, mac=plug.mac, mtu=plug.mtu
+                        ),
+                        links.change(port, alias=alias),
+                    ]
                 )
                 self._step("plug-free-end")
-                home.do(links.change(free, alias=alias))
+                home.execute([links.change(free, alias=alias)])
         return free
 
     def _unplug(self, network_id: str, endpoint_id: str) -> None:
@@ -231,8 +238,4 @@ class KernelOverlay:
 
 
 def _drop(netlink: Netlink, name: str) -> None:
-    try:
-        netlink.do(links.delete(name))
-    except OSError as error:
-        if error.errno != errno.ENODEV:
-            raise
+    netlink.execute([links.delete(name)], ignore=(errno.ENODEV,))

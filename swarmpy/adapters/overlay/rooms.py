@@ -10,11 +10,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarmpy.adapters.overlay import identity, links, netlink
+from swarmpy.adapters.linux.netlink import Netlink
+from swarmpy.adapters.linux.netns import Spaces
+from swarmpy.adapters.overlay import fdb, identity, links
 from swarmpy.adapters.overlay.identity import BRIDGE, LOOPBACK, TUNNEL, Identity
 from swarmpy.adapters.overlay.links import Device
-from swarmpy.adapters.overlay.netlink import Netlink
-from swarmpy.adapters.overlay.netns import Spaces
 from swarmpy.ports import Link, LinkSeen, Neighbour, Plug
 
 SYSCTLS = (
@@ -141,9 +141,9 @@ def known_neighbours(inside: Netlink, tunnel: Device) -> dict[str, Neighbour]:
     MAC that goes to several VTEPs (which is nobody's wish) names them all: it equals no wanted one."""
     vteps: dict[str, list[str]] = {}
     answers: dict[str, list[str]] = {}
-    for mac, vtep in netlink.forwards(inside, tunnel.index):
+    for mac, vtep in fdb.forwards(inside, tunnel.index):
         vteps.setdefault(mac, []).append(vtep)
-    for address, mac in netlink.neighbours(inside, tunnel.index):
+    for address, mac in fdb.neighbours(inside, tunnel.index):
         answers.setdefault(mac, []).append(address)
     return {mac: Neighbour(mac, ",".join(sorted(vteps.get(mac, ()))),
                            tuple(identity.canonical(answers.get(mac, ()))))

@@ -1,9 +1,12 @@
-"""Network namespaces: made, named, entered, removed; and the thread that does so.
+"""Network namespaces: run code inside them, and create and delete named ones.
 
-What belongs here: setns and its dangers. A thread's namespace is its own, so whoever enters one must be sure
-to come back; the event loop's thread never enters any. What does not belong here: what is done inside.
+setns(2) moves only the calling thread, so a thread that enters a namespace must return to its own or exit.
+The main thread runs the event loop and never enters one.
 
-Names are files in a folder on which namespaces are mounted, as `ip netns` does it.
+- `inside`, `aside` and `apart` run one function in a namespace: one given by path, one given by file
+  descriptor, or a temporary one.
+- `Spaces` manages named namespaces, which are bind mounts in a directory, as with `ip netns`. `Worker` is the
+  thread on which its methods run.
 """
 
 from __future__ import annotations
@@ -16,7 +19,9 @@ from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
+
+from swarmpy.ports import FabricError
 
 T = TypeVar("T")
 
@@ -39,6 +44,99 @@ def _call(name: str, *args: int | bytes | None) -> None:
 
 def _mount(source: str, target: str, kind: str, flags: int) -> None:
     _call("mount", source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), None)  # type: ignore[arg-type]  # ctypes takes its own integers too
+
+
+# ---------------------------------------------------------------- running a function in a namespace
+
+
+def inside(path: str, work: Callable[..., T], *arguments: Any) -> T:
+    """What `work` returns (or raises) in that namespace. Raises FabricError where there is no such namespace.
+
+    The thread goes there and comes back; the first one, of whose namespace /proc/self speaks and which runs
+    the loop, has another one go. No other work finds itself in a foreign namespace.
+    """
+    if threading.current_thread() is threading.main_thread():
+        return _run(lambda: _enter(path), work, arguments)
+    home = os.open(_HERE, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        _enter(path)
+        try:
+            return work(*arguments)
+        finally:
+            if _libc.setns(home, _NEWNET):
+                os.abort()  # cannot be; but all that this thread did from now on would be done elsewhere
+    finally:
+        os.close(home)
+
+
+def aside(home: int, job: Callable[[], T]) -> T:
+    """Run `job` on a short-lived thread in the namespace with the file descriptor `home`."""
+    return _run(lambda: _call("setns", home, _NEWNET), job, ())
+
+
+def apart(work: Callable[..., T], *arguments: Any) -> T:
+    """What `work` returns in a new, empty namespace, which ends with it."""
+    return _run(_leave, work, arguments)
+
+
+def _run(move: Callable[[], None], work: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    results: list[T] = []
+    failures: list[BaseException] = []
+
+    def body() -> None:
+        try:
+            move()
+            results.append(work(*arguments))
+        except BaseException as error:
+            failures.append(error)
+
+    thread = threading.Thread(target=body, name="namespace", daemon=True)
+    thread.start()
+    thread.join()
+    if failures:
+        raise failures[0]
+    return results[0]
+
+
+def _enter(path: str) -> None:
+    try:
+        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError as error:
+        raise FabricError(f"the network namespace {path} cannot be opened: {error.strerror}") from None
+    try:
+        _call("setns", handle, _NEWNET)
+    except OSError as error:
+        raise FabricError(
+            f"the network namespace {path} cannot be entered: {error.strerror}; this needs root"
+        ) from None
+    finally:
+        os.close(handle)
+
+
+def _leave() -> None:
+    try:
+        _call("unshare", _NEWNET)
+    except OSError as error:
+        raise FabricError(f"a network namespace cannot be made: {error.strerror}; this needs root") from None
+
+
+# ---------------------------------------------------------------- named namespaces
+
+
+def ends_with_us(folder: str = FOLDER) -> bool:
+    """Whether names that this process gives to namespaces end with it: its mounts follow those of the
+    machine, but are not those."""
+    with suppress(OSError):  # a machine in a container may have such mounts itself, and may not say
+        if os.path.samefile("/proc/self/ns/mnt", "/proc/1/ns/mnt"):
+            return False
+    best, fields = "", ""
+    with open("/proc/self/mountinfo") as mounts:
+        for line in mounts:
+            left = line.partition(" - ")[0].split()
+            point = left[4].rstrip("/") + "/"
+            if (folder + "/").startswith(point) and len(point) >= len(best):
+                best, fields = point, " ".join(left[6:])
+    return "master:" in fields
 
 
 class Spaces:
@@ -169,23 +267,3 @@ class Worker:
 
 def _pool() -> ThreadPoolExecutor:
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="netns")
-
-
-def aside(home: int, job: Callable[[], T]) -> T:
-    """Do something quick in the namespace of that descriptor, in a thread of its own that ends with it."""
-    results: list[T] = []
-    errors: list[Exception] = []
-
-    def work() -> None:
-        try:
-            _call("setns", home, _NEWNET)
-            results.append(job())
-        except Exception as error:
-            errors.append(error)
-
-    thread = threading.Thread(target=work, name="netns-aside", daemon=True)
-    thread.start()
-    thread.join()
-    if errors:
-        raise errors[0]
-    return results[0]
