@@ -6,6 +6,8 @@ import errno
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
+from swarmpy.adapters.linux.iproute import iproute
+
 SCOPE_GLOBAL = 0
 
 
@@ -44,9 +46,7 @@ def interfaces() -> list[tuple[str, str]]:
 
 
 def _ask() -> list[tuple[str, str]]:
-    from pyroute2 import IPRoute  # 7 MiB and a tenth of a second, which most lives of a daemon never need
-
-    with IPRoute() as netlink:
+    with iproute("listing the addresses of this machine") as netlink:
         names = {link["index"]: link.get_attr("IFLA_IFNAME") for link in netlink.get_links()}
         found: list[tuple[str, str]] = []
         for entry in netlink.get_addr(scope=SCOPE_GLOBAL):

@@ -16,6 +16,8 @@ who the peers are, when secrets change (plan).
   vectors are drawn anew with each association, and receivers keep no replay window.
 
 Ours is known by its request id, or by its priority where there is none.
+
+Uses raw netlink because the work is bulk: six security associations and two policies per peer.
 """
 
 from __future__ import annotations

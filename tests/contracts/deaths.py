@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pyroute2 import AsyncIPRoute
 
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.nftables import library
@@ -22,6 +23,10 @@ from swarmpy.adapters.nftables import library
 
 class Died(Exception):
     """Nothing in the adapters expects it."""
+
+
+def _is_write(_: AsyncIPRoute, command: str) -> bool:
+    return command not in ("get", "dump")
 
 
 @contextmanager
@@ -40,6 +45,7 @@ def _dying(at: int) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for place, name, changes in (
             (Netlink, "_send_batch", lambda *_: True),
+            *((AsyncIPRoute, name, _is_write) for name in ("link", "addr", "route", "rule")),
             (library, "run", lambda commands: True),
             (Path, "write_text", lambda *_: True),
             (subprocess, "run", lambda command: "-S" not in command),  # by which iptables shows rules

@@ -6,6 +6,8 @@ What belongs here: reading it, telling it what to do, its settings. What does no
 Raw generic netlink, many commands in one message: pyroute2 takes 1 to 6 ms for each. /proc/net/ip_vs would
 tell everything in one text, but leaves services out where other namespaces have some too: the kernel counts
 theirs when it goes on after 4 kB, and does not when it finds its place again.
+
+The routes and rules use raw netlink too, because they are on a container's start path.
 """
 
 from __future__ import annotations

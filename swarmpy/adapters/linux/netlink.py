@@ -1,7 +1,7 @@
 """Netlink codec and blocking socket, for all protocol families.
 
 This module frames messages and attributes; callers define the payloads. It serves the work that pyroute2
-does not suit:
+(iproute.py) does not suit:
 
 - Bulk transfers. A thousand entries take milliseconds as bytes and seconds as pyroute2 objects.
 - Batches that a crash must not split. The kernel processes all messages of one `send` before it returns, even
@@ -154,8 +154,10 @@ def open_socket(family: int, flags: int = 0) -> socket.socket:
 
 
 class Netlink:
-    """A blocking request socket. It stays in the network namespace in which it was opened, even if the thread
-    moves to another. Failed requests raise NetlinkError; `ignore` lists errno values that are not failures."""
+    """A blocking request socket. It stays in the namespace it was opened in, even if the thread leaves.
+
+    Failed requests raise NetlinkError. `ignore` lists errno values that do not count as failures.
+    """
 
     def __init__(self, family: int = ROUTE) -> None:
         self._socket = open_socket(family)

@@ -6,6 +6,8 @@ What belongs here: finding and deleting flows of the thread's namespace. What do
 A flow is bound to a backend by its first packet. TCP ends by itself when its backend does; a UDP flow has no
 end as long as somebody sends, so it would be sent for ever to a backend that has gone, or to nowhere when it
 was begun before there was one. The same holds for a TCP connection that nobody answered yet.
+
+Uses raw netlink because a dump can hold a hundred thousand flows.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ at.
 
 Told are changes of rules, links, addresses, routes, routing rules, and of a few settings: forwarding
 and rp_filter are among them, route_localnet is not.
+
+Notifications and namespace ids use raw netlink: only the head of each notification is read, and an id is
+looked up for every container.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from functools import cache
 from typing import NamedTuple
 
 from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import SOL_NETLINK, Message, Netlink, attribute
 from swarmpy.adapters.linux.netns import OWN, apart, inside
 from swarmpy.adapters.nftables import library
@@ -42,7 +46,7 @@ _BY_NUMBER, _BY_HANDLE = 1, 3
 _NONE = -1
 _HEAD = 64
 """Bytes that are read of each message: what changed does not matter, but for a number that is lost."""
-_NEW_LINK, _UP = 16, 1
+_LOOPBACK_INDEX = 1
 _MOST = 4096
 _SHORT = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 """What is short may be there again later."""
@@ -248,6 +252,6 @@ def _stir() -> int:
     """Change something of each kind in the thread's namespace; its number."""
     _, [number] = _known_as("/proc/thread-self/ns/net")
     library.run("add table inet swarmpy_news\n")
-    with Netlink(netlink.ROUTE) as kernel:
-        kernel.execute([Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, _UP, _UP))], "a link's state")
+    with iproute("a link's state") as ip:
+        ip.link("set", index=_LOOPBACK_INDEX, state="up")
     return number

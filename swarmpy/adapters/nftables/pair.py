@@ -2,6 +2,9 @@
 
 What belongs here: making, finding and removing it, and what Docker's own rules must let pass. What does not:
 our rules (meshrender.py). The host's end carries the network's id as its alias: by that it is found again.
+
+Changes use pyroute2, except for creating the veth pair and setting its alias, which must be one batch. `link`
+uses raw netlink: it runs many times in each mesh update, which a started task waits for to receive traffic.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
@@ -36,8 +40,7 @@ from swarmpy.adapters.nftables import six as host6
 from swarmpy.adapters.nftables.meshrender import INNER, OUTER, Pair
 from swarmpy.ports import FabricError
 
-_NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
-_NEW_ADDRESS = 20
+_NEW_LINK, _GET_LINK = 16, 18
 _UP, _NODAD = 1, 2
 _ADDRESS = 1
 _ALIAS = "swarmpy mesh "
@@ -91,9 +94,8 @@ def note_shut() -> None:
     with the mesh. Raises FabricError."""
     outer = link(OUTER)
     if outer is not None and outer.group != _SHUT:
-        body = struct.pack("=BxHiII", 0, 0, outer.number, 0, 0) + attribute(_GROUP, struct.pack("=I", _SHUT))
-        with Netlink(netlink.ROUTE) as kernel:
-            kernel.execute([Message(_NEW_LINK, 0, body)], f"the group of {OUTER}")
+        with iproute(f"the group of {OUTER}") as ip:
+            ip.link("set", index=outer.number, group=_SHUT)
 
 
 def ensure(network_id: str, space: str, six: bool) -> Pair:
@@ -192,20 +194,19 @@ def _place(inner: Iterable[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
     )
 
 
-def _bring_up(link: str, address: str) -> None:
-    index = socket.if_nametoindex(link)
-    family, length, flags = (socket.AF_INET6, 64, _NODAD) if ":" in address else (socket.AF_INET, 30, 0)
+def _bring_up(name: str, address: str) -> None:
+    index = socket.if_nametoindex(name)
+    length, flags = (64, _NODAD) if ":" in address else (30, 0)
     if flags:
-        routes.set_switch(f"ipv6/conf/{link}/disable_ipv6", "0")
-    place = struct.pack("=BBBBI", family, length, flags, 0, index)
-    packed = ipaddress.ip_address(address).packed
-    up = struct.pack("=BxHiII", 0, 0, index, _UP, _UP)
-    with Netlink(netlink.ROUTE) as kernel:
-        kernel.execute(
-            [Message(_NEW_ADDRESS, CREATE, place + attribute(2, packed) + attribute(1, packed)),
-             Message(_NEW_LINK, 0, up)],
-            f"the address {address} of {link}", ignore=(errno.EEXIST,),
-        )  # fmt: skip
+        routes.set_switch(f"ipv6/conf/{name}/disable_ipv6", "0")
+    current = link(name)
+    if current and current.up and routes.Address(index, address, length) in routes.addresses():
+        return  # the usual case in a mesh update, and cheaper to check than to set again
+    what = f"the address {address} of {name}"
+    with iproute(what, ignore=(errno.EEXIST,)) as ip:
+        ip.addr("add", index=index, address=address, prefixlen=length, flags=flags)
+    with iproute(what) as ip:
+        ip.link("set", index=index, state="up")
 
 
 def remove() -> None:
@@ -213,9 +214,8 @@ def remove() -> None:
     outer = link(OUTER)
     if outer is None or not outer.alias.startswith(_ALIAS):
         return
-    body = struct.pack("=BxHiII", 0, 0, outer.number, 0, 0)
-    with Netlink(netlink.ROUTE) as kernel:
-        kernel.execute([Message(_DELETE_LINK, 0, body)], "removing links", ignore=(errno.ENODEV,))
+    with iproute("removing links", ignore=(errno.ENODEV,)) as ip:
+        ip.link("del", index=outer.number)
 
 
 # ---------------------------------------------------------------- Docker's filter

@@ -1,6 +1,10 @@
 """Addresses, routes and settings of the thread's namespace.
 
 What belongs here: reading and setting them. What does not: which ones are wanted (ways.py, pair.py, mesh.py).
+
+The routing mesh's routes and rule are set with pyroute2. The dumps and `route_body` use raw netlink: they
+handle whole tables, and all but `sent_out` are on a container's start path. `sent_out` runs several times in
+each mesh update.
 """
 
 from __future__ import annotations
@@ -14,10 +18,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import (
-    CREATE,
-    REPLACE,
-    Message,
     Netlink,
     attribute,
     attributes,
@@ -32,7 +34,8 @@ _CLONED = 0x200
 _LOCAL = 2
 """The kind of routes to this host itself."""
 MAIN = 254
-_NEW_RULE, _GET_RULE = 32, 34
+_DEFAULT_METRIC6 = 1024
+_GET_RULE = 34
 _OUT, _OUT_PRIORITY = 0x53000000, 20_000
 """Table and priority of `set_way_out`; see ways.py."""
 
@@ -137,21 +140,28 @@ def route_body(table: int, gateway: str, link: int, source: str = "") -> bytes:
 
 def set_default(gateway: str, link: str) -> None:
     """Make this the default route. Raises FabricError."""
-    with Netlink(netlink.ROUTE) as kernel:
-        body = route_body(MAIN, gateway, socket.if_nametoindex(link))
-        kernel.execute([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the default route")
+    _replace_default(MAIN, gateway, link, "the default route")
 
 
 def set_way_out(arriving: str, gateway: str, link: str) -> None:
     """All that comes by one link, and is not for this host, leaves by another, whatever other routes say.
     Raises FabricError."""
-    with Netlink(netlink.ROUTE) as kernel:
-        body = route_body(_OUT, gateway, socket.if_nametoindex(link))
-        kernel.execute([Message(NEW_ROUTE, CREATE | REPLACE, body)], "the way out")
-        if not sent_out(arriving):
-            rule = struct.pack("=8BI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 1, 0) + netlink.string(3, arriving)
-            rule += u32(6, _OUT_PRIORITY) + u32(15, _OUT)
-            kernel.execute([Message(_NEW_RULE, CREATE, rule)], "the rule of the way out")
+    _replace_default(_OUT, gateway, link, "the way out")
+    if not sent_out(arriving):
+        with iproute("the rule of the way out") as ip:
+            ip.rule("add", iifname=arriving, priority=_OUT_PRIORITY, table=_OUT)
+
+
+def _replace_default(table: int, gateway: str, link: str, what: str) -> None:
+    """Set a table's default route. Every mesh update calls this, and checking is cheaper than setting."""
+    index = socket.if_nametoindex(link)
+    family, metric = (socket.AF_INET6, _DEFAULT_METRIC6) if ":" in gateway else (socket.AF_INET, 0)
+    current = [
+        one for one in routes(family) if (one.destination, one.table, one.metric) == ("", table, metric)
+    ]
+    if current != [Route("", index, gateway, table, metric, "")]:
+        with iproute(what) as ip:
+            ip.route("replace", dst="default", gateway=gateway, oif=index, table=table)
 
 
 def sent_out(arriving: str) -> bool:

@@ -11,6 +11,8 @@ Messages are hashed as they come: taking a thousand services apart would cost a 
 long as the kernel's generation of rules is the one that our seal made, there is nothing to read at all. So
 where many tables change at once they get a quick seal first, which names that generation instead of the
 shape: it costs a third, and breaks with any change in the namespace.
+
+Uses raw netlink because the replies are hashed as bytes, on a container's start path.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ with the links.
   what it learned from them: links that listened before, and may have something from there, go on listening.
 - *::1*: the kernel takes a packet for ::1 only from the link that ::1 is on, so answers from the ingress
   namespace need it on their link too. (Its check of what comes by the wire is earlier, and stays.)
+
+The route dumps use raw netlink: they read all of the host's routes on each mesh update. The rest uses
+pyroute2.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ import struct
 from contextlib import suppress
 
 from swarmpy.adapters.linux import netlink
-from swarmpy.adapters.linux.netlink import CREATE, Message, Netlink, attribute, attributes
+from swarmpy.adapters.linux.iproute import iproute
+from swarmpy.adapters.linux.netlink import Netlink, attributes
 from swarmpy.adapters.nftables import routes
 from swarmpy.adapters.nftables.meshrender import OUTER
 
@@ -28,8 +32,7 @@ _LOCAL_TABLE, _LOCAL_ROUTE, _ADVERTISED = 255, 2, 9
 _LOOPBACK = ipaddress.IPv6Address("::1").packed
 _METRIC = 2048
 """Worse than that of the kernel's own route, which everything else takes."""
-_GET_ROUTE, _GET_LINK = 26, 18
-_LINK_INFO, _KIND = 18, 1
+_GET_ROUTE = 26
 
 
 def reachable() -> bool:
@@ -56,17 +59,15 @@ def begin() -> None:
     routes.set_switch(_FORWARDING, "1")
     outer = _outer()
     if outer not in _loopbacks():
-        body = struct.pack("=8BI", socket.AF_INET6, 128, 0, 0, _LOCAL_TABLE, 4, 0, _LOCAL_ROUTE, 0)
-        body += attribute(1, _LOOPBACK) + netlink.u32(4, outer) + netlink.u32(6, _METRIC)
-        with Netlink(netlink.ROUTE) as kernel:
-            kernel.execute([Message(routes.NEW_ROUTE, CREATE, body)], "the route back to ::1",
-                        ignore=(errno.EEXIST,))  # fmt: skip
+        with iproute("the route back to ::1", ignore=(errno.EEXIST,)) as ip:
+            # "add" would fail if another link had a route to ::1 with this metric.
+            ip.route("append", dst="::1/128", type="local", table=_LOCAL_TABLE, oif=outer, priority=_METRIC)
 
 
 def close() -> None:
     """Forward no more over IPv6, unless others need it: a bridge with an IPv6 address is the way out for
     what is behind it. Raises FabricError."""
-    if not _places() & _bridges():
+    if not any(map(_is_bridge, _places())):
         routes.set_switch(_FORWARDING, "0")
 
 
@@ -83,14 +84,12 @@ def _places() -> set[int]:
             if one.version == 6 and not one.is_link_local and not one.is_loopback}  # fmt: skip
 
 
-def _bridges() -> set[int]:
-    found = set()
-    with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.dump(_GET_LINK, bytes(16)):
-            about = attributes(attributes(answer[16:]).get(_LINK_INFO, b""))
-            if about.get(_KIND, b"").rstrip(b"\0") == b"bridge":
-                found.add(int(struct.unpack_from("=i", answer, 4)[0]))
-    return found
+def _is_bridge(index: int) -> bool:
+    kind: str | None = None
+    with iproute("reading a link's type", ignore=(errno.ENODEV,)) as ip:
+        [link] = ip.link("get", index=index)
+        kind = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND")
+    return kind == "bridge"
 
 
 def _names(links: set[int]) -> list[str]:

@@ -9,6 +9,8 @@ container always has a way out; by IPv6 most have none. So behind all other rule
 of the mesh (table MARK itself) for what speaks from the address in the ingress network, as answers to
 connections do, and for UDP, whose answers do not speak from anywhere yet. render.py refuses what would really
 leave by it.
+
+Uses raw netlink because each container gets a rule and a route per ingress node, on its start path.
 """
 
 from __future__ import annotations
