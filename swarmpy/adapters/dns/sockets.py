@@ -1,6 +1,6 @@
 """Sockets inside network namespaces. A socket stays in the namespace it was made in, whoever uses it.
 
-What belongs here: binding. What does not: entering a namespace (adapters/netns), serving. The sockets keep
+What belongs here: binding. What does not: entering a namespace (linux/netns), serving. The sockets keep
 the namespace alive until they are closed.
 """
 
