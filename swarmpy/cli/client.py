@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 from collections.abc import Iterator
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPException, HTTPResponse
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from swarmpy.cli.tables import CommandError
 from swarmpy.cli.words import own
+from swarmpy.unixhttp import UnixHTTPConnection
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 TIMEOUT = 60.0
@@ -61,34 +61,13 @@ def socket_path(host: str) -> str:
     return path
 
 
-class _UnixConnection(HTTPConnection):
-    """HTTP over a unix socket."""
-
-    def __init__(self, path: str, timeout: float) -> None:
-        super().__init__("swarmpy", timeout=timeout)
-        self.path = path
-        self.link: socket.socket | None = None
-        """The socket, which `sock` does not tell any more once the daemon said that it will close it."""
-
-    def connect(self) -> None:
-        """Connect to the socket."""
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        sock.settimeout(self.timeout)
-        try:
-            sock.connect(self.path)
-        except OSError:
-            sock.close()
-            raise
-        self.sock = self.link = sock
-
-
 class Client:
     """The daemon at an address. Not for use by several threads. `timeout`: in seconds, for long calls."""
 
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
         self.host = daemon_host(host)
         self._timeout = timeout or TIMEOUT
-        self._connection = _UnixConnection(socket_path(self.host), self._timeout)
+        self._connection = UnixHTTPConnection(socket_path(self.host), self._timeout, "swarmpy")
 
     def close(self) -> None:
         """Close the connection."""
@@ -138,8 +117,7 @@ class Client:
         response = self._open("GET", path, None, query, None)
         if response.status >= 400:
             raise ApiError(response.status, _sentence(self._read(response), response))
-        if self._connection.link is not None:
-            self._connection.link.settimeout(None)
+        self._connection.disable_timeout()
         while True:
             try:
                 piece = response.read1(65536)

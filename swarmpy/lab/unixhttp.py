@@ -8,28 +8,15 @@ from __future__ import annotations
 import base64
 import http.client
 import json
-import socket
 from pathlib import Path
 from typing import IO
 from urllib.parse import quote
 
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.processes import patience
+from swarmpy.unixhttp import UnixHTTPConnection
 
 NO_AUTH = base64.urlsafe_b64encode(b"{}").decode()
-
-
-class _Connection(http.client.HTTPConnection):
-    """HTTP over a unix socket."""
-
-    def __init__(self, path: Path, timeout: float) -> None:
-        super().__init__("localhost", timeout=timeout)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(str(self._path))
 
 
 def answers(path: Path) -> bool:
@@ -51,7 +38,7 @@ def request(
 ) -> tuple[int, bytes]:
     """One request; (status, body). `timeout` in seconds, times `patience`. Raises OSError or
     http.client.HTTPException."""
-    connection = _Connection(path, timeout * patience())
+    connection = UnixHTTPConnection(path, timeout * patience())
     try:
         connection.request(method, target, body=body, headers=headers or {})
         reply = connection.getresponse()

@@ -1,0 +1,33 @@
+"""Blocking HTTP over a Unix socket. Standard library only, because the CLI imports it on every start."""
+
+from __future__ import annotations
+
+import os
+import socket
+from http.client import HTTPConnection
+
+
+class UnixHTTPConnection(HTTPConnection):
+    """An HTTP connection to the Unix socket at `path`. `timeout` is in seconds; `host` is the Host header."""
+
+    def __init__(self, path: str | os.PathLike[str], timeout: float, host: str = "localhost") -> None:
+        super().__init__(host, timeout=timeout)
+        self._path = os.fspath(path)
+        # http.client clears `sock` on a "Connection: close" response, while its body is still being read.
+        self._socket: socket.socket | None = None
+
+    def connect(self) -> None:
+        """Connect to the socket. Raises OSError."""
+        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        sock.settimeout(self.timeout)
+        try:
+            sock.connect(self._path)
+        except OSError:
+            sock.close()
+            raise
+        self.sock = self._socket = sock
+
+    def disable_timeout(self) -> None:
+        """Let reads of the current response block indefinitely, for streams."""
+        if self._socket is not None:
+            self._socket.settimeout(None)
