@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.functions import go_json
 from swarmpy.cli.human import human_duration, title
 from swarmpy.cli.output import columns, out
 from swarmpy.cli.tables import Parsed
+from swarmpy.gotemplate.values import go_json
 
 
 def explain(parsed: Parsed) -> int:

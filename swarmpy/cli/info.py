@@ -19,8 +19,8 @@ def info(parsed: Parsed) -> int:
     found = client.get("/info")
     format_ = parsed.text("format")
     if format_:
-        from swarmpy.cli.functions import go_json
         from swarmpy.cli.template import Template
+        from swarmpy.gotemplate.values import go_json
 
         out(go_json(found) if format_ == "json" else Template(format_).render(found))
         return 0

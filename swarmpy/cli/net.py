@@ -20,7 +20,7 @@ def doctor(parsed: Parsed) -> int:
     query = {"network": parsed.args[0]} if parsed.args else {}
     answer = Client(parsed.host).get("/swarmpy/v1/net/doctor", **query)
     if parsed.text("format") == "json":
-        from swarmpy.cli.functions import go_json
+        from swarmpy.gotemplate.values import go_json
 
         out(go_json(answer))
     else:

@@ -59,8 +59,8 @@ def listing(rows: list[dict[str, Any]], headers: dict[str, Any], shown: tuple[st
         for line in columns(lines):
             out(line)
         return
-    from swarmpy.cli.functions import go_json
     from swarmpy.cli.template import Template
+    from swarmpy.gotemplate.values import go_json
 
     # Fields in Docker's order, without those that only the default table uses.
     rows = [{key: row[key] for key in sorted(row) if not key.startswith("_")} for row in rows]

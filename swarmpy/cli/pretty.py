@@ -8,8 +8,8 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from swarmpy.cli.functions import go_text
 from swarmpy.cli.human import ago, bytes_size, go_duration, moment, title
+from swarmpy.gotemplate.values import go_text
 
 Lines = list[str]
 

@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Description, Node
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
 from swarmpy.plan.agent.api_socket import READ_ONLY, access_of
+from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot
 
@@ -38,6 +39,7 @@ FILES = Feature("secrets and configs", 1)
 JOBS = Feature("jobs", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks of other drivers than overlay", 1)
+FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 
 
 def level_of(about: Description) -> int:
@@ -48,7 +50,11 @@ def level_of(about: Description) -> int:
 def of_template(template: TaskTemplate) -> list[Feature]:
     """The features that tasks of this template use."""
     container = template.container
-    used = ((FILES, container.files), (READ_ONLY_API, access_of(container) == READ_ONLY))
+    used = (
+        (FILES, container.files),
+        (READ_ONLY_API, access_of(container) == READ_ONLY),
+        (FULL_TEMPLATES, uses_full_syntax(container)),
+    )
     return [feature for feature, uses in used if uses]
 
 

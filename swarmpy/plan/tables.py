@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import addressing
 from swarmpy.model.fabric import Endpoint, IngressNode, NetworkTable, PublishedPort, ServiceEntry, mac_of
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import KeyRing, Network, Node, Service, Task
 from swarmpy.plan import pools, targets
-from swarmpy.plan.template import Context, NodeFacts, TemplateError, expand
+from swarmpy.plan.template import Context, NodeFacts, expand_hostname
 from swarmpy.state.snapshot import Snapshot
 from swarmpy.state.table import differing
 
@@ -181,7 +182,7 @@ def _hostname(world: Snapshot, task: Task, node: Node) -> str:
         service.view.labels if service else {},
     )  # fmt: skip
     try:
-        return expand(given, context)
+        return expand_hostname(given, context)
     except TemplateError:
         return ""  # no container comes of it
 

@@ -1,53 +1,42 @@
-"""Go templates in a container spec (`{{.Service.Name}}` in Env, Hostname and Mounts): a strict evaluator.
+"""Go templates in container specs (Env, Hostname and Mounts) and in templated secrets and configs.
 
-What belongs here: the part of Go's text/template that Swarm's placeholders use — field chains, string and
-number literals, parentheses, pipes, trim markers, comments, and the functions `join`, `index`, `printf`.
-Anything else is an error that names the piece, never a silent copy. Admission calls `check_container` so that
-a bad template is refused when the service is created; the agent calls `expand_container`.
-What does not belong here: which Docker field an expanded value lands in (plan/agent/container.py).
+This module defines the data that templates see and their resource limits; `swarmpy.gotemplate` is the engine.
+Admission calls `check_container`, and the agent calls `expand_container` and `expand_file`.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 
+from swarmpy.gotemplate.checker import check_fields
+from swarmpy.gotemplate.errors import OutOfRangeError, TemplateError
+from swarmpy.gotemplate.evaluator import Budget, Functions, render
+from swarmpy.gotemplate.lexer import tokenize
+from swarmpy.gotemplate.parser import parse
+from swarmpy.gotemplate.spec_functions import SPEC_FUNCTIONS
+from swarmpy.gotemplate.values import from_bytes, to_bytes, valid_utf8
 from swarmpy.model.specs import ContainerSpec, DriverConfig, Mount, VolumeOptions
 
-Value = str | int | Mapping[str, Any]
-Function = Callable[[list[Value]], Value]
-Functions = Mapping[str, Function]
+# Limits as (evaluation steps, output characters). Each character of a template adds one to both, so that
+# length alone never exceeds them.
+SPEC_LIMITS = (20_000, 1024 * 1024)
+"""Shared by all Env and Mounts templates of a spec."""
+HOSTNAME_LIMITS = (1_000, 4096)
+"""Lower, because the leader expands the hostname of every task for DNS."""
+FILE_LIMITS = (200_000, 16 * 1024 * 1024)
+"""For one secret or config."""
 
-_ACTION = re.compile(r"\{\{(-\s)?(.*?)(\s-)?\}\}", re.DOTALL)
-_TOKEN = re.compile(
-    r"""\s+
-      | (?P<field>\.[A-Za-z_]\w*(?:\.[A-Za-z_][\w]*)*)
-      | (?P<text>"(?:[^"\\\n]|\\.)*"|`[^`]*`)
-      | (?P<number>-?\d+)
-      | (?P<name>[A-Za-z_]\w*)
-      | (?P<mark>[()|])""",
-    re.VERBOSE,
+_BASIC_TOKEN = re.compile(
+    r"""\{\{|[()|]|join|index|printf|-?\d+|(?:\.[A-Za-z_]\w*+)++
+      | "(?:[^\\]|\\[ntr"\\])*+ | `.* | /\*.*""",
+    re.VERBOSE | re.DOTALL,
 )
-_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", '"': '"', "\\": "\\"}
-DEEPEST = 50
-"""Parentheses in each other at most: each costs the reader some of its stack."""
-_KEYWORDS = frozenset(
-    ["if", "else", "end", "range", "with", "define", "template", "block", "break", "continue"]
-)
-
-
-class TemplateError(ValueError):
-    """The template is malformed or names something that does not exist; one sentence for the user."""
-
-    def __init__(self, message: str, reason: str = "", line: int = 1) -> None:
-        super().__init__(message)
-        self.reason = reason or message
-        """The message without the template's text."""
-        self.line = line
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,237 +77,62 @@ class Context:
         }
 
 
-def expand(text: str, context: Context, functions: Functions | None = None) -> str:
-    """The text with every `{{…}}` replaced; `functions` add to the built-in ones. Raises TemplateError."""
+def _budget(limits: tuple[int, int], *texts: str) -> Budget:
+    length = sum(len(text) for text in texts)
+    return Budget(limits[0] + length, limits[1] + length)
+
+
+def _expand(text: str, data: dict[str, Any], budget: Budget, schema: dict[str, Any] | None = None) -> str:
+    """Expand one field of a spec. With a `schema`, check the field names in all branches first."""
     if "{{" not in text:
         return text
-    fields, known = context.fields(), {**_FUNCTIONS, **(functions or {})}
-    pieces: list[str] = []
-    place = 0
-    trim_next = False
-    # Looking no further than the last end keeps many openings without one from costing their square.
-    for found in _ACTION.finditer(text, 0, text.rfind("}}") + 2):
-        literal = text[place : found.start()]
-        if trim_next:
-            literal = literal.lstrip()
-        pieces.append(literal.rstrip() if found.group(1) else literal)
-        _no_open_action(text, place, found.start())
-        try:
-            pieces.append(_evaluate(found.group(2), fields, known))
-        except TemplateError as error:
-            message = f"the template {text!r} cannot be expanded: {error}"
-            raise TemplateError(message, error.reason, text.count("\n", 0, found.start()) + 1) from None
-        trim_next = found.group(3) is not None
-        place = found.end()
-    rest = text[place:]
-    _no_open_action(text, place, len(text))
-    pieces.append(rest.lstrip() if trim_next else rest)
-    return "".join(pieces)
+    try:
+        tree = parse(text, SPEC_FUNCTIONS)
+        if schema is not None:
+            check_fields(tree, schema)
+        return valid_utf8(render(tree, data, SPEC_FUNCTIONS, budget=budget))
+    except TemplateError as error:
+        message = f"the template {text!r} cannot be expanded: {error.reason}"
+        raise type(error)(message, error.reason, error.line) from None
 
 
-def _no_open_action(text: str, start: int, end: int) -> None:
-    if (place := text.find("{{", start, end)) >= 0:
-        reason = "an opening '{{' without its '}}'"
-        raise TemplateError(f"the template {text!r} has {reason}", reason, text.count("\n", 0, place) + 1)
+def expand_hostname(text: str, context: Context) -> str:
+    """Expand a spec's Hostname. Raises TemplateError."""
+    return _expand(text, context.fields(), _budget(HOSTNAME_LIMITS, text))
 
 
-def _evaluate(body: str, fields: Mapping[str, Any], functions: Functions) -> str:
-    body = body.strip()
-    if body.startswith("/*") and body.endswith("*/"):
-        return ""
-    parser = _Parser(list(_tokens(body)), fields, functions)
-    value = parser.pipeline()
-    parser.expect_end()
-    return _print(value)
-
-
-def _tokens(body: str) -> Iterator[tuple[str, str]]:
-    place = 0
-    while place < len(body):
-        found = _TOKEN.match(body, place)
-        if found is None:
-            raise TemplateError(f"unexpected {body[place:]!r}")
-        if found.lastgroup is not None:
-            yield found.lastgroup, found.group()
-        place = found.end()
-
-
-def _print(value: Value) -> str:
-    """As Go's fmt prints it."""
-    if isinstance(value, Mapping):
-        return "map[" + " ".join(f"{key}:{_print(value[key])}" for key in sorted(value)) + "]"
-    return str(value)
-
-
-class _Parser:
-    """Recursive descent over one action's tokens, evaluating as it goes."""
-
-    def __init__(
-        self, tokens: list[tuple[str, str]], fields: Mapping[str, Any], functions: Functions
-    ) -> None:
-        self._tokens = tokens
-        self._functions = functions
-        self._place = 0
-        self._fields = fields
-        self._depth = 0
-
-    def _peek(self) -> tuple[str, str]:
-        return self._tokens[self._place] if self._place < len(self._tokens) else ("end", "")
-
-    def _next(self) -> tuple[str, str]:
-        token = self._peek()
-        self._place += 1
-        return token
-
-    def expect_end(self) -> None:
-        """Nothing may follow. Raises TemplateError."""
-        kind, text = self._peek()
-        if kind != "end":
-            raise TemplateError(f"unexpected {text!r}")
-
-    def pipeline(self) -> Value:
-        """command { '|' command }: each value becomes the last argument of the next command."""
-        value = self._command([])
-        while self._peek() == ("mark", "|"):
-            self._next()
-            if self._peek()[0] != "name":
-                raise TemplateError("a function must follow '|'")
-            value = self._command([value])
-        return value
-
-    def _command(self, piped: list[Value]) -> Value:
-        kind, text = self._peek()
-        if kind == "name":
-            self._next()
-            return _call(self._functions, text, [*self._operands(), *piped])
-        operands = self._operands()
-        if not operands:
-            raise TemplateError("a value is missing")
-        if len(operands) > 1:
-            raise TemplateError("only a function takes arguments (known: " + ", ".join(_FUNCTIONS) + ")")
-        return operands[0]
-
-    def _operands(self) -> list[Value]:
-        operands: list[Value] = []
-        while True:
-            kind, text = self._peek()
-            if kind == "field":
-                operands.append(self._field(text))
-            elif kind == "text":
-                operands.append(_unquote(text))
-            elif kind == "number":
-                operands.append(int(text))
-            elif (kind, text) == ("mark", "("):
-                operands.append(self._group())
-                continue
-            else:
-                return operands
-            self._next()
-
-    def _group(self) -> Value:
-        self._next()
-        self._depth += 1
-        if self._depth > DEEPEST:
-            raise TemplateError(f"more than {DEEPEST} parentheses are open at once")
-        value = self.pipeline()
-        if self._next() != ("mark", ")"):
-            raise TemplateError("a closing ')' is missing")
-        self._depth -= 1
-        return value
-
-    def _field(self, chain: str) -> Value:
-        value: Any = self._fields
-        walked = ""
-        for name in chain[1:].split("."):
-            if not isinstance(value, Mapping) or name not in value:
-                known = ", ".join(sorted(value)) if isinstance(value, Mapping) else "nothing"
-                raise TemplateError(f"{walked or 'the root'} has no {name!r} (it has: {known or 'nothing'})")
-            value = value[name]
-            walked += "." + name
-        result: Value = value
-        return result
-
-
-def _unquote(text: str) -> str:
-    if text[0] == "`":
-        return text[1:-1]
-    return re.sub(r"\\(.)", _escape, text[1:-1])
-
-
-def _escape(found: re.Match[str]) -> str:
-    letter = found.group(1)
-    if letter not in _ESCAPES:
-        raise TemplateError(f"unknown escape '\\{letter}' in a string")
-    return _ESCAPES[letter]
-
-
-def _call(functions: Functions, name: str, values: list[Value]) -> Value:
-    if name in _KEYWORDS:
-        raise TemplateError(f"{name!r} is not supported: only values and functions are")
-    if name not in functions:
-        raise TemplateError(f"function {name!r} is not known (known: {', '.join(functions)})")
-    return functions[name](values)
-
-
-def _join(values: list[Value]) -> Value:
-    if not values:
-        raise TemplateError("join needs a separator")
-    if not all(isinstance(value, str) for value in values):
-        raise TemplateError("join takes strings only")
-    separator, *rest = (str(value) for value in values)
-    return separator.join(rest)
-
-
-def _index(values: list[Value]) -> Value:
-    """Unlike a field chain, a missing key gives the empty string: so does Go."""
-    if not values:
-        raise TemplateError("index needs a map")
-    value: Any = values[0]
-    for key in values[1:]:
-        if not isinstance(value, Mapping) or not isinstance(key, str):
-            raise TemplateError("index walks maps by string keys only")
-        value = value.get(key, "")
-    result: Value = value
-    return result
-
-
-def _printf(values: list[Value]) -> Value:
-    if not values or not isinstance(values[0], str):
-        raise TemplateError("printf needs a format string")
-    rest = iter(values[1:])
-
-    def fill(found: re.Match[str]) -> str:
-        verb = found.group(1)
-        if verb == "%":
-            return "%"
-        try:
-            value = next(rest)
-        except StopIteration:
-            raise TemplateError("printf has more verbs than values") from None
-        if verb not in "svdq" or (verb == "d" and not isinstance(value, int)):
-            raise TemplateError(f"printf cannot print that value with %{verb}")
-        return '"' + _print(value) + '"' if verb == "q" else _print(value)
-
-    result = re.sub(r"%(.)", fill, values[0])
-    if next(rest, None) is not None:
-        raise TemplateError("printf has more values than verbs")
-    return result
-
-
-_FUNCTIONS: Functions = {"join": _join, "index": _index, "printf": _printf}
+def expand_file(content: bytes, context: Context, functions: Functions) -> bytes:
+    """Expand a secret or config, which can call the additional `functions`. Raises TemplateError."""
+    text, functions = from_bytes(content), {**SPEC_FUNCTIONS, **functions}
+    budget = _budget(FILE_LIMITS, text)
+    return to_bytes(render(parse(text, functions), context.fields(), functions, budget=budget))
 
 
 def expand_container(spec: ContainerSpec, context: Context) -> ContainerSpec:
     """The spec with the fields that Swarm expands (Env, Hostname, Mounts) expanded. Raises TemplateError."""
+    data, budget = context.fields(), _budget(SPEC_LIMITS, *_templates(spec))
+    expanded = _map_env_and_mounts(spec, lambda text: _expand(text, data, budget))
+    return msgspec.structs.replace(expanded, hostname=expand_hostname(spec.hostname, context))
 
-    def go(text: str) -> str:
-        return expand(text, context)
 
+def _templates(spec: ContainerSpec) -> list[str]:
+    """The templates in Env and Mounts."""
+    texts: list[str] = []
+
+    def collect(text: str) -> str:
+        if "{{" in text:
+            texts.append(text)
+        return text
+
+    _map_env_and_mounts(spec, collect)
+    return texts
+
+
+def _map_env_and_mounts(spec: ContainerSpec, expand: Callable[[str], str]) -> ContainerSpec:
     return msgspec.structs.replace(
         spec,
-        env=tuple(go(entry) for entry in spec.env),
-        hostname=go(spec.hostname),
-        mounts=tuple(_expand_mount(mount, go) for mount in spec.mounts),
+        env=tuple(expand(entry) for entry in spec.env),
+        mounts=tuple(_expand_mount(mount, expand) for mount in spec.mounts),
     )
 
 
@@ -341,7 +155,47 @@ def _expand_volume(options: VolumeOptions, go: Callable[[str], str]) -> VolumeOp
 
 
 def check_container(spec: ContainerSpec, service_name: str, service_labels: Mapping[str, str]) -> None:
-    """Refuse a spec whose templates cannot be expanded on any node. Raises TemplateError."""
-    node = NodeFacts(id="nodeid", hostname="hostname", os="linux", architecture="x86_64")
-    sample = Context("serviceid", service_name, "taskid", "taskname", "1", node, service_labels)
-    expand_container(spec, sample)
+    """Validate a spec's templates by expanding them with placeholder values. Raises TemplateError.
+
+    An index that is out of range is accepted, because it may fit the real values. If not, the task fails.
+    """
+    node = NodeFacts(id="n" * 25, hostname="h" * 64, os="linux", architecture="x86_64")
+    task_id = "t" * 25
+    sample = Context(
+        "s" * 25, service_name, task_id, f"{service_name}.1.{task_id}", "1", node, service_labels
+    )
+    data, schema = sample.fields(), sample.fields()
+    schema["Service"]["Labels"] = None  # a branch that is not taken may name a label that is not set
+    texts = _templates(spec)
+    shared = _budget(SPEC_LIMITS, *texts)
+    checks = [(text, shared) for text in texts] + [(spec.hostname, _budget(HOSTNAME_LIMITS, spec.hostname))]
+    for text, budget in checks:
+        with suppress(OutOfRangeError):
+            _expand(text, data, budget, schema)
+
+
+def uses_full_syntax(spec: ContainerSpec) -> bool:
+    """Whether a template needs more than swarmpy 0.1.0 evaluates.
+
+    That version has fields, strings, decimal integers, `join`, `index` on maps, and `printf` without flags.
+    """
+    try:
+        return not all(_is_basic(text) for text in (spec.hostname, *_templates(spec)))
+    except TemplateError:
+        return False  # validation reports the syntax error
+
+
+def _is_basic(text: str) -> bool:
+    function = ""  # the one named last in the current action
+    for kind, token, _ in tokenize(text):
+        if kind in ("text", "eof", "close"):
+            continue
+        if kind == "chain" or "}}" in token or not _BASIC_TOKEN.fullmatch(token):
+            return False
+        if kind in ("name", "open"):
+            function = token
+        if function == "index" and kind == "number":
+            return False
+        if function == "printf" and set(re.findall("%(.)", token[1:-1])) - set("svdq%"):
+            return False
+    return True

@@ -12,6 +12,7 @@ import math
 import shlex
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -36,18 +37,21 @@ from swarmpy.api.events import moment
 from swarmpy.api.passthrough import closing, is_ours
 from swarmpy.api.site import parse_version
 from swarmpy.cli import grammars, values
+from swarmpy.cli import template as cli_template
 from swarmpy.cli.tables import Kind
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
+from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import codec, messages
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.specs import compact, network_view, node_view, service_view, swarm_view
+from swarmpy.model.specs import ContainerSpec, compact, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import ca, certs, identity, tokens
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.pki.seal import PlainSealer
+from swarmpy.plan import template
 from swarmpy.ports import WireError
 from swarmpy.state import image
 from swarmpy.state.changes import Batch
@@ -601,6 +605,40 @@ def rule_sets(text: str) -> None:
 
 def _joined(*pieces: str) -> st.SearchStrategy[str]:
     return st.lists(st.sampled_from(pieces) | st.text(max_size=2), max_size=20).map("".join)
+
+
+_OPERANDS = st.sampled_from(
+    [".", "$", ".Task.ID", ".Service.Labels", ".Nope", "0", "-1", "99999999999999999999", "1e999", "nil", "true",
+     '"é"', r'"\xff"', '"%*d"', '"%c"', '"%5.2q"', '"%x"', '"%d"', "|", "(len .)", "(slice nil)", "'a'"]
+)  # fmt: skip
+_ACTIONS = st.builds(
+    lambda head, operands: "{{" + " ".join([head, *operands]) + "}}",
+    st.sampled_from(
+        ["", "if", "with", "range", "else", "end", "break", "$a :=", "$ =", 'define "t"', 'template "t"',
+         *template.SPEC_FUNCTIONS]
+    ),
+    st.lists(_OPERANDS, max_size=3),
+)  # fmt: skip
+
+
+@target(
+    st.lists(_ACTIONS, max_size=4).map("".join)
+    | _joined(
+        "{{", "}}", "{{- ", " -}}", "/*", "*/", '"', "`", "\\", "(", ")", ".Task", "$a", ":=", "if ", "end"
+    )
+)
+def go_templates(text: str) -> None:
+    """A template gives valid UTF-8 or a TemplateError."""
+    spec = ContainerSpec(env=(text,))
+    context = template.Context("s", "web", "t", "web.1.t", "1", template.NodeFacts("n"), {"a": "b"})
+    template.uses_full_syntax(spec)
+    with suppress(TemplateError):
+        template.check_container(spec, "web", {"a": "b"})
+    with suppress(TemplateError):
+        template.expand_container(spec, context).env[0].encode()
+    if "range" not in text:  # --format has no step limit
+        with suppress(cli_template.TemplateError):
+            cli_template.Template(text).render(context.fields()).encode()
 
 
 @target(_joined("$", "${", "}", "{", "V", "U", ":-", "-", ":?", "+", "$$"))

@@ -19,6 +19,7 @@ USES = {
     "job": {"Mode": {"ReplicatedJob": {}}},
     "socket": {"template": {"ContainerSpec": READ_ONLY}},
     "secret": {"template": {"ContainerSpec": {"Image": "x", "Secrets": [{"SecretID": "s", "SecretName": "s", "File": {"Name": "s"}}]}}},
+    "template": {"template": {"ContainerSpec": {"Image": "x", "Env": ["A={{slice .Task.ID 0 2}}"]}}},
     "network": {"template": {"Networks": [{"Target": "lan"}]}},
 }  # fmt: skip
 LAN = CreateNetwork(id="lan", spec='{"Name":"lan","Driver":"macvlan","Scope":"swarm"}')
@@ -26,7 +27,11 @@ LAN = CreateNetwork(id="lan", spec='{"Name":"lan","Driver":"macvlan","Scope":"sw
 
 @pytest.mark.parametrize(
     "command",
-    [SECRET, LAN, *(CreateService(id="x", spec=spec("x", **USES[one])) for one in ("job", "socket"))],
+    [
+        SECRET,
+        LAN,
+        *(CreateService(id="x", spec=spec("x", **USES[one])) for one in ("job", "socket", "template")),
+    ],
 )
 def test_a_feature_is_refused_until_every_manager_has_it(command):
     managers = [node(name, role=Role.MANAGER, feature_level=int(name == "m1")) for name in ("m1", "m2", "m3")]

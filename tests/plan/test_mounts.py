@@ -40,6 +40,12 @@ def test_templates_read_the_task_its_variables_and_its_other_files():
         ({"secret": b"hunter2 {{hunter2}}", "templated": "s"}, "secret key, line 1: it is not valid"),
         ({"secret": b"hunter2 {{", "templated": "s"}, "secret key, line 1: it is not valid"),
         ({"secret": b"x" * 500_000, "config": b'{{secret "pw"}}' * 50}, "larger than"),
+        ({"config": b'{{secret (secret "pw")}}'}, "no secret with that target"),
+        ({"config": b'{{(secret "pw").A}}'}, "field A in type string"),
+        ({"config": b'{{range secret "pw"}}{{end}}'}, "iterate over type string"),
+        ({"config": b'{{eq (secret "pw") 1}}'}, "string and number"),
+        ({"config": b'{{printf (secret "pw") 1}}'}, "fewer verbs"),
+        ({"config": b'{{slice (secret "pw") 99}}'}, "out of range"),
         ({"secret": None}, "secret key was removed"),
     ],
 )

@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.gotemplate.evaluator import Functions
+from swarmpy.gotemplate.values import from_bytes
 from swarmpy.model.messages import Payload
 from swarmpy.model.specs import ContainerSpec, FileReference
 from swarmpy.plan import template
 from swarmpy.plan.agent import api_socket
-
-MAX_RENDERED = 16 * 1024 * 1024
-"""Bytes of one file after template expansion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,42 +99,37 @@ def _content(
     if not payloads[reference.id].templated:
         return data
     try:
-        text = template.expand(
-            data.decode(errors="surrogateescape"),
-            context,
-            _functions(spec, payloads, MAX_RENDERED - len(data)),
-        )
-    except template.TemplateError as error:
+        return template.expand_file(data, context, _functions(spec, payloads, from_bytes(data)))
+    except TemplateError as error:
         # The reason quotes the template, which for a secret must not reach the task's error.
         reason = "it is not valid" if reference.kind == "secret" else error.reason
         raise ValueError(
             f"cannot expand the template of {reference.kind} {reference.name}, line {error.line}: {reason}"
         ) from None
-    return text.encode(errors="surrogateescape")
 
 
-def _functions(spec: ContainerSpec, payloads: Mapping[str, Payload], room: int) -> template.Functions:
-    """Swarm's functions for secrets and configs. Together they may return `room` characters."""
+def _functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str) -> Functions:
+    """Swarm's functions for secrets and configs. `source` is the text of the template that calls them."""
+    references = {(one.kind, one.target.name): one for one in reversed(spec.files)}
 
     def file(kind: str) -> Callable[[str], str]:
         def read(target: str) -> str:
-            found = next((one for one in spec.files if (one.kind, one.target.name) == (kind, target)), None)
-            if found is None:
-                raise template.TemplateError(f"the service has no {kind} with the target {target[:64]!r}")
-            return _data(found, payloads).decode(errors="surrogateescape")
+            if (kind, target) not in references:
+                # A computed target could be the value of a secret.
+                shown = f"the target {target[:64]!r}" if f'"{target}"' in source else "that target"
+                raise TemplateError(f"the service has no {kind} with {shown}")
+            try:
+                return from_bytes(_data(references[kind, target], payloads))
+            except ValueError as error:
+                raise TemplateError(str(error)) from None
 
         return read
 
-    def function(name: str, read: Callable[[str], str]) -> template.Function:
-        def call(values: list[template.Value]) -> template.Value:
-            nonlocal room
+    def function(name: str, read: Callable[[str], str]) -> Callable[..., str]:
+        def call(*values: Any) -> str:
             if len(values) != 1 or not isinstance(values[0], str):
-                raise template.TemplateError(f"{name} takes one string")
-            text = read(values[0])
-            room -= len(text)
-            if room < 0:
-                raise template.TemplateError(f"the result is larger than {MAX_RENDERED} bytes")
-            return text
+                raise TemplateError(f"{name} takes one string")
+            return read(values[0])
 
         return call
 

@@ -12,6 +12,8 @@ from swarmpy.api import passthrough
 from swarmpy.cli import registry, values
 from swarmpy.cli.template import Template
 from swarmpy.cli.template import TemplateError as FormatError
+from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.gotemplate.parser import MAX_DEPTH
 from swarmpy.plan import template
 from swarmpy.plan.admission import runnable, validate
 from swarmpy.plan.scheduler import constraints
@@ -22,8 +24,8 @@ CLASH = "cannot program address a conflicts with existing route "
 
 
 def expand(text: str) -> None:
-    with suppress(template.TemplateError):
-        template.expand(text, CONTEXT)
+    with suppress(TemplateError):
+        template.expand_hostname(text, CONTEXT)
 
 
 def layout(text: str) -> None:
@@ -48,6 +50,10 @@ CASES: list[tuple[Callable[[str], object], str, str, str]] = [
     (expand, "", "{{", ""),
     (expand, "", "{{ ", "}}"),
     (expand, "{{", " ", "x"),
+    (expand, "{{/*", "*/ ", ""),
+    (expand, "{{/**/", " ", "x"),
+    (expand, '{{printf "%', "0", '"}}'),
+    (expand, "", "{{$a := 1}}{{if $a}}{{end}}", ""),
     (layout, "", "{{", ""),
     (layout, "{{", " ", "x}"),
     (layout, "{{", " ", "}}"),
@@ -63,18 +69,18 @@ def test_long_texts_are_read_in_time(read: Callable[[str], object], head: str, p
     read(head + part * (SIZE // len(part)) + tail)
 
 
-@pytest.mark.parametrize("depth", [template.DEEPEST, 5000])
+@pytest.mark.parametrize("depth", [MAX_DEPTH, 5000])
 def test_templates_that_nest_without_end_are_refused(depth: int) -> None:
     """They ended in an error of the machine's stack, which is deeper or not so deep elsewhere."""
     groups = "{{" + "(" * depth + ".Task.Name" + ")" * depth + "}}"
     branches = "{{if .Task}}" * depth + "web.1.t" + "{{end}}" * depth
     for begin in (
-        lambda: template.expand(groups, CONTEXT),
+        lambda: template.expand_hostname(groups, CONTEXT),
         lambda: Template(groups).render(CONTEXT.fields()),
         lambda: Template(branches).render(CONTEXT.fields()),
     ):
-        if depth == template.DEEPEST:
+        if depth == MAX_DEPTH:
             assert begin() == "web.1.t"
         else:
-            with pytest.raises((template.TemplateError, FormatError), match="more than 50"):
+            with pytest.raises((TemplateError, FormatError), match="more than 50"):
                 begin()
