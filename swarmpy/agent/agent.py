@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,19 +17,20 @@ from msgspec.structs import replace
 from swarmpy.agent import journal
 from swarmpy.agent.description import description_of
 from swarmpy.agent.doctor import Examined
-from swarmpy.agent.engine_networks import remove_all
+from swarmpy.agent.engine_networks import EngineNetworks, remove_all
 from swarmpy.agent.fabric import FabricWorker
 from swarmpy.agent.guests import CallLeader, GuestKeeper
+from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.plumber import AgentPlumber
 from swarmpy.agent.probing import Probing
 from swarmpy.agent.remains import ended
 from swarmpy.agent.session import NodeRemovedError, Session
-from swarmpy.agent.sight import Sandbox
 from swarmpy.agent.tethers import TetherKeeper
-from swarmpy.agent.worker import Worker
+from swarmpy.agent.worker import Trigger, Worker
 from swarmpy.model import messages as m
 from swarmpy.model.objects import Description
+from swarmpy.plan.agent.connections import LocalNetwork
 from swarmpy.plan.template import NodeFacts
 from swarmpy.ports import (
     Disk,
@@ -71,6 +73,31 @@ async def _for_ever(part: Callable[[], Awaitable[None]]) -> None:
         await asyncio.sleep(ANEW)
 
 
+@dataclass(frozen=True, slots=True)
+class _TaskNetwork:
+    """Implements `worker.TaskNetwork` over the agent's networking components."""
+
+    engine_networks: EngineNetworks
+    fabric: FabricWorker
+    link_monitor: TetherKeeper
+    standalone: GuestKeeper
+
+    def local_networks(self) -> Mapping[str, LocalNetwork]:
+        return self.fabric.local_networks()
+
+    def is_ready(self, task_id: str) -> bool:
+        return self.fabric.is_wired(task_id)
+
+    def link_error(self, task_id: str) -> str:
+        return self.link_monitor.severed(task_id)
+
+    def containers_polled(self, started_at: float) -> None:
+        self.link_monitor.engine_seen(started_at)
+        self.fabric.look()
+        if self.fabric.tables:  # without networks, the periodic poll of standalone containers is enough
+            self.standalone.look()
+
+
 class Agent:
     """`managers` are (node id, HOST:PORT) to begin with; `address` says the node's own, "" if others see it
     best, and `door` where it reaches its own manager. `on_cluster` hears of managers and of the node's role;
@@ -99,34 +126,38 @@ class Agent:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed = on_cluster, on_removed
         self.description = Description()
-        self._worker = Worker(cluster_id, engine, sockets, disk, clock, self._facts, self._reported, mounts)
-        self._mounts, self._stalled = mounts, ""
-        self._session = Session(
-            node_id,
-            wire,
-            entropy,
-            managers,
-            address,
-            lambda: self.description,
-            self._heard,
-            self._worker.statuses,
-        )
-        self._session.door = door
-        self._fabric = self._weave(fabric, disk, address())
-        self._probing = self._ask_about(self._fabric, entropy)
-        self.guests = GuestKeeper(node_id, engine, self._worker.networks, self._fabric, call_leader)
-        """The containers of this node's users in networks of the cluster."""
-        self._fabric.guests_upstreams = lambda: self.guests.upstreams
-        self._fabric.guests_seen = lambda: self.guests.seen
-        self._doctor = Examined(
-            node_id, wire, engine, self._fabric, self._probing, lambda: self.guests.sandboxes
-        )
-        self._features: frozenset[str] = frozenset()
-        self._worker.managers = lambda: tuple(m.Manager(*one) for one in self._session.managers)
-        self._logs = LogSender(wire, engine, self._worker)
-        self._tasks: list[asyncio.Task[None]] = []
         self._described = asyncio.Event()
-        self._worker.on_engine = self._engine_is
+        self._mounts, self._stalled = mounts, ""
+        self._features: frozenset[str] = frozenset()
+        self._tasks: list[asyncio.Task[None]] = []
+
+        state = LocalState()
+        self._trigger = trigger = Trigger()
+        self._session = Session(
+            node_id, wire, entropy, managers, address, lambda: self.description, self._heard, state.statuses,
+            door=door, lost=self._lost_peers,
+        )  # fmt: skip
+        link_monitor = TetherKeeper(state, look=trigger.refresh, lost=trigger.wake)
+        self._fabric = FabricWorker(
+            node_id, address(), fabric, disk, state, link_monitor,
+            wired=trigger.wake, applied=self._session.applied,
+        )  # fmt: skip
+        self._probing = Probing(
+            fabric.prober, entropy, self._fabric.local, lambda: self._fabric.tables, self._fabric.without
+        )
+        self._engine_networks = EngineNetworks(engine, self._fabric.local_networks, trigger.wake)
+        self.guests = GuestKeeper(node_id, engine, state, self._engine_networks, self._fabric, call_leader)
+        """The containers of this node's users in networks of the cluster."""
+        self._worker = Worker(
+            cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
+            state=state, trigger=trigger, session=self._session,
+            network=_TaskNetwork(self._engine_networks, self._fabric, link_monitor, self.guests),
+            facts=self._facts, on_engine_status=self._engine_is,
+        )  # fmt: skip
+        self._doctor = Examined(
+            node_id, wire, engine, self._fabric, self._probing, lambda: state.standalone_sandboxes
+        )
+        self._logs = LogSender(wire, engine, self._worker)
 
     @property
     def managers(self) -> list[tuple[str, str]]:
@@ -155,50 +186,6 @@ class Agent:
         """Whether the session with the leader stands."""
         return self._session.connected
 
-    def _weave(self, ports: FabricPorts, disk: Disk, address: str) -> FabricWorker:
-        """The node's network, beside the worker."""
-        worker = self._worker
-        fabric = FabricWorker(
-            self._node_id,
-            address,
-            ports,
-            disk,
-            sandboxes=self._sandboxes,
-            tasks=lambda: worker.tasks,
-            wired=worker.wake,
-            applied=self._session.applied,
-        )
-        tethers = TetherKeeper(
-            lambda: worker.sandboxes, lambda: worker.tasks, lambda: fabric.tables,
-            look=worker.look, lost=worker.wake,
-        )  # fmt: skip
-        worker.local_networks, worker.is_wired, worker.severed = (
-            fabric.local_networks,
-            fabric.is_wired,
-            tethers.severed,
-        )
-        fabric.on_links, fabric.told = tethers.links_seen, lambda: worker.complete
-
-        def looked(began: float) -> None:
-            tethers.engine_seen(began)
-            fabric.look()
-            if fabric.tables:  # where there are none, its own slow look will do
-                self.guests.look()
-
-        worker.on_containers = looked
-        return fabric
-
-    def _ask_about(self, fabric: FabricWorker, entropy: Entropy) -> Probing:
-        """The questions to other nodes, beside the network."""
-        probing = Probing(fabric.ports.prober, entropy, fabric.local, lambda: fabric.tables, fabric.without)
-        self._session.lost = lambda: probing.lost
-        return probing
-
-    def _sandboxes(self) -> Mapping[str, Sandbox] | None:
-        """Namespaces of tasks, and of guests where they are known; None while those of tasks are not."""
-        tasks, guests = self._worker.sandboxes, self.guests
-        return None if tasks is None else {**tasks, **guests.sandboxes}
-
     async def start(self, engine: Mapping[str, Any] | None = None) -> None:
         """Adopt what runs, and take part. `engine`: what the Engine said of itself just now, so that nobody
         waits until it is asked again. Raises OSError."""
@@ -216,9 +203,7 @@ class Agent:
         await self._fabric.ports.driver.start(AgentPlumber(self._fabric))
         await self._mounts.restore()
         self._worker.remember(memory)
-        if memory.managers:
-            known = [(one.node_id, one.address) for one in memory.managers]
-            self._session.managers = known
+        self._session.update_managers(memory.managers)
         self._tasks = [
             asyncio.create_task(_for_ever(self._describe), name="describe"),
             asyncio.create_task(_for_ever(self._worker.run), name="worker"),
@@ -278,13 +263,13 @@ class Agent:
             self._node_id, known.hostname, known.os or "linux", known.architecture, known.engine_version
         )
 
-    def _reported(self, task_id: str, status: Any) -> None:
-        self._session.report(task_id, status)
+    def _lost_peers(self) -> tuple[str, ...]:
+        return self._probing.lost
 
     def _tables_came(self, fabric: FabricWorker, message: m.Networks) -> None:
         fabric.take(message)
-        self._worker.networks.stale |= message.full or bool(message.removed)
-        self._worker.wake()
+        self._engine_networks.stale |= message.full or bool(message.removed)
+        self._trigger.wake()
         self._probing.look()
         self.guests.tables_changed()
 

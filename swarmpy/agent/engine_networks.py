@@ -52,7 +52,7 @@ class EngineNetworks:
         self._removing = asyncio.Lock()
         self.stale = False
         """Whether some may be left over."""
-        self.used: Collection[str] | None = ()
+        self.used: Collection[str] | None = None
         """Names of those on which users' own containers are, running or not; None while that is not known."""
 
     def seen(self, used: Collection[str]) -> None:

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import groupby
+from typing import Protocol
 
 from swarmpy.agent import journal
 from swarmpy.agent.drift import Drift
 from swarmpy.agent.guarding import Fence, cleared
 from swarmpy.agent.links import Links
+from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.pace import LOOK_ROUND, VERIFY, VERIFY_ROUND, Pace
 from swarmpy.agent.plugged import PATIENCE, Joining, unfinished
 from swarmpy.agent.rules import Rules
 from swarmpy.agent.setbacks import Setbacks
-from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import NetworkTable, patched
 from swarmpy.model.links import Answer, LinkSeen, Question
 from swarmpy.model.messages import Networks
@@ -30,7 +30,6 @@ from swarmpy.plan.agent import fabric as p
 from swarmpy.plan.agent import guarding, share
 from swarmpy.plan.agent.connections import LocalNetwork, local_networks
 from swarmpy.plan.agent.names import Resolver, upstreams
-from swarmpy.plan.agent.node import LocalTask
 from swarmpy.plan.agent.probing import reachable
 from swarmpy.ports import Disk, FabricError, FabricPorts
 
@@ -42,11 +41,21 @@ COMPARISONS = 3
 """In one turn: what the first made possible is done after the second, and mostly nothing is left then."""
 
 
+class LinkListener(Protocol):
+    """Receives the result of each poll of the kernel's links."""
+
+    def links_seen(
+        self, links: Mapping[str, LinkSeen], tables: Mapping[str, NetworkTable], began: float
+    ) -> None:
+        """Handle a poll that started at event loop time `began`. Both mappings are keyed by network ID."""
+
+
 class FabricWorker:
-    """`sandboxes` tells of running containers by task id, None while that is not known; `wired` is called
-    when what they wait for is done; `applied` with the sequence number up to which all is carried out.
-    `complete`: the leader told of all networks, `told`: of all tasks; `guests_upstreams`: guests' servers;
-    `guests_seen`: when the last good look at them began, negative before the first."""
+    """Reconciles the node's kernel with the network tables, for the containers in `state`.
+
+    `wired` is called when the set of fully programmed containers changes, and `applied` with the sequence
+    number up to which all tables are in effect. `complete` is true once the leader has sent all networks.
+    """
 
     def __init__(
         self,
@@ -54,13 +63,13 @@ class FabricWorker:
         address: str,
         ports: FabricPorts,
         disk: Disk,
-        sandboxes: Callable[[], Mapping[str, Sandbox] | None],
-        tasks: Callable[[], Mapping[str, LocalTask]],
+        state: LocalState,
+        link_listener: LinkListener,
         wired: Callable[[], None],
         applied: Callable[[int], None],
     ) -> None:
         self._node_id, self._address, self.ports, self._disk = node_id, address, ports, disk
-        self._sandboxes, self._tasks, self._wired, self._applied = sandboxes, tasks, wired, applied
+        self._state, self._link_listener, self._wired, self._applied = state, link_listener, wired, applied
         self.tables: dict[str, NetworkTable] = {}
         self.complete, self._seq, self._session = False, 0, 0
         self.links = Links(ports.overlay)
@@ -80,10 +89,6 @@ class FabricWorker:
         self._seen: dict[str, NetworkTable] | None = None
         self._saved_guests: dict[str, tuple[str, ...]] = {}
         self._waiting: list[asyncio.Future[None]] = []
-        self.guests_upstreams: Callable[[], dict[str, tuple[str, ...]]] = dict
-        self.guests_seen: Callable[[], float] = lambda: math.inf
-        self.on_links: Callable[[Mapping[str, LinkSeen], float], None] = lambda _links, _began: None
-        self.told: Callable[[], bool] = lambda: True
         ports.names.begin(self.resolve)
 
     # ------------------------------------------------------------ what is wanted
@@ -151,7 +156,7 @@ class FabricWorker:
 
     def is_wired(self, task_id: str) -> bool:
         """Whether the task's container has everything that it needs of us."""
-        sandbox = (self._sandboxes() or {}).get(task_id)
+        sandbox = (self._state.sandboxes() or {}).get(task_id)
         return sandbox is not None and sandbox.path in self._done_with
 
     # ------------------------------------------------------------ names
@@ -163,8 +168,8 @@ class FabricWorker:
         return self._resolver.answer(question)
 
     def _upstreams(self) -> dict[str, tuple[str, ...]]:
-        tasks = (one.assigned for one in self._tasks().values())
-        return upstreams(tasks, self.seen) | self.guests_upstreams()
+        tasks = (one.assigned for one in self._state.tasks.values())
+        return upstreams(tasks, self.seen) | self._state.standalone_upstreams
 
     # ------------------------------------------------------------ the loop
 
@@ -224,19 +229,19 @@ class FabricWorker:
         try:
             found = await self.links.look()
             self.problems.pop("links", None)
-            self.on_links(found, began)
+            self._link_listener.links_seen(found, self.tables, began)
         except FabricError as error:
             self._complain("links", error)
 
     async def _verify(self, *, whole: bool) -> None:
         """What was changed behind our back is programmed again. News cannot wait for all of it."""
-        running = {one.path for one in (self._sandboxes() or {}).values() if one.path}
+        running = {one.path for one in (self._state.sandboxes() or {}).values() if one.path}
         if await self._rules.verify(running, None if whole else self._wake.is_set):
             await self._fence.verify_cipher()
 
     def world(self) -> p.World:
         """All that is known at the moment."""
-        known, rules, seen = self._sandboxes(), self._rules, self.guests_seen()
+        known, rules, seen = self._state.sandboxes(), self._rules, self._state.standalone_polled_at
         now = min(asyncio.get_running_loop().time(), seen)  # who joined and was not looked for yet is joining
         sandboxes = {key: one.path for key, one in (known or {}).items() if one.path}
         endpoints = held = None
@@ -244,7 +249,9 @@ class FabricWorker:
             rules.keep({*sandboxes.values(), *self._joining.paths(now)})
         if known is not None and seen >= 0:
             held = self._joining.endpoints(now) | {end for one in known.values() for end in one.endpoints}
-            endpoints = held | unfinished(self.links.known or {}, self._tasks(), complete=self.told())
+            endpoints = held | unfinished(
+                self.links.known or {}, self._state.tasks, complete=self._state.tasks_complete
+            )
         return p.World(
             node_id=self._node_id, local=self.local(), tables=self.seen, links=self.links.known,
             sandboxes=sandboxes, programmed=rules.tables(), mesh=rules.mesh, mesh_known=rules.mesh_known,
@@ -387,7 +394,7 @@ class FabricWorker:
         await cleared(self.ports)
 
     async def _save(self) -> None:
-        guests = self.guests_upstreams()
+        guests = self._state.standalone_upstreams
         if not self._unsaved and guests == self._saved_guests:
             return
         self._unsaved, self._saved_guests = False, guests

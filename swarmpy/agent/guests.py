@@ -18,8 +18,9 @@ import msgspec
 
 from swarmpy.agent.engine_networks import EngineNetworks
 from swarmpy.agent.fabric import FabricWorker
+from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.pace import Pace
-from swarmpy.agent.sight import Sandbox, sandboxes
+from swarmpy.agent.sight import sandboxes
 from swarmpy.model import codec
 from swarmpy.model.commands import AttachContainer, DetachContainer
 from swarmpy.model.errors import FailedPrecondition, Internal, Refusal, Unavailable, refusal_from
@@ -45,17 +46,16 @@ class GuestKeeper:
     """`call` calls the leader, wherever it is; it raises RefusedError or WireError."""
 
     def __init__(
-        self, node_id: str, engine: Engine, networks: EngineNetworks, fabric: FabricWorker, call: CallLeader
+        self,
+        node_id: str,
+        engine: Engine,
+        state: LocalState,
+        networks: EngineNetworks,
+        fabric: FabricWorker,
+        call: CallLeader,
     ) -> None:
         self._node_id, self._engine, self._networks = node_id, engine, networks
-        self._fabric, self._call = fabric, call
-        networks.used = None
-        self.seen = -1.0
-        """When the last look that went well began, on the loop's clock; negative before the first."""
-        self.sandboxes: dict[str, Sandbox] = {}
-        """Namespaces of running guests by id."""
-        self.upstreams: dict[str, tuple[str, ...]] = {}
-        """Name servers that guests asked for, by id."""
+        self._state, self._fabric, self._call = state, fabric, call
         self._missing: Mapping[p.Pair, float] = {}
         self._expected: Counter[str] = Counter()
         self._wake = asyncio.Event()
@@ -214,9 +214,11 @@ class GuestKeeper:
         for one in found:
             for servers in (opts[SERVERS] for opts in one.options.values() if SERVERS in opts):
                 upstreams[key(one)] = tuple(filter(None, servers.split(",")))
-        before = self.seen >= 0, self.sandboxes, self.upstreams
-        self.seen, self.sandboxes, self.upstreams = began, sandboxes(found, key), upstreams
-        if before != (True, self.sandboxes, self.upstreams):
+        state = self._state
+        before = state.standalone_polled_at >= 0, state.standalone_sandboxes, state.standalone_upstreams
+        state.standalone_polled_at = began
+        state.standalone_sandboxes, state.standalone_upstreams = sandboxes(found, key), upstreams
+        if before != (True, state.standalone_sandboxes, upstreams):
             self._fabric.changed()
         self._networks.seen({name for one in found for name, _ in one.networks})
 

@@ -61,9 +61,10 @@ async def _ending(channel: Channel) -> AsyncGenerator[None, None]:
 
 class Session:
     """See the file's charter. `on_message` hears what the leader says; `all_statuses` is asked when a
-    session begins."""
+    session begins. `door` returns the address at which this node reaches its own manager, or "" to use the
+    advertised one. `lost` returns the addresses of unreachable overlay peers, sent with each heartbeat."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  ports and callbacks
         self,
         node_id: str,
         wire: Wire,
@@ -73,18 +74,19 @@ class Session:
         describe: Callable[[], Description],
         on_message: Callable[[m.Down], None],
         all_statuses: Callable[[], list[tuple[str, TaskStatus]]],
+        *,
+        door: Callable[[], str] = str,
+        lost: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
+        self._door, self._lost = door, lost
         self._node_id, self._wire, self._entropy, self._address = node_id, wire, entropy, address
         self._describe, self._on_message, self._all_statuses = describe, on_message, all_statuses
         self.managers = managers
         self.connected = False
         self.unknown = ""
         """What a leader said that does not know this node; "" while none does."""
-        self.lost: Callable[[], tuple[str, ...]] = tuple
         self._dialled = self._reached = ""
         """Where a leader was reached the last time: it may have told an address by which it is not."""
-        self.door: Callable[[], str] = str
-        """Where this node reaches its own manager; "" where all others do."""
         self._told = ""
         self._pending: dict[str, TaskStatus] = {}
         self._sent: dict[int, dict[str, TaskStatus]] = {}
@@ -116,6 +118,11 @@ class Session:
             self._applied = seq
             self._news.set()
 
+    def update_managers(self, managers: tuple[m.Manager, ...]) -> None:
+        """Replace the list of known managers, unless the new one is empty."""
+        if managers:
+            self.managers = [(one.node_id, one.address) for one in managers]
+
     def describe_again(self) -> None:
         """The node's description changed."""
         self._redescribe = True
@@ -133,7 +140,7 @@ class Session:
             pause = min(2 * pause, LAST_PAUSE)
 
     def _candidates(self) -> list[str]:
-        addresses = [(self.door() or at) if one == self._node_id else at for one, at in self.managers if at]
+        addresses = [(self._door() or at) if one == self._node_id else at for one, at in self.managers if at]
         if len(addresses) > 1:
             shift = int(self._entropy.uniform(0, len(addresses)))
             addresses = addresses[shift:] + addresses[:shift]
@@ -202,10 +209,10 @@ class Session:
                 self._welcomed.set()
                 self._pending = {**dict(self._all_statuses()), **self._pending}
                 self._news.set()
-                self._learn(message.managers)
+                self.update_managers(message.managers)
             case m.Cluster():
                 self._keep_pace(message.beat_seconds)
-                self._learn(message.managers)
+                self.update_managers(message.managers)
             case m.Assignments() | m.Networks():
                 if message.seq != self._seq + 1:
                     logger.warning("message %d came after %d: reconnecting", message.seq, self._seq)
@@ -232,10 +239,6 @@ class Session:
         if self._held_back:
             self._news.set()
 
-    def _learn(self, managers: tuple[m.Manager, ...]) -> None:
-        if managers:
-            self.managers = [(one.node_id, one.address) for one in managers]
-
     def _keep_pace(self, seconds: float) -> None:
         """Another pace begins with a beat at once, by which the leader knows that it is kept."""
         if seconds not in (0, self._beat):
@@ -257,7 +260,7 @@ class Session:
                 if loop.time() - self._heard > SILENCE * self._beat and not channel.arriving:
                     logger.info("the leader is silent: looking for another")
                     break
-                await channel.send(m.to_body(m.Beat(seq=self._seq, lost=self.lost(), pace=self._beat)))
+                await channel.send(m.to_body(m.Beat(seq=self._seq, lost=self._lost(), pace=self._beat)))
 
     async def _stays(self, channel: Channel) -> None:
         """End the session once this node is elsewhere. The connection may be dead with the old address, which

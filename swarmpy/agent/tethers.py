@@ -10,28 +10,22 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from swarmpy.agent.sight import Sandbox
+from swarmpy.agent.local_state import LocalState
 from swarmpy.model.fabric import NetworkTable
 from swarmpy.model.links import LinkSeen
 from swarmpy.plan.agent import tethers as p
-from swarmpy.plan.agent.node import LocalTask
 
 logger = logging.getLogger(__name__)
 
 
 class TetherKeeper:
-    """`sandboxes` and `tasks` are the worker's, `tables` the networks'. `look` has the Engine looked at
-    again; `lost` is called when a container lost a link for good."""
+    """Detects running tasks whose network link has disappeared.
 
-    def __init__(
-        self,
-        sandboxes: Callable[[], Mapping[str, Sandbox] | None],
-        tasks: Callable[[], Mapping[str, LocalTask]],
-        tables: Callable[[], Mapping[str, NetworkTable]],
-        look: Callable[[], None],
-        lost: Callable[[], None],
-    ) -> None:
-        self._sandboxes, self._tasks, self._tables = sandboxes, tasks, tables
+    `look` requests a new container listing; `lost` is called when a container has lost a link permanently.
+    """
+
+    def __init__(self, state: LocalState, look: Callable[[], None], lost: Callable[[], None]) -> None:
+        self._state = state
         self._look, self._lost = look, lost
         self._engine_at = -1.0
         self._missing: Mapping[p.Place, float] = {}
@@ -41,25 +35,26 @@ class TetherKeeper:
         """The worker has looked at the Engine, from this time of the loop on."""
         self._engine_at = began
 
-    def links_seen(self, links: Mapping[str, LinkSeen], began: float) -> None:
+    def links_seen(
+        self, links: Mapping[str, LinkSeen], tables: Mapping[str, NetworkTable], began: float
+    ) -> None:
         """The kernel's links were looked at, from this time of the loop on."""
         loop = asyncio.get_running_loop()
-        running = {key: one.endpoints for key, one in (self._sandboxes() or {}).items()}
-        world = p.Tethers(self._tasks(), running, self._engine_at, links, began, self._missing)
+        running = {key: one.endpoints for key, one in (self._state.task_sandboxes or {}).items()}
+        world = p.Tethers(self._state.tasks, running, self._engine_at, links, began, self._missing)
         verdict = p.judge(loop.time(), world)
         if not verdict.missing.keys() <= self._missing.keys():
             loop.call_later(p.HOLD, self._look)
         self._missing = verdict.missing
-        severed = {key: p.sentence(tuple(map(self._name, found))) for key, found in verdict.lost.items()}
+        severed = {
+            key: p.sentence(tuple(tables[one].name if one in tables else one for one in network_ids))
+            for key, network_ids in verdict.lost.items()
+        }
         for key in sorted(severed.keys() - self._severed.keys()):
             logger.warning("task %s: %s", key, severed[key])
         self._severed = severed
         if severed:
             self._lost()
-
-    def _name(self, network_id: str) -> str:
-        table = self._tables().get(network_id)
-        return table.name if table is not None else network_id
 
     def severed(self, task_id: str) -> str:
         """Why the task's container cannot run on, "" where it can."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol
 
 from msgspec.structs import asdict, replace
 
@@ -19,9 +20,10 @@ from swarmpy.agent.engine_networks import EngineNetworks
 from swarmpy.agent.hands import Hands, MadeAlreadyError
 from swarmpy.agent.listening import Listeners
 from swarmpy.agent.lives import Lives
+from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.pace import Pace
 from swarmpy.agent.setbacks import Setbacks
-from swarmpy.agent.sight import Sandbox, made, sandboxes, seen
+from swarmpy.agent.sight import made, sandboxes, seen
 from swarmpy.agent.silence import noticed
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, Manager, Payload, Payloads
@@ -58,62 +60,101 @@ SILENCE = f"the container engine has not answered for {SILENT:.0f} seconds: see 
 RETRY = 0.5
 """Seconds before an action that waits for the Engine is judged again."""
 
-Heard = Callable[[str, TaskStatus], None]
+
+class Trigger:
+    """Requests a pass of the worker's loop. It is separate from `Worker` so that the worker's own
+    collaborators can hold it."""
+
+    def __init__(self) -> None:
+        self.event = asyncio.Event()
+        self.stale = True
+        """Whether the next pass must list the Engine's containers again."""
+
+    def wake(self) -> None:
+        """Plan again with the containers already known."""
+        self.event.set()
+
+    def refresh(self) -> None:
+        """List the Engine's containers again, then plan."""
+        self.stale = True
+        self.event.set()
+
+
+class TaskNetwork(Protocol):
+    """The node's networking, as the worker uses it."""
+
+    @property
+    def engine_networks(self) -> EngineNetworks:
+        """The Engine networks through which containers attach to cluster networks."""
+
+    def local_networks(self) -> Mapping[str, LocalNetwork]:
+        """Return the cluster networks present on this node, by ID."""
+
+    def is_ready(self, task_id: str) -> bool:
+        """Return whether the network namespace of the task's running container is fully programmed."""
+
+    def link_error(self, task_id: str) -> str:
+        """Return why the task's running container lost a network permanently, or "" if it did not."""
+
+    def containers_polled(self, started_at: float) -> None:
+        """Handle a new container listing, requested at event loop time `started_at`."""
+
+
+class ManagerSession(Protocol):
+    """The session with the managers, as the worker uses it."""
+
+    @property
+    def managers(self) -> list[tuple[str, str]]:
+        """The known managers as (node ID, address). The worker persists them in its journal."""
+
+    def report(self, task_id: str, status: TaskStatus) -> None:
+        """Queue a new task status for the leader."""
 
 
 class Worker:
-    """`report` hears of every new status. `facts` is asked at each planning: it may become known late."""
+    """Reconciles this node's containers with its assigned tasks.
 
-    def __init__(
+    `facts` is called for every plan, because the node's description may arrive late. `on_engine_status` is
+    called with an error message when the Engine is unavailable, and with "" when it responds.
+    """
+
+    def __init__(  # noqa: PLR0913  keyword-only ports and collaborators
         self,
+        *,
         cluster_id: str,
         engine: Engine,
         sockets: Sockets,
         disk: Disk,
         clock: NodeClock,
-        facts: Callable[[], NodeFacts],
-        report: Heard,
         mounts: TaskMounts,
+        state: LocalState,
+        trigger: Trigger,
+        network: TaskNetwork,
+        session: ManagerSession,
+        facts: Callable[[], NodeFacts],
+        on_engine_status: Callable[[str], None],
     ) -> None:
-        self._mounts = mounts
+        self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
+        self._mounts, self._state, self._trigger = mounts, state, trigger
+        self._network, self._engine_networks, self._session = network, network.engine_networks, session
+        self._facts, self._on_engine_status = facts, on_engine_status
+        self.tasks = state.tasks
         self.payloads: dict[str, Payload] = {}
         """The secrets and configs of this node's tasks, by ID. Never written to the journal."""
-        self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
-        self._facts, self._report = facts, report
-        self.tasks: dict[str, LocalTask] = {}
         self._containers: tuple[Container, ...] | None = None
-        self.complete = False
         self._busy: dict[str, tuple[asyncio.Task[None], EngineAction]] = {}
         self._ended: set[str] = set()
         """Keys whose action ended since the last look began: that look may not show what came of it."""
         self._made: dict[str, Container] = {}
         """New containers by task, until a look began that shows them: they need not wait for it to start."""
-        self._wake, self._empty = asyncio.Event(), asyncio.Event()
-        self._stale, self._pace = True, Pace(rest=9.0, longest=0.25)
+        self._empty = asyncio.Event()
+        self._pace = Pace(rest=9.0, longest=0.25)
         self._unsaved, self._setbacks = False, Setbacks(logger)
-        self._lives = Lives(sockets, self.look, self._asked)
+        self._lives = Lives(sockets, trigger.refresh, self._asked)
         self.looked = asyncio.Event()
         """Set at the next look at the containers."""
-        self.managers: Callable[[], tuple[Manager, ...]] = tuple
-        self.local_networks: Callable[[], Mapping[str, LocalNetwork]] = dict
-        """The networks that this node carries, by id."""
-        self.networks = EngineNetworks(
-            engine,
-            lambda: self.local_networks(),  # noqa: PLW0108  it is set later
-            self.wake,
-        )
-        self._hands = Hands(engine, self.networks, sockets, mounts)
-        self.is_wired: Callable[[str], bool] = lambda _task_id: True
-        """Whether a task's running container is connected as it should be."""
-        self.severed: Callable[[str], str] = lambda _task_id: ""
-        """Why a task's running container lost a network for good, "" where it did not."""
-        self.on_engine: Callable[[str], None] = lambda _trouble: None
-        """Called when the Engine begins to be away (with its sentence) or answers again ("")."""
-        self.on_containers: Callable[[float], None] = lambda _began: None
-        """Called when containers were looked at, with the time of the loop at which that began."""
-        self.sandboxes: dict[str, Sandbox] | None = None
-        """Namespaces of running containers by task id; None while the Engine was not asked."""
-        self.listeners = Listeners(sockets, self.wake, self.look)
+        self._hands = Hands(engine, network.engine_networks, sockets, mounts)
+        self.listeners = Listeners(sockets, trigger.wake, trigger.refresh)
         """What the containers of starting tasks listen on; its `run` goes beside ours."""
 
     # ------------------------------------------------------------ what is wanted
@@ -133,27 +174,27 @@ class Worker:
         gone: Iterable[str] = message.removed
         if message.full:
             gone = [key for key in self.tasks if key not in kept]
-            self.complete = True
+            self._state.tasks_complete = True
         for key in gone:
             self._release(key)
         self._unsaved = True
-        self._wake.set()
+        self._trigger.wake()
 
     def receive(self, message: Payloads) -> None:
         """Take over secrets and configs."""
         for key in message.removed:
             self.payloads.pop(key, None)
         self.payloads.update((one.id, one) for one in message.added)
-        self._wake.set()
+        self._trigger.wake()
 
     def abandon(self) -> None:
         """Nothing is wanted any more: everything of the cluster goes."""
         for key in list(self.tasks):
             self._release(key)
-        self.complete = True
+        self._state.tasks_complete = True
         self._setbacks.forget()
         self._empty.clear()
-        self.look()
+        self._trigger.refresh()
 
     async def emptied(self) -> None:
         """Return once nothing is known and nothing is to do."""
@@ -164,15 +205,6 @@ class Worker:
         if local is not None:
             self.tasks[key] = replace(local, leaving=True)
 
-    def wake(self) -> None:
-        """Judge again what is known."""
-        self._wake.set()
-
-    def look(self) -> None:
-        """Look at the Engine again, soon."""
-        self._stale = True
-        self._wake.set()
-
     @property
     def _idle(self) -> bool:
         return not self.tasks and not self._busy and not self._made and self._containers == ()
@@ -180,7 +212,7 @@ class Worker:
     def save_soon(self) -> None:
         """The memory changed."""
         self._unsaved = True
-        self._wake.set()
+        self._trigger.wake()
 
     # ------------------------------------------------------------ the loop
 
@@ -190,18 +222,18 @@ class Worker:
         listening = asyncio.create_task(self._listen(), name="engine-events")
         try:
             while True:
-                self._wake.clear()
+                self._trigger.event.clear()
                 began = loop.time()
-                looks = self._stale and not self._pace.wait(began)
+                looks = self._trigger.stale and not self._pace.wait(began)
                 if looks:
                     await self._observe()
                 if self._containers is not None:
                     self._turn(self._containers)
                     await self._mounts.retain(self._unfinished(self._containers))
-                    if self._idle and not self._stale:
+                    if self._idle and not self._trigger.stale:
                         self._empty.set()
-                    if self.networks.stale:
-                        await self.networks.tidy(self._needed())
+                    if self._engine_networks.stale:
+                        await self._engine_networks.tidy(self._needed())
                 if looks:
                     self._pace.worked(began, loop.time())
                 await self._save()
@@ -214,36 +246,36 @@ class Worker:
 
     async def _rest(self, now: float) -> None:
         """Until something is to be done, or it is time to look."""
-        resting = self._stale and self._containers is not None
+        resting = self._trigger.stale and self._containers is not None
         round_ = LOOK_ROUND if self._containers is not None else RETRY
         try:
             async with asyncio.timeout(self._pace.wait(now) if resting else round_):
-                await self._wake.wait()
+                await self._trigger.event.wait()
         except TimeoutError:
-            self._stale = True
+            self._trigger.stale = True
 
     async def _observe(self) -> None:
-        self._stale, began = False, asyncio.get_running_loop().time()
+        self._trigger.stale, began = False, asyncio.get_running_loop().time()
         self._ended.clear()
         shown = self._made.copy()
         try:
-            with noticed(SILENT, lambda: self.on_engine(SILENCE)):
+            with noticed(SILENT, lambda: self._on_engine_status(SILENCE)):
                 found = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
         except EngineError as error:
             if self._containers is not None:
                 logger.warning("the Engine does not answer: %s", error)
-            self.on_engine(str(error))
-            self._containers, self._stale = None, True
+            self._on_engine_status(str(error))
+            self._containers, self._trigger.stale = None, True
             for key in await self._lives.ended(p.finite(self.tasks)):
                 if key in self.tasks and self.tasks[key].status.state not in TERMINAL:
                     self._begin(p.end_unheard(self._clock.now(), self.tasks[key]))
             return
-        self.on_engine("")
+        self._on_engine_status("")
         self._containers = await self._lives.observed(seen(one) for one in found)
         self._made = {key: one for key, one in self._made.items() if shown.get(key) is not one}
         self.listeners.observed(self._containers)
-        self.sandboxes = sandboxes(found)
-        self.on_containers(began)
+        self._state.task_sandboxes = sandboxes(found)
+        self._network.containers_polled(began)
         self.looked.set()
         self.looked = asyncio.Event()
 
@@ -258,17 +290,17 @@ class Worker:
         loop = asyncio.get_running_loop()
         while True:
             # What happened before the Engine heard of us is in no event: look once more when it surely has.
-            settled = loop.call_later(RETRY, self.look)
+            settled = loop.call_later(RETRY, self._trigger.refresh)
             try:
                 async for event in self._engine.events():
                     key = event.labels.get(TASK_LABEL)
                     if event.action != "create" or not (key in self._busy or key in self._made):
-                        self.look()  # but what is made here is known without
+                        self._trigger.refresh()  # but what is made here is known without
             except EngineError as error:
                 logger.debug("Engine events ended: %s", error)
             finally:
                 settled.cancel()
-            self.look()
+            self._trigger.refresh()
             await asyncio.sleep(RETRY)
 
     def _known(self, one: Container) -> Container:
@@ -276,7 +308,9 @@ class Worker:
         one = self.listeners.known(one)
         if not self._attached(one.task_id):
             return one
-        return replace(one, wired=self.is_wired(one.task_id), severed=self.severed(one.task_id))
+        return replace(
+            one, wired=self._network.is_ready(one.task_id), severed=self._network.link_error(one.task_id)
+        )
 
     def _needed(self) -> set[str]:
         """Networks for which a container is being made, and the node-local ones of tasks."""
@@ -305,14 +339,14 @@ class Worker:
                 cluster_id=self._cluster_id,
                 tasks=self.tasks,
                 containers=containers,
-                complete=self.complete,
+                complete=self._state.tasks_complete,
                 busy=frozenset(self._busy) | self._ended,
                 interruptible=frozenset(
                     key
                     for key, (_, action) in self._busy.items()
                     if isinstance(action, Pull) or key in self._hands.hanging
                 ),
-                networks=self.local_networks(),
+                networks=self._network.local_networks(),
                 booted=self._clock.booted(),
                 payloads=self.payloads,
             )
@@ -333,9 +367,9 @@ class Worker:
                 self._unsaved = True
                 if action.remark:
                     logger.warning("task %s runs, but %s", local.assigned.name, action.remark)
-                self._report(action.key, action.status)
+                self._session.report(action.key, action.status)
             case Forget():
-                self.networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
+                self._engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
                 self._unsaved = True
             case Cancel():
                 self._busy[action.key][0].cancel()
@@ -373,16 +407,16 @@ class Worker:
             self._busy.pop(action.key, None)
             if looks:
                 self._ended.add(action.key)
-                self.look()
+                self._trigger.refresh()
             else:
-                self.wake()
+                self._trigger.wake()
 
     def _refused(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
             if not error.missing:
                 what = f"{type(action).__name__} of {action.container_id}"
                 pause = self._setbacks.failed(action.container_id, f"{what} failed: {error}")
-                asyncio.get_running_loop().call_later(pause, self.look)
+                asyncio.get_running_loop().call_later(pause, self._trigger.refresh)
             return
         if isinstance(action, Start) and error.conflict and not self.tasks[action.key].spent:
             self._note(action.key, spent=action.container_id)
@@ -400,17 +434,10 @@ class Worker:
         if not self._unsaved:
             return
         self._unsaved = False
-        memory = journal.memory_of(self.tasks, self.managers())
+        managers = tuple(Manager(*one) for one in self._session.managers)
+        memory = journal.memory_of(self.tasks, managers)
         if not await self._setbacks.save("the agent's memory", self._disk, journal.save, memory):
             self._unsaved = True
-
-    def statuses(self) -> list[tuple[str, TaskStatus]]:
-        """The last status of every task that has come far enough to be reported."""
-        return [
-            (key, local.status)
-            for key, local in sorted(self.tasks.items())
-            if local.status.state >= TaskState.ACCEPTED and not local.leaving
-        ]
 
     def container_of(self, task_id: str) -> Container | None:
         """The container of a task, as it was seen last."""

@@ -71,10 +71,10 @@ LAST_MANAGER = (
 
 
 class Node:
-    """See the file's charter."""
+    """A node's cluster membership. `on_change` is called after the node has entered or left a cluster."""
 
-    def __init__(self, tools: Toolbox) -> None:
-        self._tools = tools
+    def __init__(self, tools: Toolbox, on_change: Callable[[], None] = lambda: None) -> None:
+        self._tools, self._on_change = tools, on_change
         self._member: Member | None = None
         self._busy = asyncio.Lock()
         self._joining: asyncio.Task[None] | None = None
@@ -82,8 +82,6 @@ class Node:
         self._asked: dict[JoinRequest, tuple[bytes, bytes]] = {}
         """The key and request of a join that was not answered: who asks again is the same node."""
         self._error = ""
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after this node entered or left a cluster."""
 
     # ------------------------------------------------------------ ports.LocalNode
 
@@ -155,7 +153,7 @@ class Node:
             except BaseException:
                 await self._withdraw()
                 raise
-            self.on_change()
+            self._on_change()
             return made.node_id
 
     async def join(self, request: JoinRequest) -> None:
@@ -252,7 +250,7 @@ class Node:
             await asyncio.sleep(RETRY)
             async with self._busy:
                 done = await self._resume()
-        self.on_change()
+        self._on_change()
 
     def _keeps_log(self) -> bool:
         """Whether there is a manager's log on the disk, as far as it can be read."""
@@ -321,7 +319,7 @@ class Node:
             self._resuming.cancel()  # there is nothing left to be read
         self._tools.wipe()
         self._error = ""
-        self.on_change()
+        self._on_change()
 
     async def _removed(self) -> None:
         """The cluster removed this node: its tasks end, and it says so."""
@@ -334,7 +332,7 @@ class Node:
         self._tools.wipe()  # where the disk refuses, it is tried again, and nobody joins before
         self._member = None
         self._error = "this node was removed from the swarm: leave with --force, then join again"
-        self.on_change()
+        self._on_change()
 
     async def _moved(self, here: Location) -> None:
         """A manager listens elsewhere from now on: take the membership up anew, as a new daemon would."""
@@ -345,7 +343,7 @@ class Node:
         while before is not None and self._member is before:  # a disk that fails for a moment costs no place
             async with self._busy:
                 await self._resume(here)
-            self.on_change()
+            self._on_change()
             await asyncio.sleep(RETRY if self._member is before else 0)
 
     # ------------------------------------------------------------ joining
@@ -359,7 +357,7 @@ class Node:
             raise refusal_from(refused.code, refused.message) from None
         except WireError as error:
             raise Unavailable(f"could not join the swarm: {error}") from None
-        self.on_change()
+        self._on_change()
 
     async def _join_once(self, request: JoinRequest, engine: Mapping[str, Any]) -> None:
         if request not in self._asked:

@@ -112,7 +112,8 @@ class Cluster:
 
     async def program(self, box: Box) -> None:
         """A node's daemon."""
-        node = Node(SimTools(box, self.settings, self._made_log))
+        changed = asyncio.Event()
+        node = Node(SimTools(box, self.settings, self._made_log), changed.set)
         box.program_state |= {"node": node, "leads": lambda: self._leads(node)}
         box.program_state["listener"] = asyncio.create_task(self.events.listen(box, node))
         await node.start()
@@ -125,8 +126,7 @@ class Cluster:
             self.stage.trace.emit(box.name, "what rotted was of no use any more, or can be done without")
             box.rotted = False
         while True:
-            changed = asyncio.Event()
-            node.on_change = changed.set
+            changed.clear()
             if node.view().state == "inactive":
                 await self._enter(box, node)
             box.program_state["joined"] = True

@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.session import Session
-from swarmpy.agent.worker import Worker
 from swarmpy.manager.control import ManagerControl
 from swarmpy.model import messages as m
 from swarmpy.model.commands import AnyCommand, Result, UpdateService
@@ -65,7 +65,7 @@ def _status_unacknowledged() -> list[Patch]:
         self._number += 1
         await channel.send(m.to_body(m.Statuses(number=self._number, items=items)))
 
-    return [(Session, "_send_statuses", careless), (Worker, "statuses", lambda self: [])]
+    return [(Session, "_send_statuses", careless), (LocalState, "statuses", lambda self: [])]
 
 
 def _impatient(answer: Callable[[ManagerControl], Result]) -> list[Patch]:

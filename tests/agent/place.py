@@ -17,6 +17,7 @@ from swarmpy.sim.disk import Platter, SimDisk
 from swarmpy.sim.kernel import Kernel
 from swarmpy.sim.loop import Process, SimLoop
 from swarmpy.sim.trace import Trace
+from tests.agent.stubs import StubState, fabric_worker
 
 MANY = 2000
 """Looks at what there is within one turn that never comes to an end."""
@@ -51,6 +52,7 @@ class Place:
         self.looks = 0
         self.sandboxes: dict[str, Sandbox] = {}
         self.applied: list[int] = []
+        self.state = StubState(self._seen)
         self.worker: FabricWorker
 
     def _seen(self) -> Mapping[str, Sandbox]:
@@ -65,9 +67,9 @@ class Place:
     def run(self, scenario: Callable[[Place], Coroutine[Any, Any, None]]) -> None:
         async def main() -> None:
             process = Process("agent")
-            self.worker = FabricWorker(
-                "here", "192.0.2.1", self.kernel.ports(process), SimDisk(Platter("seed"), process), self._seen,
-                dict, lambda: None, self.applied.append,
+            self.worker = fabric_worker(
+                "here", "192.0.2.1", self.kernel.ports(process), SimDisk(Platter("seed"), process), self.state,
+                self.applied.append,
             )  # fmt: skip
             working = asyncio.ensure_future(self.worker.run())
             playing = asyncio.ensure_future(scenario(self))

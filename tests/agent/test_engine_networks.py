@@ -24,7 +24,9 @@ def play(scenario: Scenario) -> Any:
     daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
     daemon.images.add("web:1")
     engine, local_networks = SimEngine(daemon), {"new": LocalNetwork("red"), "other": LocalNetwork("blue")}
-    return loop.run(scenario(daemon, engine, EngineNetworks(engine, lambda: local_networks), local_networks))
+    networks = EngineNetworks(engine, lambda: local_networks)
+    networks.seen(())
+    return loop.run(scenario(daemon, engine, networks, local_networks))
 
 
 def config(network: str) -> dict[str, Any]:

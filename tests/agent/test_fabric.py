@@ -8,7 +8,6 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.agent.fabric import FabricWorker
 from swarmpy.agent.pace import VERIFY
 from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry, difference
@@ -17,7 +16,6 @@ from swarmpy.model.links import Answer, Link, Plug, Question, SandboxTable
 from swarmpy.model.messages import Assigned, Networks
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.fabric import World
-from swarmpy.plan.agent.node import LocalTask
 from swarmpy.plan.agent.tasks import adopt
 from swarmpy.ports import FabricError, FabricPorts
 from swarmpy.sim.balancer import Netfilter, SimBalancer, SimMesh
@@ -26,6 +24,7 @@ from swarmpy.sim.loop import SimLoop
 from swarmpy.sim.netstack import Netstack
 from swarmpy.sim.overlay import SimOverlay
 from swarmpy.sim.trace import Trace
+from tests.agent.stubs import StubState, fabric_worker
 
 PATHS = {"t1": "/ns/t1", "t2": "/ns/t2"}
 
@@ -75,13 +74,10 @@ class Scene:
         self.applied: list[int] = []
         self.unknown = False
         """Whether the Engine has not said yet what runs."""
-        self.tasks: dict[str, LocalTask] = {}
-        disk = _Memory()
-        self.worker = FabricWorker(
-            "n1", "192.0.2.1", self.ports, disk,
-            sandboxes=lambda: None if self.unknown else {key: Sandbox(path, ()) for key, path in PATHS.items()},
-            tasks=lambda: self.tasks, wired=lambda: None, applied=self.applied.append,
-        )  # fmt: skip
+        self.state = StubState(
+            lambda: None if self.unknown else {key: Sandbox(path, ()) for key, path in PATHS.items()}
+        )
+        self.worker = fabric_worker("n1", "192.0.2.1", self.ports, _Memory(), self.state, self.applied.append)
 
 
 class _Memory:
@@ -130,7 +126,7 @@ def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_be
             id="t3", service_id="s", service_name="web", slot=3, node_id="n1", template="{}", endpoint="{}",
             desired=TaskState.RUNNING,
         )  # fmt: skip
-        scene.tasks["t3"] = adopt(starting, None)
+        scene.state.tasks["t3"] = adopt(starting, None)
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
         await overlay.plug(Plug("left", network, "02:00:00:00:00:04", 1450, "t4"))
@@ -138,7 +134,7 @@ def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_be
         await scene.worker.looked()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
         failed = TaskStatus(state=TaskState.FAILED)
-        scene.tasks["t3"] = msgspec.structs.replace(scene.tasks["t3"], status=failed)
+        scene.state.tasks["t3"] = msgspec.structs.replace(scene.state.tasks["t3"], status=failed)
         await scene.worker.looked()
         assert not (await overlay.observe())[network].plugs
 
@@ -150,14 +146,13 @@ def test_a_task_that_is_not_known_yet_keeps_its_link_until_all_are() -> None:
 
     async def scenario(scene: Scene) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
-        complete = False
-        scene.worker.told = lambda: complete
+        scene.state.tasks_complete = False
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
         scene.worker.take(told(1, "t1", "t2"))
         await scene.worker.looked()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
-        complete = True
+        scene.state.tasks_complete = True
         await scene.worker.looked()
         assert not (await overlay.observe())[network].plugs
 
@@ -453,7 +448,7 @@ def test_a_question_between_tables_and_tasks_hides_no_tasks_own_name_servers():
             id="t2", service_id="s", service_name="web", slot=2, node_id="n1", endpoint="{}", desired=TaskState.RUNNING,
             template='{"ContainerSpec": {"Image": "x", "DNSConfig": {"Nameservers": ["10.9.9.9"]}}}',
         )  # fmt: skip
-        scene.tasks["t2"] = adopt(new, None)
+        scene.state.tasks["t2"] = adopt(new, None)
         scene.worker.tasks_changed()
         assert asked("10.0.1.2").upstream == ("10.9.9.9",)
 

@@ -24,6 +24,7 @@ from swarmpy.sim.loop import Process, SimLoop
 from swarmpy.sim.netstack import Netstack
 from swarmpy.sim.overlay import SimOverlay
 from swarmpy.sim.trace import Trace
+from tests.agent.stubs import StubState, fabric_worker
 
 LOCAL, PEER, STRANGER = "192.0.2.1", "192.0.2.2", "192.0.2.66"
 PLAIN, SEALED = 4789, 4790
@@ -94,8 +95,7 @@ class Machine:
                 mesh=SimMesh(self.rules), guard=SimGuard(self.rules), cipher=SimCipher(self.rules), names=quiet,
                 driver=quiet, prober=quiet, trials=quiet,
             )  # fmt: skip
-            self.worker = FabricWorker("n1", LOCAL, ports, disk, lambda: self.sandboxes, dict, lambda: None,
-                                       lambda seq: None)  # fmt: skip
+            self.worker = fabric_worker("n1", LOCAL, ports, disk, StubState(lambda: self.sandboxes))
             self.worker.remember(journal.load_networks(disk))
             await self.worker.run()
 

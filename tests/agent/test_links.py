@@ -82,7 +82,7 @@ def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> No
             await place.worker.prepare("kept")
             await overlay.plug(PLUG)
 
-        place.worker.told = lambda: False  # so nobody's links are swept
+        place.state.tasks_complete = False  # so nobody's links are swept
         place.take(1, GOING, KEPT)
         await until(lambda: 1 in place.applied)
         before_removal(overlay, "going", wanted_again)
@@ -109,7 +109,7 @@ def test_whoever_joins_while_the_network_goes_gets_a_new_one() -> None:
             joining.append(asyncio.create_task(join()))
             await asyncio.sleep(0.1)
 
-        place.worker.told = lambda: False
+        place.state.tasks_complete = False
         place.take(1, KEPT)
         await until(lambda: 1 in place.applied)
         before_removal(overlay, "kept", wanted_again)

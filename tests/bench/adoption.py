@@ -17,7 +17,7 @@ import asyncio
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -34,6 +34,7 @@ from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry, difference
 from swarmpy.model.messages import Networks
 from swarmpy.ports import FabricPorts, Plug
+from tests.agent.stubs import StubState, fabric_worker
 from tests.agent.test_guarding import Quiet
 from tests.bench.notes import OURS, Notes, table
 from tests.contracts.netlab import Lab, ip
@@ -95,8 +96,7 @@ class Machine:
             overlay=self.overlay, sandboxes=still, balancer=NftBalancer(), mesh=still, guard=still, cipher=still,
             names=NameServers(), driver=still, prober=still, trials=still,
         )  # fmt: skip
-        seen: Callable[[], Mapping[str, Sandbox]] = lambda: self.sandboxes  # noqa: E731
-        return FabricWorker(NODE, LOCAL, ports, self.disk, seen, dict, lambda: None, lambda seq: None)
+        return fabric_worker(NODE, LOCAL, ports, self.disk, StubState(lambda: self.sandboxes))
 
     async def contain(self, number: int) -> None:
         """A container at the endpoint, without its process."""

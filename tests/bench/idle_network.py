@@ -24,11 +24,11 @@ import uvloop
 from swarmpy.adapters.clock import SystemEntropy
 from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.agent.fabric import FabricWorker
 from swarmpy.agent.probing import Probing
 from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import IngressNode, NetworkTable, PublishedPort
 from swarmpy.ports import FabricPorts, Plug
+from tests.agent.stubs import StubState, fabric_worker
 from tests.bench.adoption import (
     LOCAL,
     MTU,
@@ -126,9 +126,7 @@ async def measured(machine: Machine, homes: list[str], options: argparse.Namespa
         overlay=machine.overlay, sandboxes=still, balancer=NftBalancer(), guard=NftGuard(machine.home), cipher=still,
         mesh=NftMesh(machine.overlay.namespace, machine.home), names=still, driver=still, prober=still, trials=still,
     )  # fmt: skip
-    agent = FabricWorker(
-        NODE, LOCAL, ports, machine.disk, lambda: machine.sandboxes, dict, lambda: None, lambda _: None
-    )
+    agent = fabric_worker(NODE, LOCAL, ports, machine.disk, StubState(lambda: machine.sandboxes))
     for seq, one in enumerate(tables.values(), 1):
         agent.take(msgspec.structs.replace(told(one, seq), full=False))
         await agent.prepare(one.id)

@@ -17,12 +17,15 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.docker import DockerEngine, probes
 from swarmpy.adapters.sockets import ProcSockets
 from swarmpy.agent import journal
-from swarmpy.agent.worker import Worker
+from swarmpy.agent.local_state import LocalState
+from swarmpy.agent.worker import Trigger, Worker
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import Assigned, Assignments
+from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.container import TASK_LABEL
 from swarmpy.plan.template import NodeFacts
 from swarmpy.sim.mounts import SimMounts
+from tests.agent.stubs import NullTaskNetwork
 from tests.contracts.engines import Real, until
 
 pytestmark = pytest.mark.lab
@@ -44,10 +47,15 @@ class Node:
         self.engine = DockerEngine(house.private.url)
         self.said: list[tuple[str, str]] = []
         self.disk = FileDisk(folder)
+        self.managers: list[tuple[str, str]] = []
         self.worker = Worker(
-            "c1", self.engine, ProcSockets(), self.disk, SystemClock(), lambda: NodeFacts("n1"),
-            lambda key, status: self.said.append((key, status.state.word)), SimMounts(),
+            cluster_id="c1", engine=self.engine, sockets=ProcSockets(), disk=self.disk, clock=SystemClock(),
+            mounts=SimMounts(), state=LocalState(), trigger=Trigger(), network=NullTaskNetwork(self.engine),
+            session=self, facts=lambda: NodeFacts("n1"), on_engine_status=lambda _: None,
         )  # fmt: skip
+
+    def report(self, task_id: str, status: TaskStatus) -> None:
+        self.said.append((task_id, status.state.word))
 
     async def reaches(self, key: str, state: str) -> None:
         async def there() -> bool:

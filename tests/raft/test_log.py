@@ -572,7 +572,7 @@ def test_late_pre_votes_are_no_licence_to_campaign_without_them() -> None:
         core.tick()
 
     with around:
-        core = Core("a", around, ListMachine(), RaftSettings(), None)
+        core = Core("a", around, ListMachine(), RaftSettings(), None, on_unreadable=lambda _: None)
         for peer in "bc":
             core.connection_up(peer)
         now_is[0] += 2.1

@@ -43,9 +43,13 @@ class Proposal:
 
 
 class Core(Reading):
-    """One member's Raft core."""
+    """One member's Raft core.
 
-    def __init__(self, *args: Any) -> None:
+    `on_unreadable` is called with the reason, after the turn's disk write, when the member stops applying
+    entries because it cannot decode one.
+    """
+
+    def __init__(self, *args: Any, on_unreadable: Callable[[str], None]) -> None:
         self.proposals: deque[Proposal] = deque()
         self.transfer_to: str | None = None
         self.transfer_asked = NEVER
@@ -54,8 +58,7 @@ class Core(Reading):
         self.declined: dict[str, float] = {}
         """When members last did not take over the leadership that they were offered."""
         self.last_word: dict[str, float] = {}
-        self.on_unread: Callable[[str], None] = lambda _: None
-        """Told, behind the barrier, why this member applies nothing any more."""
+        self._on_unreadable = on_unreadable
         super().__init__(*args)
 
     # -------------------------------------------------- messages
@@ -235,7 +238,7 @@ class Core(Reading):
         if self.raft_state == LEADER:
             self._SyncObj__setState(FOLLOWER)
             self.leader = None
-        self.tell(partial(self.on_unread, f"the log stopped: {why}"))
+        self.tell(partial(self._on_unreadable, f"the log stopped: {why}"))
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> Any:  # noqa: N802  the overridden name is pysyncobj's
         """Apply one committed entry. Defects fixed: no pickle; an exception is a result, so no entry is

@@ -120,8 +120,14 @@ class RaftLog:
             self._clock.monotonic, lambda: self._entropy.uniform(0.0, 1.0), Journal(image)
         )
         with surroundings:
-            core = Core(self.self_id, surroundings, self._machine, self._settings, found.snapshot)
-        core.on_unread = partial(self._on_failed, outdated=True)
+            core = Core(
+                self.self_id,
+                surroundings,
+                self._machine,
+                self._settings,
+                found.snapshot,
+                on_unreadable=partial(self._on_failed, outdated=True),
+            )
         self.failed.clear()
         self.failure, self.outdated, self._ended = None, False, asyncio.Event()
         driver = Driver(core, store, self._disks, self._settings, self._on_failed)

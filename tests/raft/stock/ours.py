@@ -76,7 +76,9 @@ class OurMember:
             snapshot_retry=0.01,  # the driver sleeps for it in real time, which the script does not count
         )
         with surroundings:
-            self.core = Core(name, surroundings, self.machine, settings, found.snapshot)
+            self.core = Core(
+                name, surroundings, self.machine, settings, found.snapshot, on_unreadable=lambda _: None
+            )
         self.driver = Driver(self.core, store, (disk, disk), settings, lambda _: None)
         self.driver.transport = LinkTransport(world, name)  # type: ignore[assignment]
         self.joining: list[str] = []

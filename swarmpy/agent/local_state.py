@@ -1,0 +1,48 @@
+"""The tasks and standalone containers on this node, shared between the parts of the agent.
+
+The task worker and the network reconciler depend on each other's results. Keeping this state outside both
+lets the reconciler be constructed first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from swarmpy.agent.sight import Sandbox
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import TaskStatus
+from swarmpy.plan.agent.node import LocalTask
+
+
+@dataclass(kw_only=True)
+class LocalState:
+    """Each field has one writer: `Worker` for tasks, `GuestKeeper` for standalone containers."""
+
+    tasks: dict[str, LocalTask] = field(default_factory=dict)
+    """Tasks by ID. Updated in place, never replaced."""
+    tasks_complete: bool = False
+    """Whether `tasks` is the full assignment from the managers, not just what the journal held."""
+    task_sandboxes: dict[str, Sandbox] | None = None
+    """Network namespaces of running tasks by task ID; None until the Engine has listed its containers."""
+
+    standalone_sandboxes: dict[str, Sandbox] = field(default_factory=dict)
+    """Network namespaces of running standalone containers, by ID."""
+    standalone_upstreams: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """Upstream DNS servers configured for standalone containers, by ID."""
+    standalone_polled_at: float = -1.0
+    """Event loop time at which their last successful poll began; negative before the first."""
+
+    def sandboxes(self) -> Mapping[str, Sandbox] | None:
+        """Return the namespaces of all running containers, or None while those of tasks are unknown."""
+        if self.task_sandboxes is None:
+            return None
+        return {**self.task_sandboxes, **self.standalone_sandboxes}
+
+    def statuses(self) -> list[tuple[str, TaskStatus]]:
+        """Return the latest status of every task that has been accepted and is still assigned."""
+        return [
+            (key, local.status)
+            for key, local in sorted(self.tasks.items())
+            if local.status.state >= TaskState.ACCEPTED and not local.leaving
+        ]

@@ -1,0 +1,60 @@
+"""Stub collaborators for running one part of the agent without the others."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+
+from swarmpy.agent.engine_networks import EngineNetworks
+from swarmpy.agent.fabric import FabricWorker
+from swarmpy.agent.local_state import LocalState
+from swarmpy.agent.sight import Sandbox
+from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.ports import Disk, Engine, FabricPorts
+
+
+class StubState(LocalState):
+    """Local state that is always up to date, with sandboxes supplied by the test."""
+
+    def __init__(self, sandboxes: Callable[[], Mapping[str, Sandbox] | None]) -> None:
+        super().__init__(tasks_complete=True, standalone_polled_at=math.inf)
+        self._sandboxes = sandboxes
+
+    def sandboxes(self) -> Mapping[str, Sandbox] | None:
+        return self._sandboxes()
+
+
+class NullLinkListener:
+    def links_seen(self, *_: object) -> None:
+        pass
+
+
+class NullTaskNetwork:
+    """A node without cluster networks."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine_networks = EngineNetworks(engine, dict)
+
+    def local_networks(self) -> Mapping[str, LocalNetwork]:
+        return {}
+
+    def is_ready(self, task_id: str) -> bool:
+        return True
+
+    def link_error(self, task_id: str) -> str:
+        return ""
+
+    def containers_polled(self, started_at: float) -> None:
+        pass
+
+
+def fabric_worker(
+    node_id: str,
+    address: str,
+    ports: FabricPorts,
+    disk: Disk,
+    state: LocalState,
+    applied: Callable[[int], None] = lambda _seq: None,
+) -> FabricWorker:
+    """Return a network reconciler that has no task worker or link monitor to notify."""
+    return FabricWorker(node_id, address, ports, disk, state, NullLinkListener(), lambda: None, applied)
