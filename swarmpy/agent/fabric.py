@@ -19,7 +19,7 @@ from swarmpy.agent.drift import Drift
 from swarmpy.agent.guarding import Fence, cleared
 from swarmpy.agent.links import Links
 from swarmpy.agent.local_state import LocalState
-from swarmpy.agent.pace import LOOK_ROUND, VERIFY, VERIFY_ROUND, Pace
+from swarmpy.agent.pace import Pace
 from swarmpy.agent.plugged import PATIENCE, Joining, unfinished
 from swarmpy.agent.rules import Rules
 from swarmpy.agent.setbacks import Setbacks
@@ -35,6 +35,13 @@ from swarmpy.ports import Disk, FabricError, FabricPorts
 
 logger = logging.getLogger(__name__)
 
+VERIFY = 0.5
+"""Seconds between looks at the guard of the ports: someone else may have changed it. What the kernel refused
+is tried again then, too."""
+VERIFY_ROUND = 2
+"""Looks at the guard between two looks at the balancers and the encryption."""
+LOOK_ROUND = 10
+"""Looks at the guard between two looks at links and forwarding."""
 AT_ONCE = 8
 """Containers programmed at the same time: each waits for the kernel, for longer than the work takes."""
 COMPARISONS = 3

@@ -6,14 +6,6 @@ fabric.py).
 
 from __future__ import annotations
 
-VERIFY = 0.5
-"""Seconds between looks at the guard of the ports: someone else may have changed it. What the kernel refused
-is tried again then, too."""
-VERIFY_ROUND = 2
-"""Looks at the guard between two looks at the balancers and the encryption."""
-LOOK_ROUND = 10
-"""Looks at the guard between two looks at links and forwarding."""
-
 
 class Pace:
     """Each start of a container wants such work; without a rest, a node that starts many does little else.

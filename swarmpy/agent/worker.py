@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Protocol
 
 from msgspec.structs import asdict, replace
@@ -24,7 +25,6 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.pace import Pace
 from swarmpy.agent.setbacks import Setbacks
 from swarmpy.agent.sight import made, sandboxes, seen
-from swarmpy.agent.silence import noticed
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, Manager, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
@@ -259,7 +259,7 @@ class Worker:
         self._ended.clear()
         shown = self._made.copy()
         try:
-            with noticed(SILENT, lambda: self._on_engine_status(SILENCE)):
+            with _call_if_slow(SILENT, lambda: self._on_engine_status(SILENCE)):
                 found = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
         except EngineError as error:
             if self._containers is not None:
@@ -442,3 +442,13 @@ class Worker:
     def container_of(self, task_id: str) -> Container | None:
         """The container of a task, as it was seen last."""
         return next((one for one in self._containers or () if one.task_id == task_id), None)
+
+
+@contextmanager
+def _call_if_slow(seconds: float, callback: Callable[[], None]) -> Iterator[None]:
+    """Call `callback` once if the block takes longer than `seconds`. The block is not interrupted."""
+    handle = asyncio.get_running_loop().call_later(seconds, callback)
+    try:
+        yield
+    finally:
+        handle.cancel()

@@ -1,4 +1,4 @@
-"""Networks as Docker's JSON. See render.py, whose part this is."""
+"""Renders networks, their attachments and network diagnostics as API JSON."""
 
 from __future__ import annotations
 

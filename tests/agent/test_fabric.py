@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.agent.pace import VERIFY
+from swarmpy.agent.fabric import VERIFY
 from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry, difference
 from swarmpy.model.lifecycle import TaskState

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from swarmpy.agent import journal
-from swarmpy.agent.fabric import FabricWorker
-from swarmpy.agent.pace import VERIFY
+from swarmpy.agent.fabric import VERIFY, FabricWorker
 from swarmpy.agent.sight import Sandbox
 from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry, difference
 from swarmpy.model.messages import Networks

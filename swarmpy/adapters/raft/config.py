@@ -1,7 +1,7 @@
 """The log's own commands: what the first byte of an entry means, and the membership it may carry.
 
 What belongs here: the entry kinds (pysyncobj's numbers) and the membership as a value. What does not: the
-rules of changing it (changing.py) and its effect on the core (core.py).
+rules of changing it (log.py) and its effect on the core (core.py).
 """
 
 from __future__ import annotations

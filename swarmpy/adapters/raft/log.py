@@ -13,8 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from swarmpy.adapters.raft.blob import Snapshot
-from swarmpy.adapters.raft.changing import Changes
-from swarmpy.adapters.raft.config import REGULAR
+from swarmpy.adapters.raft.config import REGULAR, Membership
 from swarmpy.adapters.raft.core import ApplyFailed, Core, Proposal
 from swarmpy.adapters.raft.driver import Driver
 from swarmpy.adapters.raft.errors import ApplyError, DiskError, MembershipError
@@ -39,6 +38,7 @@ from swarmpy.ports import (
     Member,
     NoQuorumError,
     NotLeaderError,
+    SeatSpentError,
     Wire,
 )
 
@@ -87,7 +87,8 @@ class RaftLog:
         self._folder, self._begins = folder, begins
         self._driver: Driver | None = None
         self._blank: Image | None = None
-        self._changes = Changes(self_id, self)
+        self._membership_lock = asyncio.Lock()
+        """Serializes membership changes, so that each builds on the result of the previous one."""
         self._waiters: dict[asyncio.Future[Any], LogError] = {}
         """Who waits for the core, and what they hear if the log ends before it answers."""
         self._ended = asyncio.Event()
@@ -321,12 +322,12 @@ class RaftLog:
         When it times out half-way the member stays a learner (harmless to the quorum); calling again
         goes on. Raises MembershipError, NotLeaderError, NoQuorumError or AmbiguousError.
         """
-        adding = self._changes.add(self._leading(), member)
+        adding = self._add_member(self._leading(), member)
         await self._in_time(adding, timeout, f"manager {member.id} did not catch up (still a learner)")
 
     async def remove_member(self, member_id: str, *, timeout: float = 10.0) -> None:
         """Remove. Raises MembershipError for the leader itself and when the rest had no quorum."""
-        removing = self._changes.remove(self._leading(), member_id)
+        removing = self._remove_member(self._leading(), member_id)
         await self._in_time(removing, timeout, "a majority of managers did not confirm the removal")
 
     async def transfer(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
@@ -352,6 +353,56 @@ class RaftLog:
             raise
         finally:
             core.transfer_to = None
+
+    async def _add_member(self, driver: Driver, member: Member) -> None:
+        """Add as learner, then, once it has the log, as voter. Others may change meanwhile, and so may this
+        one: it is refused when it was removed. Raises MembershipError."""
+        core = driver.core
+        async with self._membership_lock:
+            refusal = core.membership.refusal(member)
+            if member.id in core.committed_membership.removed:
+                raise SeatSpentError(refusal)
+            if refusal:
+                raise MembershipError(refusal)
+            known = core.membership.find(member.id)
+            if known is None or known.address != member.address:  # or it would be dialled where it was
+                there = Member(member.id, member.address, voter=known is not None and known.voter)
+                await self._change_membership(driver, lambda m: m.with_member(there))
+        if not member.voter or core.membership.find(member.id) == member:
+            return
+        await self.or_end(driver.until(lambda: _decided(driver, member.id)))
+        async with self._membership_lock:
+            known = core.membership.find(member.id)
+            if known is None:
+                raise MembershipError(f"manager {member.id} was removed while it was to become one")
+            if known.address != member.address:  # that was asked for since, and this is what it was before
+                raise MembershipError(f"manager {member.id} is at {known.address} by now")
+            if not known.voter:
+                await self._change_membership(driver, lambda m: m.with_member(member))
+
+    async def _remove_member(self, driver: Driver, member_id: str) -> None:
+        """Remove. Raises MembershipError for the leader itself and when the rest had no quorum."""
+        core = driver.core
+        async with self._membership_lock:
+            if member_id == self.self_id:
+                raise MembershipError(
+                    "the leader cannot remove itself; hand leadership to another manager first"
+                )
+            if core.membership.find(member_id) is None:
+                raise MembershipError(f"{member_id} is not a manager of this cluster")
+            rest = core.membership.without([member_id]).voters()
+            up = core.reachable().intersection(rest)
+            if len(up) * 2 <= len(rest):
+                raise MembershipError(
+                    f"removing {member_id} would leave {len(up)} reachable of {len(rest)} managers, "
+                    "which is no majority; bring another manager back first"
+                )
+            await self._change_membership(driver, lambda m: m.without([member_id]))
+
+    async def _change_membership(self, driver: Driver, build: Callable[[Membership], Membership]) -> None:
+        future: asyncio.Future[tuple[int, Any]] = asyncio.get_running_loop().create_future()
+        driver.change((build, self.settle(future)))
+        await self.or_end(future)
 
     # -------------------------------------------------- inside
 
@@ -385,6 +436,14 @@ class RaftLog:
         finally:
             ended.cancel()
             task.cancel()
+
+
+def _decided(driver: Driver, member_id: str) -> bool:
+    """Whether there is nothing to wait for any more: it has the log, or is no member, or we do not lead."""
+    core = driver.core
+    if core.raft_state != LEADER or core.membership.find(member_id) is None:
+        return True
+    return member_id == core.me.id or core.caught_up(member_id)
 
 
 def _nothing() -> None:
