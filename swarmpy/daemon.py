@@ -21,39 +21,39 @@ from typing import Any
 
 import uvloop
 
-from swarmpy import __version__, standin
-from swarmpy.adapters import descriptors, priority
-from swarmpy.adapters.balancers import FirstThatWorks, Successor
+from swarmpy import __version__, dns_standby
+from swarmpy.adapters.balancer_fallback import FirstThatWorks, Successor
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import Keeper, NameServers
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.adapters.heap import Heap
-from swarmpy.adapters.interfaces import address_towards, has_address, interfaces
+from swarmpy.adapters.gc_tuning import Heap
 from swarmpy.adapters.ipvs import IpvsBalancer, sweep
+from swarmpy.adapters.linux import descriptors, priority
+from swarmpy.adapters.linux.interfaces import address_towards, has_address, interfaces
+from swarmpy.adapters.linux.ipsec import KernelCipher
 from swarmpy.adapters.linux.netns import ends_with_us
+from swarmpy.adapters.linux.path_probes import KernelTrials
+from swarmpy.adapters.linux.sandboxes import MountWatch
+from swarmpy.adapters.linux.sockets import ProcSockets
+from swarmpy.adapters.linux.systemd import Readiness
+from swarmpy.adapters.linux.task_mounts import Accept, TmpfsMounts
 from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
-from swarmpy.adapters.sandboxes import MountWatch
-from swarmpy.adapters.sockets import ProcSockets
-from swarmpy.adapters.systemd import Readiness
-from swarmpy.adapters.task_mounts import Accept, TmpfsMounts
-from swarmpy.adapters.trials import KernelTrials
 from swarmpy.adapters.wire import TlsWire
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.listener import bind
-from swarmpy.adapters.xfrm import KernelCipher
 from swarmpy.api.server import ApiServer, engine_path
-from swarmpy.cli.usage import Parser
+from swarmpy.cli.parser.argparse_errors import Parser
 from swarmpy.node import record
+from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
-from swarmpy.node.toolbox import Interface
+from swarmpy.pki.authorization import Revoked
+from swarmpy.pki.encryption import KEY_FILE, DataKeys, Sealing
 from swarmpy.pki.identity import Identity
-from swarmpy.pki.rpc import Revoked
-from swarmpy.pki.seal import KEY_FILE, DataKeys, Sealing
 from swarmpy.ports import Balancer, Body, FabricPorts, Log, Machine, Member, Wire
 
 logger = logging.getLogger("swarmpy")
@@ -98,7 +98,9 @@ class RealTools:
             guard=NftGuard(),
             cipher=KernelCipher(),
             names=NameServers(
-                keeper=Keeper(str(state_dir / standin.SOCKET), __version__, standin.spawner(state_dir))
+                keeper=Keeper(
+                    str(state_dir / dns_standby.SOCKET), __version__, dns_standby.spawner(state_dir)
+                )
             ),
             driver=NetworkDriver(),
             prober=UdpProber(),

@@ -13,7 +13,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
-from tests.bench.notes import OURS, Figures, number
+from tests.bench.results import OURS, Figures, number
 
 INK, PAPER, FAINT = "#1f2328", "#ffffff", "#d0d7de"
 DARK = {INK: "#e6edf3", PAPER: "#0d1117", FAINT: "#3d444d"}

@@ -22,7 +22,7 @@ from typing import Self
 
 from swarmpy.lab import interrupts
 from tests import charts
-from tests.bench.notes import Figures
+from tests.bench.results import Figures
 
 REFERENCE = Path(__file__).resolve().parents[1] / "docs/reference"
 PERFORMANCE, RELIABILITY = REFERENCE / "performance.md", REFERENCE / "reliability.md"

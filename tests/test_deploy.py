@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.systemd import Readiness
+from swarmpy.adapters.linux.systemd import Readiness
 
 ROOT = Path(__file__).resolve().parent.parent
 OWN_MOUNTS = {

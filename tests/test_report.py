@@ -11,7 +11,7 @@ import pytest
 
 from tests import report
 from tests.bench.__main__ import BENCHES
-from tests.bench.notes import table
+from tests.bench.results import table
 
 MARKED = f"before\n{report.BEGIN.format('a.b')}\nold\n{report.END}\nafter\n"
 

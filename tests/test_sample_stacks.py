@@ -9,8 +9,8 @@ import pytest
 from swarmpy import compose
 from swarmpy.model.commands import CreateFile
 from swarmpy.plan import stack
-from tests.plan.test_jobs import submit
-from tests.plan.worlds import Stage
+from tests.plan.harness import Stage
+from tests.plan.orchestrator.test_jobs import submit
 
 
 @pytest.mark.parametrize("name", ["hello", "traefik", "web-db"])

@@ -4,7 +4,7 @@ A socket at the node's VXLAN address, and a thread that reads it: a node whose e
 still answers. Greetings, which nearly all frames are, have a socket of their own at the same port: they wait
 there until they are asked for. Frames have one size unless a question is asked to be wider; nothing fragments
 them, and no answer is larger than its question. What does not belong here: whom to ask, what silence means
-(plan/agent/probing).
+(plan/agent/network/probes).
 """
 
 from __future__ import annotations

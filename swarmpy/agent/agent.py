@@ -15,22 +15,22 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.agent import journal
+from swarmpy.agent.cleanup import ended
 from swarmpy.agent.description import description_of
-from swarmpy.agent.doctor import Examined
-from swarmpy.agent.engine_networks import EngineNetworks, remove_all
-from swarmpy.agent.fabric import FabricWorker
-from swarmpy.agent.guests import CallLeader, GuestKeeper
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
-from swarmpy.agent.plumber import AgentPlumber
-from swarmpy.agent.probing import Probing
-from swarmpy.agent.remains import ended
+from swarmpy.agent.network.attachments import CallLeader, GuestKeeper
+from swarmpy.agent.network.diagnostics import Examined
+from swarmpy.agent.network.endpoints import AgentPlumber
+from swarmpy.agent.network.engine_networks import EngineNetworks, remove_all
+from swarmpy.agent.network.link_monitor import TetherKeeper
+from swarmpy.agent.network.probes import Probing
+from swarmpy.agent.network.reconciler import FabricWorker
 from swarmpy.agent.session import NodeRemovedError, Session
-from swarmpy.agent.tethers import TetherKeeper
-from swarmpy.agent.worker import Trigger, Worker
+from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model import messages as m
 from swarmpy.model.objects import Description
-from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeFacts
 from swarmpy.ports import (
     Disk,

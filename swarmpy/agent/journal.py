@@ -15,10 +15,10 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model import codec
-from swarmpy.model.fabric import NetworkTable
 from swarmpy.model.messages import Assigned, Manager
+from swarmpy.model.network_tables import NetworkTable
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.node import LocalTask
+from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.ports import Disk
 
 logger = logging.getLogger(__name__)

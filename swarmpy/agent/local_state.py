@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from swarmpy.agent.sight import Sandbox
+from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.node import LocalTask
+from swarmpy.plan.agent.tasks.model import LocalTask
 
 
 @dataclass(kw_only=True)

@@ -7,11 +7,11 @@ import logging
 from contextlib import suppress
 from dataclasses import replace
 
-from swarmpy.agent.worker import Worker
-from swarmpy.model.instants import instant
+from swarmpy.agent.tasks.worker import Worker
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import LogsWanted
-from swarmpy.plan.agent.node import Container
+from swarmpy.model.timestamps import instant
+from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import (
     Channel,
     Engine,

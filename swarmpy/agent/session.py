@@ -1,7 +1,7 @@
 """The agent's end of its one session with the leader: finding the leader, beating, reporting, listening.
 
 Statuses are kept until the leader acknowledged them, latest per task; a fresh session begins with all of
-them, so nothing is lost with a leader. What does not belong here: what to do with assignments (worker.py).
+them, so nothing is lost with a leader. What does not belong here: what to do with assignments (tasks/worker.py).
 """
 
 from __future__ import annotations

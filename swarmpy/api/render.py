@@ -22,7 +22,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
 from swarmpy.plan.features import why_stalled
-from swarmpy.plan.services.modes import is_completion, mode_of
+from swarmpy.plan.orchestrator.modes.registry import is_completion, mode_of
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import Snapshot
 

@@ -1,7 +1,7 @@
 """Which handler serves a request: by its method and path, with or without a version before it.
 
 What belongs here: finding it. What does not: the endpoints (the nouns' files), whether a version is supported
-(system.py), what of the API is ours (passthrough.py).
+(resources/system.py), what of the API is ours (proxy/passthrough.py).
 
 Aiohttp's own router tries the patterns of all paths with a version one after the other, and clients name one.
 """
@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from aiohttp import web
 
-from swarmpy.api.site import Handler, Route
+from swarmpy.api.context import Handler, Route
 
 _VERSION = re.compile(r"v([0-9.]+)")
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"

@@ -1,6 +1,6 @@
 """The API server on the node's unix socket: wiring of the front door, the endpoints and their context.
 
-What does not belong here: any endpoint, any decision about requests (passthrough.py).
+What does not belong here: any endpoint, any decision about requests (proxy/passthrough.py).
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from pathlib import Path
 
 from aiohttp import web
 
-from swarmpy.api.body import MAX_BODY
-from swarmpy.api.containers import Containers
-from swarmpy.api.engine import EngineClient
+from swarmpy.api.context import Route, Site
 from swarmpy.api.errors import ClientsFaults, refusals
-from swarmpy.api.events import Events, SwarmEvents
-from swarmpy.api.files import Files
-from swarmpy.api.info import Info
-from swarmpy.api.logs import Logs
-from swarmpy.api.networks import Networks
-from swarmpy.api.nodes import Nodes
-from swarmpy.api.own import Own
-from swarmpy.api.passthrough import LINGER_SECONDS, MAX_HEAD, FrontDoor
-from swarmpy.api.progress import Progress
-from swarmpy.api.read_only import ReadOnlyApi
+from swarmpy.api.proxy.containers import Containers
+from swarmpy.api.proxy.engine_client import EngineClient
+from swarmpy.api.proxy.passthrough import LINGER_SECONDS, MAX_HEAD, FrontDoor
+from swarmpy.api.proxy.read_only import ReadOnlyApi
+from swarmpy.api.request import MAX_BODY
+from swarmpy.api.resources.events import Events, SwarmEvents
+from swarmpy.api.resources.extensions import Own
+from swarmpy.api.resources.info import Info
+from swarmpy.api.resources.logs import Logs
+from swarmpy.api.resources.networks import Networks
+from swarmpy.api.resources.nodes import Nodes
+from swarmpy.api.resources.progress import Progress
+from swarmpy.api.resources.secrets_configs import Files
+from swarmpy.api.resources.services import Services
+from swarmpy.api.resources.stacks import Stacks
+from swarmpy.api.resources.swarm import Swarm
+from swarmpy.api.resources.system import System, versioned
+from swarmpy.api.resources.tasks import Tasks
 from swarmpy.api.routes import Request, Routes
-from swarmpy.api.services import Services
-from swarmpy.api.site import Route, Site
-from swarmpy.api.stacks import Stacks
-from swarmpy.api.swarm import Swarm
-from swarmpy.api.system import System, versioned
-from swarmpy.api.tasks import Tasks
-from swarmpy.plan.agent.api_socket import CLUSTER
+from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 
 log = logging.getLogger("swarmpy.api")

@@ -13,8 +13,8 @@ from http.client import HTTPException, HTTPResponse
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from swarmpy.cli.tables import CommandError
-from swarmpy.cli.words import own
+from swarmpy.cli.format.daemon_errors import own
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.unixhttp import UnixHTTPConnection
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"

@@ -15,7 +15,7 @@ from typing import Any
 
 from docker import auth, credentials, errors
 
-from swarmpy.cli.tables import CommandError
+from swarmpy.cli.parser.definitions import CommandError
 
 VARIABLE = "DOCKER_AUTH_CONFIG"
 _SECTIONS = {"auths": dict, "credHelpers": dict, "credsStore": str}

@@ -13,8 +13,9 @@ import sys
 from importlib import import_module
 from typing import TextIO
 
-from swarmpy.cli import commands, flags
-from swarmpy.cli.tables import CommandError, CountError, FlagError, Noun, Parsed, Verb
+from swarmpy.cli.parser import flags
+from swarmpy.cli.parser import registry as commands
+from swarmpy.cli.parser.definitions import CommandError, CountError, FlagError, Noun, Parsed, Verb
 
 BAD_FLAG = 125
 INTERRUPTED = 130
@@ -87,7 +88,7 @@ def _dispatch(words: list[str]) -> int:
     if rest and rest[0] == "help":
         rest = [*rest[1:], "--help"]
     if top.on("help") or not rest or rest[0] in ("-h", "--help"):
-        from swarmpy.cli.helptext import top_help
+        from swarmpy.cli.parser.help_text import top_help
 
         print(top_help())
         return 0
@@ -97,7 +98,7 @@ def _dispatch(words: list[str]) -> int:
 def _command(words: list[str], host: str) -> int:
     word, rest = words[0], words[1:]
     if word == "__complete":
-        from swarmpy.cli.completion import complete
+        from swarmpy.cli.parser.completion import complete
 
         return complete(rest, host)
     if word in commands.TOP:
@@ -113,7 +114,7 @@ def _command(words: list[str], host: str) -> int:
 def _noun(noun: Noun, words: list[str], host: str) -> int:
     path = f"swarmpy {noun.name}"
     if not words or words[0] in ("-h", "--help"):
-        from swarmpy.cli.helptext import noun_help
+        from swarmpy.cli.parser.help_text import noun_help
 
         print(noun_help(noun))
         return 0
@@ -137,7 +138,7 @@ def _verb(verb: Verb, path: str, words: list[str], host: str) -> int:
     except CountError as error:
         raise CommandError(f"swarmpy: {error}{usage}") from None
     if parsed.on("help"):
-        from swarmpy.cli.helptext import verb_help
+        from swarmpy.cli.parser.help_text import verb_help
 
         print(verb_help(verb, path))
         return 0

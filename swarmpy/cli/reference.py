@@ -9,10 +9,10 @@ import os
 import subprocess
 import sys
 
-from swarmpy.cli import commands
-from swarmpy.cli.helptext import flag_help
-from swarmpy.cli.output import out
-from swarmpy.cli.tables import Verb
+from swarmpy.cli.format.output import out
+from swarmpy.cli.parser import registry as commands
+from swarmpy.cli.parser.definitions import Verb
+from swarmpy.cli.parser.help_text import flag_help
 
 _INTRODUCTION = """# The `swarmpy` command
 

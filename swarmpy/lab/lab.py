@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.lab import cgroups, cluster, images, layout, machine, network, nodes, unixhttp
+from swarmpy.lab import cgroups, cluster, engine_client, images, layout, network, nodes, preflight
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, REGISTRY, SWITCH, Lab, Node
 from swarmpy.lab.processes import Process, entering, find, identify, patience, until
@@ -44,9 +44,9 @@ def up(
     `ours`: this process takes it down. Where it is killed before, whoever makes the next lab does.
     Raises LabError, or KeyboardInterrupt when interrupted.
     """
-    machine.require()
+    preflight.require()
     if balancer == "ipvs":
-        machine.require_ipvs()
+        preflight.require_ipvs()
     _sweep(tell)
     me = identify(os.getpid())
     owner = (me.pid, me.born) if ours else None
@@ -81,7 +81,7 @@ def _raise(lab: Lab, tell: Tell, *, host_link: bool) -> None:
     network.raise_switch(switch, switch_node)
     if host_link:
         tell(f"this machine reaches the nodes through {network.host_link(lab, switch)}")
-    archive = images.archive(machine.busybox())
+    archive = images.archive(preflight.busybox())
 
     def bring(node: Node) -> None:
         nodes.prepare(lab, node, driver=driver)
@@ -90,14 +90,14 @@ def _raise(lab: Lab, tell: Tell, *, host_link: bool) -> None:
             nodes.start_registries(lab, node)
         if node.has_engine:
             nodes.start_engine(lab, node)
-            unixhttp.load(nodes.engine_socket(lab, node), archive)
+            engine_client.load(nodes.engine_socket(lab, node), archive)
         tell(f"{node.name:4} {node.address:12} {_what_runs(node)}")
 
     _at_once(bring, [node for node in lab.nodes if node.name != SWITCH])
     engines = [nodes.engine_socket(lab, node) for node in lab.members]
     # Under the plain name for people, and where the Engines look for a name without a registry.
     for place in ("registry:5000", "registry:5000/library"):
-        _at_once(partial(unixhttp.push, engines[0], repository=place), images.references())
+        _at_once(partial(engine_client.push, engines[0], repository=place), images.references())
     # A pull gives each Engine the digest it needs to know `web:1@sha256:...` as the same image.
     _at_once(_pull_all, engines)
     tell(f"images in every engine and at registry:5000: {' '.join(images.references())}")
@@ -105,7 +105,7 @@ def _raise(lab: Lab, tell: Tell, *, host_link: bool) -> None:
 
 def _pull_all(engine: Path) -> None:
     for image in images.references():
-        unixhttp.pull(engine, image)
+        engine_client.pull(engine, image)
 
 
 def _what_runs(node: Node) -> str:

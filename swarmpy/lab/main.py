@@ -13,8 +13,8 @@ import threading
 import time
 from collections.abc import Callable
 
-from swarmpy.cli.usage import Parser
-from swarmpy.lab import interrupts, layout, machine, network, nodes
+from swarmpy.cli.parser.argparse_errors import Parser
+from swarmpy.lab import interrupts, layout, network, nodes, preflight
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 
@@ -40,7 +40,7 @@ def main(argv: list[str]) -> int:
         return 1
     except PermissionError as error:
         print(
-            f"swarmpy lab: {error.filename} is closed to you: labs belong to root; {machine.AS_ROOT}",
+            f"swarmpy lab: {error.filename} is closed to you: labs belong to root; {preflight.AS_ROOT}",
             file=sys.stderr,
         )
         return 1

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import swarmpy
-from swarmpy.lab import cgroups, layout, unixhttp
+from swarmpy.lab import cgroups, engine_client, layout
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import Process, last_words, recall, remember, run, spawn, until
@@ -216,7 +216,7 @@ def _start(lab: Lab, node: Node, what: str, command: list[str], socket: Path | N
         return
     trouble = f"the {what} of node {node.name} does not answer on its socket"
     try:
-        until(lambda: not process.alive() or unixhttp.answers(socket), 60, trouble)
+        until(lambda: not process.alive() or engine_client.answers(socket), 60, trouble)
     except LabError as error:
         raise LabError(f"{error}; its last words: {last_words(log)}") from None
     if not process.alive():

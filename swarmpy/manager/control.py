@@ -16,16 +16,16 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy import __version__
-from swarmpy.manager.doctor import NetDoctor
-from swarmpy.manager.leader import Leader
+from swarmpy.manager.diagnostics import NetDoctor
+from swarmpy.manager.leader_client import Leader
 from swarmpy.manager.logs import LogBroker
-from swarmpy.manager.roles import UNSEATED
+from swarmpy.manager.membership.roles import UNSEATED
 from swarmpy.manager.store import Store, Watcher
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import AnyCommand, Result, decode_command
+from swarmpy.model.diagnostics import Held
 from swarmpy.model.errors import Ambiguous, Refusal, Unavailable, refusal_from
-from swarmpy.model.examination import Held
 from swarmpy.model.ids import fresh, node_of
 from swarmpy.plan.explain import explain
 from swarmpy.ports import (

@@ -15,8 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.manager.leader import CallLeader
-from swarmpy.manager.messenger import Messenger
+from swarmpy.manager.dispatcher.notifier import Messenger
+from swarmpy.manager.leader_client import CallLeader
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.ids import fresh

@@ -10,17 +10,17 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from swarmpy.manager.certificates import CertificateService
+from swarmpy.manager.attachments import GuestService
 from swarmpy.manager.control import ManagerControl
-from swarmpy.manager.dispatcher import Dispatcher, managers_of
-from swarmpy.manager.doctor import NetDoctor
-from swarmpy.manager.guests import GuestService
-from swarmpy.manager.leader import Leader
+from swarmpy.manager.diagnostics import NetDoctor
+from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
+from swarmpy.manager.dispatcher.notifier import Messenger
+from swarmpy.manager.dispatcher.tcp_probes import Machines
+from swarmpy.manager.leader_client import Leader
 from swarmpy.manager.logs import LogBroker
-from swarmpy.manager.machines import Machines
-from swarmpy.manager.messenger import Messenger
-from swarmpy.manager.reach import Reach
-from swarmpy.manager.roles import RoleService
+from swarmpy.manager.membership.certificates import CertificateService
+from swarmpy.manager.membership.reachability import Reach
+from swarmpy.manager.membership.roles import RoleService
 from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m

@@ -13,7 +13,7 @@ from swarmpy import __version__
 from swarmpy.model import codec
 from swarmpy.ports import Image, UnreadableError
 from swarmpy.state.changes import Batch
-from swarmpy.state.image import load, save
+from swarmpy.state.serialization import load, save
 from swarmpy.state.snapshot import Snapshot, apply
 
 NEWER = f"a newer swarmpy than {__version__} wrote it; install that one here, too"

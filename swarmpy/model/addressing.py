@@ -1,7 +1,7 @@
 """Addresses and subnets as texts: what they are, and which lie in which.
 
 What belongs here: reading them, with a memory, since the same few are asked about all the time. What does
-not: which are given away (plan/pools.py).
+not: which are given away (plan/allocator/pools.py).
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ class CodecError(ValueError):
 class Whole(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """Base of what is read whole or not at all: with a field that this version does not know, it cannot be
     read. A field that has its default is not written, so versions without that field can read the rest. That
-    is why a new field has an empty default, and why no default ever changes (tests/state/test_kept.py)."""
+    is why a new field has an empty default, and why no default ever changes (tests/state/test_stored_fields.py)."""
 
 
 def encode(value: Any) -> bytes:

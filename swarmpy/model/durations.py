@@ -1,6 +1,6 @@
 """Durations as Go writes them: read by the command line (flags) and by the managers (labels).
 
-What belongs here: reading them. What does not: writing them for people (cli/human). Nothing of swarmpy is
+What belongs here: reading them. What does not: writing them for people (cli/format/human). Nothing of swarmpy is
 imported here, so that the command line starts at once.
 """
 

@@ -2,7 +2,7 @@
 
 Each message is a tagged struct; `to_body`/`from_body` turn it into what a Channel carries and back, with
 types checked. Assignments go down, statuses and beats go up.
-What does not belong here: how they are sent (manager/dispatcher, agent/session).
+What does not belong here: how they are sent (manager/dispatcher/dispatcher, agent/session).
 
 The other side may run another version. It leaves out messages and fields that it does not know, so a new one
 must do no harm where it is not heard; and a new message down is not numbered.
@@ -16,8 +16,8 @@ from typing import Any, get_args
 import msgspec
 
 from swarmpy.model import codec
-from swarmpy.model.fabric import Delta
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network_tables import Delta
 from swarmpy.model.objects import Attachment, Description, Resource, TaskStatus
 
 
@@ -119,7 +119,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     role_given: int = 0
     """As in Cluster."""
     probe_key: bytes = b""
-    """With which nodes seal their questions to each other (pki/probes)."""
+    """With which nodes seal their questions to each other (pki/probe_key)."""
 
 
 class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):

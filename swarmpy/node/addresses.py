@@ -7,7 +7,7 @@ import ipaddress
 from collections.abc import Callable, Sequence
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.node.toolbox import Interface
+from swarmpy.node.dependencies import Interface
 
 PORT = 2377
 """The cluster's port."""

@@ -12,22 +12,22 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from swarmpy.agent.agent import Agent
-from swarmpy.agent.guests import GuestKeeper
-from swarmpy.agent.setbacks import Setbacks
+from swarmpy.agent.backoff import Setbacks
+from swarmpy.agent.network.attachments import GuestKeeper
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
 from swarmpy.node import addresses
-from swarmpy.node.leader import LeaderClient
-from swarmpy.node.location import Location, Whereabouts
+from swarmpy.node.address_monitor import Location, Whereabouts
+from swarmpy.node.dependencies import Toolbox
+from swarmpy.node.leader_client import LeaderClient
+from swarmpy.node.raft_member import Seat
 from swarmpy.node.record import Record, Remembered
 from swarmpy.node.renewal import Renewal
-from swarmpy.node.seat import Seat
-from swarmpy.node.toolbox import Toolbox
+from swarmpy.pki.authorization import Revoked
+from swarmpy.pki.encryption import Sealing
 from swarmpy.pki.identity import Identity, NodeIdentity
-from swarmpy.pki.rpc import Revoked
-from swarmpy.pki.seal import Sealing
 from swarmpy.ports import Body, Control, LogRole, Wire, WireError
 from swarmpy.state.snapshot import Snapshot
 

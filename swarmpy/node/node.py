@@ -11,20 +11,21 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarmpy.agent.guests import GuestKeeper
-from swarmpy.agent.remains import swept
+from swarmpy.agent.cleanup import swept
+from swarmpy.agent.network.attachments import GuestKeeper
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable, refusal_from
 from swarmpy.model.objects import Guest
-from swarmpy.node import addresses, begin, fitness, record
-from swarmpy.node.joining import admitted
-from swarmpy.node.location import Location
+from swarmpy.node import addresses, preflight, record
+from swarmpy.node import bootstrap as begin
+from swarmpy.node.address_monitor import Location
+from swarmpy.node.dependencies import Toolbox
+from swarmpy.node.join import admitted
 from swarmpy.node.member import RETRY, Member
 from swarmpy.node.record import Record
-from swarmpy.node.toolbox import Toolbox
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
-from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import (
     AttachRequest,
     Control,
@@ -144,8 +145,8 @@ class Node:
                 own=self._tools.has_address(advertised[0]),
                 managers=((made.node_id, addresses.join(*advertised)),),
             )
-            await fitness.try_disk(self._tools)
-            if why := await fitness.unfit(self._tools, kept.listen):
+            await preflight.try_disk(self._tools)
+            if why := await preflight.unfit(self._tools, kept.listen):
                 raise FailedPrecondition(why)
             try:
                 await self._enter(kept, made.identity, engine, bootstrap=True)

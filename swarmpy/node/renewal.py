@@ -11,12 +11,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from swarmpy.agent.setbacks import Setbacks
-from swarmpy.node.toolbox import Toolbox
+from swarmpy.agent.backoff import Setbacks
+from swarmpy.node.dependencies import Toolbox
 from swarmpy.pki.certs import to_datetime
+from swarmpy.pki.encryption import Sealing
 from swarmpy.pki.errors import CertificateError, PkiError
 from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr, renewal_time
-from swarmpy.pki.seal import Sealing
 from swarmpy.ports import Body, RefusedError, WireError
 
 logger = logging.getLogger(__name__)

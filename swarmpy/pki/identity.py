@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.pki.ca import BACKDATE
 from swarmpy.pki.certs import NodeCertificate, load_der, load_pem, to_instant
+from swarmpy.pki.encryption import Sealing, Store
 from swarmpy.pki.errors import CertificateError, LockedError, SealError
-from swarmpy.pki.seal import Sealing, Store
 
 IDENTITY_FILE = "pki/identity.sealed"
 _AAD = b"swarmpy node identity 1"

@@ -1,7 +1,7 @@
 """Explain: why the tasks of a service run where they run, or what they wait for and what would help.
 
 Plain data that any encoder takes; the sentences are for users. What belongs here: finding the reasons.
-What does not: rendering them (cli, api), the verdicts of nodes (verdicts.py), deciding anything.
+What does not: rendering them (cli, api), the verdicts of nodes (scheduler/explain.py), deciding anything.
 """
 
 from __future__ import annotations
@@ -12,18 +12,20 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import NodeState, TaskState, is_held
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import liveness, published, references
-from swarmpy.plan.agent import listening
+from swarmpy.plan import liveness, references
+from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.orchestrator import update
+from swarmpy.plan.orchestrator.modes import global_
+from swarmpy.plan.orchestrator.modes.registry import is_completion, mode_of
+from swarmpy.plan.orchestrator.progress import progress
+from swarmpy.plan.orchestrator.promotion import patience, still_stopping, waiting
+from swarmpy.plan.orchestrator.restart import why_broken
+from swarmpy.plan.orchestrator.restart_policy import occupants
+from swarmpy.plan.orchestrator.slots import Slot, new_task, slots_of
+from swarmpy.plan.orchestrator.update_index import surveyed
+from swarmpy.plan.scheduler.explain import Verdict, cpus, size, smallest_change, verdicts
 from swarmpy.plan.scheduler.filters import info_of
-from swarmpy.plan.services import global_, rollout
-from swarmpy.plan.services.modes import is_completion, mode_of
-from swarmpy.plan.services.policy import occupants
-from swarmpy.plan.services.progress import progress
-from swarmpy.plan.services.promotion import patience, still_stopping, waiting
-from swarmpy.plan.services.restart import why_broken
-from swarmpy.plan.services.slots import Slot, new_task, slots_of
-from swarmpy.plan.services.survey import surveyed
-from swarmpy.plan.verdicts import Verdict, cpus, size, smallest_change, verdicts
 from swarmpy.state.snapshot import Snapshot
 
 
@@ -110,11 +112,11 @@ def _shown(world: Snapshot, slot: Slot) -> list[Task]:
 
 def _of_update(world: Snapshot, service: Service, slots: list[Slot]) -> list[str]:
     status = service.update
-    if status is None or status.state in (rollout.COMPLETED, rollout.ROLLBACK_COMPLETED):
+    if status is None or status.state in (update.COMPLETED, update.ROLLBACK_COMPLETED):
         return []
-    if status.state in rollout.PAUSED:
+    if status.state in update.PAUSED:
         return [f"{status.message or 'the update is paused'}: it goes on with the next service update"]
-    config = rollout.config_of(service)
+    config = update.config_of(service)
     seen = surveyed(world, service, slots).at(world.at, config.delay)
     pace = f"{config.parallelism} at a time" if config.parallelism else "all at once"
     return [
@@ -232,9 +234,9 @@ def _on_node(task: Task, where: str, labels: Mapping[str, str]) -> list[str]:
         test = container.healthcheck.test if container.healthcheck else ()
         if test and test[0] != "NONE":
             return [f"it was started on node {where} and is not healthy yet"]
-        ports, bound = listening.awaited(task.endpoint), listening.bound_of(labels)
+        ports, bound = readiness.awaited(task.endpoint), readiness.bound_of(labels)
         if ports and bound:
-            listens = f"it has to listen on {listening.named(ports)}, or {bound:g} s to pass"
+            listens = f"it has to listen on {readiness.named(ports)}, or {bound:g} s to pass"
             return [f"node {where} starts it: {listens} (an image with a health check must become healthy)"]
         return [f"node {where} starts it (an image with a health check must become healthy)"]
     return []

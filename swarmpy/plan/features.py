@@ -16,7 +16,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Description, Node
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
-from swarmpy.plan.agent.api_socket import READ_ONLY, access_of
+from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_of
 from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot

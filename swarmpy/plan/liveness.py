@@ -1,7 +1,7 @@
 """Liveness: when a node that fell silent counts as down, and what becomes of the tasks of lost nodes.
 
 What belongs here: the two time-outs, a new leader's beginning, orphans. What does not: noticing silence
-(manager/heartbeats), replacing the tasks of a node that is down (plan/services/restart.py).
+(manager/dispatcher/heartbeats), replacing the tasks of a node that is down (plan/orchestrator/restart.py).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.model.lifecycle import NodeState, TaskState, is_held
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.services.slots import with_state
+from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.types import NOTHING, Plan
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot

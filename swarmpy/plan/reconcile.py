@@ -13,14 +13,17 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Set
 from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan import addresses, garbage, guests, keys, liveness
-from swarmpy.plan.lacking import Lacking
-from swarmpy.plan.memory import Known, Memory
+from swarmpy.plan import garbage, liveness
+from swarmpy.plan.allocator import addresses, standalone
+from swarmpy.plan.allocator.address_queue import Lacking
+from swarmpy.plan.cache import Known, Memory
+from swarmpy.plan.network import key_rotation
+from swarmpy.plan.orchestrator import enforcer, promotion, reaper, restart, update
+from swarmpy.plan.orchestrator.modes import global_, replicated
+from swarmpy.plan.orchestrator.slot_index import Roster
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
-from swarmpy.plan.services import enforcer, global_, promotion, reap, replicas, restart, rollout
-from swarmpy.plan.services.roster import Roster
-from swarmpy.plan.services.slots import Slot, SlotKey
 from swarmpy.plan.types import NOTHING, Plan, earliest, finished
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import Snapshot
@@ -113,12 +116,12 @@ def _discard(now: int, _world: Snapshot, known: Known, _most: int) -> Plan:
 def _scale(now: int, world: Snapshot, known: Known, most: int) -> Plan:
     if known.mode is None or known.service is None:
         return NOTHING
-    return known.mode.scale(now, world, known.service, known.roster, min(most, replicas.ADDED))
+    return known.mode.scale(now, world, known.service, known.roster, min(most, replicated.ADDED))
 
 
 def _removed(now: int, _world: Snapshot, known: Known, place: SlotKey) -> Plan:
     slot = known.roster.slots.get(place)
-    return replicas.of_removed(now, slot) if slot is not None else NOTHING
+    return replicated.of_removed(now, slot) if slot is not None else NOTHING
 
 
 def _global(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
@@ -129,18 +132,18 @@ def _global(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
 def _rollout(now: int, world: Snapshot, known: Known, most: int) -> Plan:
     if known.service is None:
         return NOTHING
-    return rollout.of_service(now, world, known.service, known.roster, most)
+    return update.of_service(now, world, known.service, known.roster, most)
 
 
 def _reap(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
     slot = known.roster.slots.get(place)
-    return reap.of_slot(now, world, known.service, slot) if slot is not None else NOTHING
+    return reaper.of_slot(now, world, known.service, slot) if slot is not None else NOTHING
 
 
 STEPS = (
     Step(node=liveness.of_node),
     Step(gone=liveness.of_removed),
-    Step(world=guests.plan),
+    Step(world=standalone.plan),
     _slots(enforcer.of_slot, _is_constrained),
     Step(node=enforcer.of_node),
     Step(service=_discard, of=lambda known: _living(known) and not _rolls(known)),
@@ -158,10 +161,10 @@ STEPS = (
     Step(place=_reap, among=lambda roster: roster.unwanted),
     Step(place=_reap, of=_is_removed, among=lambda roster: roster.unwanted),
     Step(world=garbage.plan, apart=True),
-    Step(world=keys.plan, apart=True),
+    Step(world=key_rotation.plan, apart=True),
 )
 """Facts about nodes first, then what should exist, then where it goes, then what may be forgotten (the reaper
-last: placement counts failures). What each depends on is what memory.py says; whoever depends on more must
+last: placement counts failures). What each depends on is what cache.py says; whoever depends on more must
 say so there."""
 
 

@@ -30,11 +30,11 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.network import without_removed
-from swarmpy.plan.attachments import USABLE
-from swarmpy.plan.services import rollout
-from swarmpy.plan.services.modes import mode_of
-from swarmpy.plan.services.progress import gave_up
-from swarmpy.plan.services.slots import is_dirty
+from swarmpy.plan.allocator.attachments import USABLE
+from swarmpy.plan.orchestrator import update
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.progress import gave_up
+from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.snapshot import Snapshot
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
@@ -231,7 +231,7 @@ class _Draft:
             "update",
             c.UpdateService(service=old.id, version=old.version, spec=compact(spec), auth=auth),
         )
-        paused = old.update is not None and old.update.state in rollout.PAUSED
+        paused = old.update is not None and old.update.state in update.PAUSED
         failed_job = not mode_of(old).rolling and gave_up(before, old)
         if not (self.steps[-1].differences or paused or failed_job or auth not in ("", old.auth)):
             self.world, self.steps[-1] = before, Step("service", name, "keep", old.id)

@@ -11,7 +11,7 @@ numbers, touch files, open sockets or start threads except through a port.
 
 from __future__ import annotations
 
-from swarmpy.model.links import (
+from swarmpy.model.dataplane import (
     Answer,
     CipherTable,
     GuardTable,
@@ -27,13 +27,6 @@ from swarmpy.model.links import (
     Secret,
     Station,
     VirtualService,
-)
-from swarmpy.ports.basics import (
-    Clock,
-    Disk,
-    Entropy,
-    Instant,
-    NodeClock,
 )
 from swarmpy.ports.cluster import (
     AttachRequest,
@@ -56,7 +49,23 @@ from swarmpy.ports.engine import (
     LogQuery,
     NameTakenError,
 )
-from swarmpy.ports.fabric import (
+from swarmpy.ports.log import (
+    AmbiguousError,
+    Image,
+    Latest,
+    Log,
+    LogError,
+    LogRole,
+    LogStatus,
+    Machine,
+    Member,
+    NoQuorumError,
+    NotLeaderError,
+    SeatSpentError,
+    UnreadableError,
+)
+from swarmpy.ports.mounts import TaskMounts
+from swarmpy.ports.network import (
     Balancer,
     Cipher,
     Driver,
@@ -74,24 +83,9 @@ from swarmpy.ports.fabric import (
     Sandboxes,
     Trials,
 )
-from swarmpy.ports.log import (
-    AmbiguousError,
-    Image,
-    Latest,
-    Log,
-    LogError,
-    LogRole,
-    LogStatus,
-    Machine,
-    Member,
-    NoQuorumError,
-    NotLeaderError,
-    SeatSpentError,
-    UnreadableError,
-)
-from swarmpy.ports.mounts import TaskMounts
 from swarmpy.ports.sockets import Sockets
-from swarmpy.ports.wire import (
+from swarmpy.ports.system import Clock, Disk, Entropy, Instant, NodeClock
+from swarmpy.ports.transport import (
     Body,
     CallHandler,
     Channel,

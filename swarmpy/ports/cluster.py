@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from swarmpy.model.commands import AnyCommand, Result
-from swarmpy.model.examination import Finding, Held
+from swarmpy.model.diagnostics import Finding, Held
 from swarmpy.model.objects import Attachment, Guest
-from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
 from swarmpy.state.snapshot import Snapshot
 

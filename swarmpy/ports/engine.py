@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from swarmpy.ports.basics import Instant
+from swarmpy.ports.system import Instant
 
 
 class EngineError(Exception):

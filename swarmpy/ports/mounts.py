@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import Protocol
 
-from swarmpy.plan.agent.mounts import Mounts, Sources
+from swarmpy.plan.agent.tasks.mounts import Mounts, Sources
 
 
 class TaskMounts(Protocol):

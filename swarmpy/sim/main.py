@@ -15,14 +15,14 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from swarmpy.cli.usage import WRONG_FLAG, Parser
-from swarmpy.sim.bugs import planted
-from swarmpy.sim.clusterbugs import ALL_BUGS
-from swarmpy.sim.nemesis import REGISTRY
+from swarmpy.cli.parser.argparse_errors import WRONG_FLAG, Parser
+from swarmpy.sim.faults.nemesis import REGISTRY
+from swarmpy.sim.mutants.base import planted
+from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import WORLDS, run_seed
 
 if TYPE_CHECKING:
-    from swarmpy.sim.outcome import Outcome
+    from swarmpy.sim.scenarios.outcome import Outcome
 
 
 def parser() -> Parser:

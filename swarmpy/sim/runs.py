@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from swarmpy.sim.consensus import Consensus
-from swarmpy.sim.stage import Violation
+from swarmpy.sim.fakes.environment import Violation
+from swarmpy.sim.scenarios.consensus import Consensus
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from swarmpy.sim.outcome import Outcome
+    from swarmpy.sim.scenarios.outcome import Outcome
 
 WORLDS = ("cluster", "consensus")
 
@@ -58,7 +58,7 @@ def run_seed(
     members = managers or (3, 3, 5, 3, 1, 5, 3)[seed % 7]
     with quiet_logs() as tracebacks:
         if world == "cluster":
-            from swarmpy.sim.cluster import Cluster
+            from swarmpy.sim.scenarios.cluster import Cluster
 
             others = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
             outcome = Cluster(seed, managers=min(members, managers or 3), workers=others,

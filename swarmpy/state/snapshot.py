@@ -27,9 +27,9 @@ from swarmpy.model.objects import (
     Task,
     kind_of,
 )
-from swarmpy.state.answered import Answered
 from swarmpy.state.changes import Batch, Change, Put
-from swarmpy.state.rows import Edited, done, edited
+from swarmpy.state.persistent_map import Edited, done, edited
+from swarmpy.state.request_cache import Answered
 from swarmpy.state.table import O, Table
 
 Index = Mapping[str, Mapping[str, O]]

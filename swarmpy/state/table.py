@@ -1,7 +1,7 @@
 """A table: the objects of one kind by id, and which of them the last changes touched.
 
 What belongs here: reading a table, and what may differ between two of them. What does not: how changes are
-applied (snapshot.py), how rows are shared (rows.py).
+applied (snapshot.py), how rows are shared (persistent_map.py).
 """
 
 from __future__ import annotations

@@ -13,26 +13,26 @@ from typing import Any
 import msgspec
 
 from swarmpy.agent.agent import Agent
-from swarmpy.agent.guests import CallLeader
+from swarmpy.agent.network.attachments import CallLeader
 from swarmpy.model import messages as m
-from swarmpy.model.fabric import NetworkTable, difference
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network_tables import NetworkTable, difference
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.container import CLUSTER_LABEL, TASK_LABEL
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.ports import Body, Channel, Peer, RefusedError, WireError
-from swarmpy.sim.clock import SimClock, SimEntropy
-from swarmpy.sim.containers import Container
-from swarmpy.sim.disk import Platter, SimDisk
-from swarmpy.sim.dockerd import Dockerd
-from swarmpy.sim.engine import SimEngine
-from swarmpy.sim.kernel import Kernel
-from swarmpy.sim.libnetwork import Libnetwork
-from swarmpy.sim.loop import Process, SimLoop
-from swarmpy.sim.mounts import SimMounts
-from swarmpy.sim.net import SimNet
-from swarmpy.sim.sockets import SimSockets
-from swarmpy.sim.trace import Trace
-from swarmpy.sim.wire import SimWire
+from swarmpy.sim.fakes.containers import Container
+from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.engine import SimEngine
+from swarmpy.sim.fakes.kernel import Kernel
+from swarmpy.sim.fakes.libnetwork import Libnetwork
+from swarmpy.sim.fakes.mounts import SimMounts
+from swarmpy.sim.fakes.sockets import SimSockets
+from swarmpy.sim.fakes.transport import SimWire
+from swarmpy.sim.runtime.clock import SimClock, SimEntropy
+from swarmpy.sim.runtime.loop import Process, SimLoop
+from swarmpy.sim.runtime.network import SimNet
+from swarmpy.sim.runtime.trace import Trace
 
 CLUSTER = "cluster1"
 HOSTS = ("10.0.0.1", "10.0.0.2")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 
-from swarmpy.agent.engine_networks import EngineNetworks
-from swarmpy.agent.fabric import FabricWorker
 from swarmpy.agent.local_state import LocalState
-from swarmpy.agent.sight import Sandbox
-from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.agent.network.engine_networks import EngineNetworks
+from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import Disk, Engine, FabricPorts
 
 

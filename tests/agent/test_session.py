@@ -9,13 +9,13 @@ import pytest
 
 from swarmpy.agent.session import PASSING, UNDER_WAY, Session
 from swarmpy.model import messages as m
-from swarmpy.model.instants import instant
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Description, TaskStatus
+from swarmpy.model.timestamps import instant
 from swarmpy.ports import Body, LogFrame, LogQuery, Peer, RefusedError, WireError
-from swarmpy.sim.clock import SimEntropy
-from swarmpy.sim.engine import SimEngine
-from swarmpy.sim.net import Conditions
+from swarmpy.sim.fakes.engine import SimEngine
+from swarmpy.sim.runtime.clock import SimEntropy
+from swarmpy.sim.runtime.network import Conditions
 from tests.agent.rig import HOSTS, Rig, task
 
 

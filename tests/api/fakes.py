@@ -12,17 +12,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.api.networks import LABEL
+from swarmpy.api.resources.networks import LABEL
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
+from swarmpy.model.diagnostics import Held
 from swarmpy.model.errors import NotFound, Refusal, Unavailable
-from swarmpy.model.examination import Held
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Cluster, Description, Guest, Node, NodeStatus, Task, TaskStatus
 from swarmpy.pki import ca, tokens
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.agent.connections import LocalNetwork
+from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import (
     AttachRequest,
     Examination,

@@ -7,7 +7,13 @@ from typing import Any
 
 import pytest
 
-from swarmpy.api.engine import DEFAULT_API, DEFAULT_MIN_API, EngineAbsentError, EngineClient, Reply
+from swarmpy.api.proxy.engine_client import (
+    DEFAULT_API,
+    DEFAULT_MIN_API,
+    EngineAbsentError,
+    EngineClient,
+    Reply,
+)
 from tests.api.conftest import Rig
 
 

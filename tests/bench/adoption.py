@@ -29,14 +29,14 @@ from swarmpy.adapters.dns import NameServers
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.agent import journal
-from swarmpy.agent.fabric import FabricWorker
-from swarmpy.agent.sight import Sandbox
-from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry, difference
+from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.messages import Networks
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, difference
 from swarmpy.ports import FabricPorts, Plug
+from tests.agent.network.test_firewall import Quiet
 from tests.agent.stubs import StubState, fabric_worker
-from tests.agent.test_guarding import Quiet
-from tests.bench.notes import OURS, Notes, table
+from tests.bench.results import OURS, Notes, table
 from tests.contracts.netlab import Lab, ip
 from tests.report import Report, flag
 

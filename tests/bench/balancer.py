@@ -8,7 +8,7 @@ started for each transaction.
 Opening: a connection is opened, greeted and closed, by way of each of WAYS in turn, again and again in an order
 that is drawn anew. One thread is client and server at once, so that nothing is in it but the kernel's path and the
 same few calls: nobody has to wake up, and every µs shows. (With a server in a process of its own:
-`tests.bench.passing`.) The floor is what the kernel's translation costs with a single rule; what the Engine's own
+`tests.bench.throughput`.) The floor is what the kernel's translation costs with a single rule; what the Engine's own
 rules cost (for its resolver, in each container on a network that users made) a container pays anyway.
 """
 
@@ -24,10 +24,11 @@ import subprocess
 import time
 from collections.abc import Callable
 
+from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.nftables import NftBalancer, conntrack, library
+from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import SandboxTable, VirtualService
-from tests.bench.notes import OURS, Notes, table
+from tests.bench.results import OURS, Notes, table
 from tests.contracts.netlab import Lab
 from tests.report import Report, flag
 
@@ -90,7 +91,7 @@ def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
         table_of(options.services, options.backends, 7),
     )
     for _ in range(options.rounds):
-        for way, run in ((OURS, library.run), ("nft subprocess", spawned)):
+        for way, run in ((OURS, libnftables.run), ("nft subprocess", spawned)):
             balancer = NftBalancer(run)
             steps = (
                 (
@@ -213,7 +214,7 @@ def clients(lab: Lab, options: argparse.Namespace) -> dict[str, str]:
         space = spaces[name] = lab.space(f"c{number}")
         lab.plug(space, "eth0", "br0", f"10.50.0.{number}/24")
         if others:
-            inside(space, library.run, others)
+            inside(space, libnftables.run, others)
         if ours:
             inside(space, NftBalancer()._apply, space, table_of(options.services, options.backends), None)
     return spaces

@@ -25,12 +25,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
-from swarmpy.lab import nodes, unixhttp
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import BALANCERS, Lab, Node
 from swarmpy.lab.processes import until
-from tests.bench import nets_beside
+from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
     ENOUGH,
     Contender,
@@ -43,8 +43,8 @@ from tests.bench.contenders import (
     watching,
     without_live_restore,
 )
-from tests.bench.notes import Notes, table
-from tests.own_lab import own_lab
+from tests.bench.results import Notes, table
+from tests.bench_lab import own_lab
 from tests.report import Report, flag
 
 LIMIT = "Engines alone"
@@ -141,16 +141,16 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
         engine = nodes.engine_socket(lab, node)
         body = json.dumps({"Image": image, "Labels": label, "StopSignal": "SIGKILL"}).encode()
         headers = {"Content-Type": "application/json"}
-        status, said = unixhttp.request(engine, "POST", "/containers/create", body, headers=headers)
+        status, said = engine_client.request(engine, "POST", "/containers/create", body, headers=headers)
         assert status == 201, said
         container = f"/containers/{json.loads(said)['Id']}"
-        status, said = unixhttp.request(engine, "POST", f"{container}/start", b"")
+        status, said = engine_client.request(engine, "POST", f"{container}/start", b"")
         assert status == 204, said
         return engine, container
 
     def end(engine: Path, container: str) -> None:
-        unixhttp.request(engine, "POST", f"{container}/stop", b"", timeout=ENOUGH)
-        unixhttp.request(engine, "DELETE", f"{container}?force=1", timeout=ENOUGH)
+        engine_client.request(engine, "POST", f"{container}/stop", b"", timeout=ENOUGH)
+        engine_client.request(engine, "DELETE", f"{container}?force=1", timeout=ENOUGH)
 
     with ExitStack() as stack:
         pools = [(node, ThreadPoolExecutor(IN_FLIGHT)) for node in lab.members]
@@ -332,7 +332,7 @@ CORE: dict[str, Callable[[Contender, Notes], None]] = {
     "node-loss": node_loss,
     "equal-silence": equal_silence,
 }
-CASES = CORE | nets_beside.CASES
+CASES = CORE | networks_beside_swarm.CASES
 LIMITS: dict[str, Callable[[Lab, Notes], None]] = {
     "create-100": lambda lab, notes: plain_starts(lab, notes, 100),
     "create-200": lambda lab, notes: plain_starts(lab, notes, 200),

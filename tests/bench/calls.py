@@ -26,14 +26,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
+from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
-from swarmpy.lab import nodes, unixhttp
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import until
 from tests.bench.contenders import ENOUGH, Contender, DockerSwarm, Refused, Swarmpy, without_live_restore
-from tests.bench.notes import Figures, Notes, spread, table
 from tests.bench.profiled import DUMPED, PROFILE
-from tests.own_lab import own_lab
+from tests.bench.results import Figures, Notes, spread, table
+from tests.bench_lab import own_lab
 from tests.report import Report, flag
 
 HALF, MOST = "p50 (ms)", "p99 (ms)"
@@ -83,7 +83,7 @@ class Bench:
     def floor(self) -> None:
         """Our server alone: an address that it does not know."""
         path = self.one.socket(self.leader)
-        self.measure("unknown route", lambda _: unixhttp.request(path, "GET", "/swarm/nothing"))
+        self.measure("unknown route", lambda _: engine_client.request(path, "GET", "/swarm/nothing"))
 
     def disk(self) -> None:
         """What a write has to wait for at least."""

@@ -19,9 +19,9 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from tests.bench import node_loss
-from tests.bench.notes import OURS, Notes, table
+from tests.bench.results import OURS, Notes, table
+from tests.bench_lab import own_lab
 from tests.e2e.cluster import WEB_1, Cluster, until
-from tests.own_lab import own_lab
 from tests.report import Report, flag
 
 

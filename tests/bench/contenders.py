@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from swarmpy.lab import cluster, nodes, unixhttp
+from swarmpy.lab import cluster, engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import until
@@ -101,7 +101,7 @@ class Contender(ABC):
         """One call on a connection of its own. Raises Refused, OSError or http.client.HTTPException."""
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
-        status, said = unixhttp.request(
+        status, said = engine_client.request(
             self.socket(node), method, target, data, headers=headers, timeout=timeout
         )
         if status >= 300:
@@ -155,7 +155,7 @@ class Contender(ABC):
 
 def image_of(lab: Lab) -> str:
     """The sleeper by its digest: what each Engine has of it is good, and nothing is asked of a registry."""
-    status, said = unixhttp.request(
+    status, said = engine_client.request(
         nodes.engine_socket(lab, lab.members[0]), "GET", "/images/sleeper:latest/json"
     )
     assert status == 200, said
@@ -177,7 +177,7 @@ def containers(lab: Lab, node: Node, service: str) -> list[dict[str, Any]]:
     if nodes.init_of(lab, node) is None:
         return []
     wanted = quote(json.dumps({"label": [f"com.docker.swarm.service.name={service}"]}))
-    _, said = unixhttp.request(
+    _, said = engine_client.request(
         nodes.engine_socket(lab, node), "GET", f"/containers/json?all=1&filters={wanted}"
     )
     found: list[dict[str, Any]] = json.loads(said)
@@ -236,7 +236,7 @@ def without_live_restore(lab: Lab) -> None:
 
 
 def _live_restore(lab: Lab, node: Node) -> bool:
-    _, said = unixhttp.request(nodes.engine_socket(lab, node), "GET", "/info")
+    _, said = engine_client.request(nodes.engine_socket(lab, node), "GET", "/info")
     return bool(json.loads(said)["LiveRestoreEnabled"])
 
 

@@ -30,8 +30,8 @@ import dns.message
 import dns.rrset
 
 from swarmpy.adapters.dns import Limits, NameServers
-from swarmpy.model.links import Answer, Question
-from tests.bench.notes import Notes, table
+from swarmpy.model.dataplane import Answer, Question
+from tests.bench.results import Notes, table
 from tests.report import Report, flag
 
 ADDRESS, PORT = "127.53.53.53", 5399

@@ -24,9 +24,9 @@ from pyroute2 import IPRoute
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.model.fabric import mac_of
+from swarmpy.model.network_tables import mac_of
 from swarmpy.ports import Link, Neighbour, Plug
-from tests.bench.notes import OURS, Notes, table
+from tests.bench.results import OURS, Notes, table
 from tests.report import Report, flag
 
 NET = "bench" + "x" * 20

@@ -24,9 +24,9 @@ import uvloop
 from swarmpy.adapters.clock import SystemEntropy
 from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.agent.probing import Probing
-from swarmpy.agent.sight import Sandbox
-from swarmpy.model.fabric import IngressNode, NetworkTable, PublishedPort
+from swarmpy.agent.network.probes import Probing
+from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.model.network_tables import IngressNode, NetworkTable, PublishedPort
 from swarmpy.ports import FabricPorts, Plug
 from tests.agent.stubs import StubState, fabric_worker
 from tests.bench.adoption import (
@@ -42,7 +42,7 @@ from tests.bench.adoption import (
     table_of,
     told,
 )
-from tests.bench.notes import OURS, Notes, table
+from tests.bench.results import OURS, Notes, table
 from tests.contracts.netlab import Lab, ip
 from tests.report import Report, flag
 

@@ -18,9 +18,9 @@ from pathlib import Path
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node
 from swarmpy.state.changes import Put
-from tests.bench.notes import OURS, Notes, table
 from tests.bench.raft_members import NAMES, Ours
 from tests.bench.raft_state import write_world
+from tests.bench.results import OURS, Notes, table
 from tests.bench.scheduler import START, world_of
 from tests.report import Report, flag
 
@@ -32,7 +32,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, float]:
     base = world_of(options.nodes, 0, 0, plain=True)
     managers = [Put(Node(id=name, role=Role.MANAGER, spec=DRAINED)) for name in NAMES]
     write_world(folder / "world", base.evolve(managers, base.version + 1, START))
-    with Ours(folder / "ours", "tests.bench.raft_world") as ours:
+    with Ours(folder / "ours", "tests.bench.raft_store") as ours:
         ours.ask(ours.leading(), "fill", path=str(folder / "world"))
         print(f"  {options.nodes:,} nodes are in the log; its members start anew, as managers", flush=True)
         for name in NAMES:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import uvloop
 
-from swarmpy.adapters.heap import Heap
+from swarmpy.adapters.gc_tuning import Heap
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
@@ -26,7 +26,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, TaskStatus
 from swarmpy.ports import Body, Peer
 from tests.bench.raft_members import NAMES, Child
-from tests.bench.raft_world import Stalls
+from tests.bench.raft_store import Stalls
 from tests.bench.scheduler import service
 
 BEAT = m.to_body(m.Beat(seq=0))

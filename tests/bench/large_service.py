@@ -24,7 +24,7 @@ from swarmpy.model.objects import Service
 from swarmpy.plan import reconcile
 from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.snapshot import apply
-from tests.bench.notes import number
+from tests.bench.results import number
 from tests.bench.scheduler import START, service, world_of
 from tests.report import Report, flag
 

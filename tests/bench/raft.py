@@ -20,9 +20,9 @@ import time
 from pathlib import Path
 
 from tests.bench import etcd
-from tests.bench.notes import Notes, table
 from tests.bench.puts import Load, drive
 from tests.bench.raft_members import Ours
+from tests.bench.results import Notes, table
 from tests.report import Report, flag
 
 RATE, HALF, MOST = "writes/s", "p50 (ms)", "p99 (ms)"

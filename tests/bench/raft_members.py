@@ -31,10 +31,10 @@ from swarmpy.adapters.raft import RaftLog
 from swarmpy.adapters.wire import TlsWire
 from swarmpy.manager.manager import Manager
 from swarmpy.model import codec
+from swarmpy.pki.authorization import Revoked
 from swarmpy.pki.ca import Authority
+from swarmpy.pki.encryption import KEY_FILE, DataKeys
 from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr
-from swarmpy.pki.rpc import Revoked
-from swarmpy.pki.seal import KEY_FILE, DataKeys
 from swarmpy.ports import Image, LogError, Machine, Member
 from tests.bench.puts import DoorClient
 

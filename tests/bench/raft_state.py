@@ -22,8 +22,8 @@ from swarmpy.model import codec
 from swarmpy.plan import reconcile
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.snapshot import Snapshot, apply
-from tests.bench.notes import OURS, Notes, table
 from tests.bench.raft_members import NAMES, Ours
+from tests.bench.results import OURS, Notes, table
 from tests.bench.scheduler import START, world_of
 from tests.report import Report, flag
 
@@ -83,7 +83,7 @@ def stalls(what: str, found: dict[str, float]) -> list[Row]:
 def measure(folder: Path, nodes: int, tasks: int) -> list[Row]:
     """All the cases, one after the other."""
     write_world(folder / "world", world_of(nodes, tasks // GROUP, GROUP, plain=False))
-    with Ours(folder / "ours", "tests.bench.raft_world") as ours:
+    with Ours(folder / "ours", "tests.bench.raft_store") as ours:
         leader = ours.leading()
         away, other = (name for name in NAMES if name != leader)
         ours.end(away)

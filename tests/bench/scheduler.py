@@ -33,7 +33,7 @@ from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.snapshot import Snapshot, apply
 from swarmpy.state.table import differing
-from tests.bench.notes import OURS, Notes, table, turned
+from tests.bench.results import OURS, Notes, table, turned
 from tests.report import Report, flag
 
 THEIRS = "SwarmKit"

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from swarmpy.lab.processes import until
 from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live_restore
-from tests.bench.notes import Notes, table
-from tests.own_lab import own_lab
+from tests.bench.results import Notes, table
+from tests.bench_lab import own_lab
 from tests.report import Report, flag
 
 

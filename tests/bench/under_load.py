@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from tests.bench.cluster import fresh_cluster
 from tests.bench.nginx import NGINX_1, NGINX_2, STOP_SIGNAL, bring, program
-from tests.bench.notes import Notes, table
+from tests.bench.results import Notes, table
 from tests.e2e.cluster import Cluster, until
 from tests.e2e.traffic import answered, traffic
 from tests.report import Report, flag

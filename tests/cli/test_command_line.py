@@ -8,12 +8,13 @@ from importlib import import_module
 
 import pytest
 
-from swarmpy.cli import commands, human
-from swarmpy.cli.grammars import mount
+from swarmpy.cli.format import human
+from swarmpy.cli.format.template import Template
+from swarmpy.cli.parser import registry as commands
+from swarmpy.cli.parser.definitions import Verb
+from swarmpy.cli.parser.structured_values import mount
+from swarmpy.cli.parser.values import nano_cpus, size
 from swarmpy.cli.reference import page
-from swarmpy.cli.tables import Verb
-from swarmpy.cli.template import Template
-from swarmpy.cli.values import nano_cpus, size
 from swarmpy.model.durations import duration
 from tests.cli.conftest import ROOT, Run
 from tests.cli.fake_swarm_daemon import FakeDaemon

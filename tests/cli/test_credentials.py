@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.cli.credentials import auth_header
-from swarmpy.cli.tables import CommandError
+from swarmpy.cli.parser.definitions import CommandError
 
 IMAGE = "registry.example:5000/web:1"
 

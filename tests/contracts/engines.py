@@ -20,12 +20,12 @@ import docker
 
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.ports import Engine
-from swarmpy.sim.clock import SimClock
-from swarmpy.sim.containers import Behaviour
-from swarmpy.sim.dockerd import Dockerd
-from swarmpy.sim.engine import SimEngine
-from swarmpy.sim.loop import SimLoop
-from swarmpy.sim.trace import Trace
+from swarmpy.sim.fakes.containers import Behaviour
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.engine import SimEngine
+from swarmpy.sim.runtime.clock import SimClock
+from swarmpy.sim.runtime.loop import SimLoop
+from swarmpy.sim.runtime.trace import Trace
 from tests.contracts.dockerd import IMAGE, BridgedEngine
 
 Scenario = Callable[[Engine], Coroutine[Any, Any, Any]]

@@ -14,7 +14,7 @@ from typing import Any
 
 import docker
 
-from swarmpy.ports.fabric import FabricError, Joined, Plugged
+from swarmpy.ports.network import FabricError, Joined, Plugged
 from tests.contracts.dockerd import IMAGE, PrivateEngine
 
 DRIVER = "swpt"

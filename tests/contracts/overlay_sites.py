@@ -24,12 +24,12 @@ import msgspec
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.overlay.identity import free_name, port_name, room_name
+from swarmpy.adapters.overlay.naming import free_name, port_name, room_name
 from swarmpy.ports import Overlay
-from swarmpy.sim.loop import Killed, Process, SimLoop
-from swarmpy.sim.netstack import OTHER_ADDRESS, OTHER_MAC, Netstack, Room, Tunnel
-from swarmpy.sim.overlay import SimOverlay
-from swarmpy.sim.trace import Trace
+from swarmpy.sim.fakes.netstack import OTHER_ADDRESS, OTHER_MAC, Netstack, Room, Tunnel
+from swarmpy.sim.fakes.overlay import SimOverlay
+from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
+from swarmpy.sim.runtime.trace import Trace
 from tests.contracts.overlay_crash import DIED
 
 ADDRESSES = ("10.231.0.1", "10.231.0.2")

@@ -20,7 +20,7 @@ import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
 from swarmpy.adapters.linux.netns import apart, inside
-from swarmpy.adapters.nftables import NftBalancer, library
+from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import Balancer, FabricError, SandboxTable, VirtualService
 from tests.contracts.netlab import (
     Lab,
@@ -82,7 +82,7 @@ async def balancer(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[Ba
 
 
 def rules(space: str) -> str:
-    return inside(space, library.run, "list ruleset\n")
+    return inside(space, libnftables.run, "list ruleset\n")
 
 
 def leftovers(name: str, space: str) -> str:
@@ -291,10 +291,12 @@ async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> Non
     balancer, wanted = NftBalancer(), table(*BACKENDS)
     try:
         print_of = await balancer.apply(lab.client, wanted, None)
-        inside(lab.client, library.run, "table ip other {}\n")
+        inside(lab.client, libnftables.run, "table ip other {}\n")
         assert await balancer.observe(lab.client) == print_of
         inside(
-            lab.client, library.run, damage.replace("; ", "\n") + "\n" if "{" not in damage else damage + "\n"
+            lab.client,
+            libnftables.run,
+            damage.replace("; ", "\n") + "\n" if "{" not in damage else damage + "\n",
         )
         assert await balancer.observe(lab.client) == ""
         assert await balancer.apply(lab.client, wanted, wanted) == print_of
@@ -302,7 +304,7 @@ async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> Non
         assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     finally:
         await balancer.clear(lab.client)
-        inside(lab.client, library.run, "flush ruleset\n")
+        inside(lab.client, libnftables.run, "flush ruleset\n")
 
 
 async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
@@ -311,15 +313,15 @@ async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
         await balancer.apply(lab.client, first, None)
         print_of = await balancer.apply(lab.client, second, first)
         assert await NftBalancer().observe(lab.client) == print_of, "for an agent that begins anew, too"
-        inside(lab.client, library.run, "table ip other {}\n")
+        inside(lab.client, libnftables.run, "table ip other {}\n")
         assert await balancer.observe(lab.client) == print_of
         assert await NftBalancer().observe(lab.client) == print_of
         await balancer.apply(lab.client, first, second)
-        inside(lab.client, library.run, "flush chain inet swarmpy v4.10.50.0.2\n")
+        inside(lab.client, libnftables.run, "flush chain inet swarmpy v4.10.50.0.2\n")
         assert await balancer.observe(lab.client) == ""
     finally:
         await balancer.clear(lab.client)
-        inside(lab.client, library.run, "flush ruleset\n")
+        inside(lab.client, libnftables.run, "flush ruleset\n")
 
 
 async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
@@ -327,7 +329,7 @@ async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
     first, second = table(*BACKENDS), table(*BACKENDS[1:])
 
     def short(commands: str) -> None:
-        library.run(commands)
+        libnftables.run(commands)
         raise FabricError("cut short")
 
     try:
@@ -344,18 +346,18 @@ async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
 async def test_a_missing_library_is_named(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(library, "SONAME", "libnftables-of-another-machine.so.1")
-    library._library.cache_clear()
+    monkeypatch.setattr(libnftables, "SONAME", "libnftables-of-another-machine.so.1")
+    libnftables._library.cache_clear()
     try:
         assert not await NftBalancer().probe()
         assert "apt-get install libnftables1" in caplog.text
     finally:
-        library._library.cache_clear()
+        libnftables._library.cache_clear()
 
 
 async def test_a_kernel_that_refuses_a_rule_is_named(caplog: pytest.LogCaptureFixture) -> None:
     def refuse(commands: str) -> None:
-        library.run(commands.replace("dnat ip to numgen", "dnat ip to nonsense"))
+        libnftables.run(commands.replace("dnat ip to numgen", "dnat ip to nonsense"))
 
     assert not await NftBalancer(refuse).probe()
     assert "cannot be balanced with nftables here: nftables refused" in caplog.text
@@ -389,7 +391,7 @@ async def test_the_rules_of_others_stay(balancer: Balancer, lab: Lab) -> None:
         """As the Engine does for its name server."""
         if balancer.name == "nftables":
             dns = "{ chain DOCKER_OUTPUT { ip daddr 127.0.0.11 udp dport 53 dnat to 127.0.0.11:4053; }\n}"
-            library.run(f"table ip nat {dns}\n" if act == "make" else "flush ruleset\n")
+            libnftables.run(f"table ip nat {dns}\n" if act == "make" else "flush ruleset\n")
             return
         flush = "-F DOCKER_OUTPUT\n-X DOCKER_OUTPUT"
         rule = ":DOCKER_OUTPUT - [0:0]\n-A DOCKER_OUTPUT -d 127.0.0.11 -p udp -j DNAT --to 127.0.0.11:4053"
@@ -429,7 +431,7 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
 
     def run(commands: str) -> str:
         sent.append(commands)
-        return library.run(commands)
+        return libnftables.run(commands)
 
     balancer = NftBalancer(run)
     try:
@@ -441,7 +443,7 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
         # the seal, the chain of one service emptied, its two rules
         assert len(sent[1].splitlines()) == 4
         assert await balancer.observe(lab.client) == second != first
-        shown = inside(lab.client, library.run, "list chain inet swarmpy v4.10.51.2.1\n")
+        shown = inside(lab.client, libnftables.run, "list chain inet swarmpy v4.10.51.2.1\n")
         assert "10.52.0.10" in shown
         assert "10.52.0.0" not in shown
     finally:
@@ -450,18 +452,20 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
 
 def test_who_waits_for_the_kernel_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transaction that removes anything takes many times as long as its work."""
-    settle, finished = library._settle, threading.Event()
+    settle, finished = libnftables._settle, threading.Event()
 
     def meanwhile() -> None:
-        monkeypatch.setattr(library, "_settle", settle)
-        other = threading.Thread(target=lambda: (apart(library.run, "add table inet two\n"), finished.set()))
+        monkeypatch.setattr(libnftables, "_settle", settle)
+        other = threading.Thread(
+            target=lambda: (apart(libnftables.run, "add table inet two\n"), finished.set())
+        )
         other.start()
         assert finished.wait(10)
         other.join()
         settle()
 
-    monkeypatch.setattr(library, "_settle", meanwhile)
-    apart(library.run, "add table inet one\ndelete table inet one\n")
+    monkeypatch.setattr(libnftables, "_settle", meanwhile)
+    apart(libnftables.run, "add table inet one\ndelete table inet one\n")
     assert finished.is_set()
 
 
@@ -490,12 +494,12 @@ async def test_a_gone_sandbox_is_cleared_and_a_new_one_of_its_name_is_empty(bala
 
 
 def test_the_machine_itself_is_not_touched() -> None:
-    before = library.run("list ruleset\n"), ip("link")
+    before = libnftables.run("list ruleset\n"), ip("link")
     made = Lab()
     made.bridge("br0")
     space = made.space("one")
     made.plug(space, "eth0", "br0", "10.50.0.99/24")
     asyncio.run(NftBalancer().apply(space, table(*BACKENDS), None))
-    assert (library.run("list ruleset\n"), ip("link")) == before
+    assert (libnftables.run("list ruleset\n"), ip("link")) == before
     made.close()
     assert made.prefix not in ip("netns list")

@@ -18,16 +18,9 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from swarmpy.adapters.docker import DockerEngine, calls, looks, nets, probes
+from swarmpy.adapters.docker import DockerEngine, client, healthchecks, inspect_cache, networks
+from swarmpy.adapters.docker.decoding import LONGEST, container_seen, demultiplexed, lines, reference, refusal
 from swarmpy.adapters.docker.engine import PORTION
-from swarmpy.adapters.docker.seen import (
-    LONGEST,
-    container_seen,
-    demultiplexed,
-    lines,
-    reference,
-    refusal,
-)
 from swarmpy.agent.description import description_of
 from swarmpy.ports import ContainerSeen, EngineError, EngineGoneError, LogFrame, LogQuery, NameTakenError
 
@@ -199,10 +192,10 @@ async def test_calls_that_were_given_up_stay_bounded(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One whose caller has gone still counts, or a hanging Engine would be asked for ever."""
-    monkeypatch.setattr(calls, "CALLS", 2)
+    monkeypatch.setattr(client, "CALLS", 2)
     told, engine = dockerd
     await engine.close()
-    engine.calls = calls.Calls(engine.url)
+    engine.calls = client.Calls(engine.url)
     told.states, told.stuck = {"a": {}}, {"a": "nothing"}
     for _ in range(5):
         with pytest.raises(TimeoutError):
@@ -322,7 +315,7 @@ class Dockerd:
         return response
 
     async def _networks(self, _: web.Request) -> web.Response:
-        made = [{"Name": name, "Id": name, "Created": "", "Labels": {nets.NETWORK_LABEL: "n1"}}
+        made = [{"Name": name, "Id": name, "Created": "", "Labels": {networks.NETWORK_LABEL: "n1"}}
                 for name in self.made]  # fmt: skip
         return web.json_response([*({"Name": name} for name in self.places), *made])
 
@@ -430,7 +423,7 @@ async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch, after: str
 ) -> None:
     """Its shim hangs. Each look took two minutes and then failed: the node was in trouble for good."""
-    monkeypatch.setattr(looks, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
     told, engine = dockerd
     told.words = {"a": ("running", "Up"), "b": ("running", "Up"), "c": ("running", "Up")}
     told.states, told.stuck = {"a": {}, "b": {}, "c": {}}, {"c": after}
@@ -447,7 +440,7 @@ async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
     told.words["b"] = ("exited", "Exited (137) 1 second ago")
     assert (await look())["b"] == ("exited", 0, 137)
     told.stuck.clear()
-    monkeypatch.setattr(looks, "SOON", 0.0)
+    monkeypatch.setattr(inspect_cache, "SOON", 0.0)
     assert (await look())["c"] == ("running", 7, 0)
 
 
@@ -456,7 +449,7 @@ async def test_what_became_of_an_ended_container_is_waited_for(
 ) -> None:
     """After a reboot all inspects are slow, and a listing does not tell that the machine ended it: its task counted as
     complete, and was not replaced."""
-    monkeypatch.setattr(looks, "PATIENCE", 0.01)
+    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.01)
     told, engine = dockerd
     told.words, told.states = {"a": ("exited", "Exited (0) 1 minute ago")}, {"a": {"Status": "exited"}}
     told.slow = 0.5
@@ -466,19 +459,19 @@ async def test_what_became_of_an_ended_container_is_waited_for(
 async def test_an_engine_that_only_lists_containers_is_gone(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(looks, "PATIENCE", 0.1)
+    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.1)
     told, engine = dockerd
     told.words = dict.fromkeys("abcdefgh", ("running", "Up"))
     told.stuck = dict.fromkeys("abcdefgh", "nothing")
     with pytest.raises(EngineGoneError, match="lists containers"):
         await engine.containers([])
-    assert len(told.inspected) == looks.MANY
+    assert len(told.inspected) == inspect_cache.MANY
 
 
 async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(looks, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
     told, engine = dockerd
     told.words, told.states = {"a": ("running", "Up")}, {"a": {}}
     watching = asyncio.create_task(anext(engine.events()))
@@ -488,7 +481,7 @@ async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
     told.stuck = {"a": "nothing"}
     assert [one.pid for one in await engine.containers([])] == [7]
     told.stuck, told.states = {}, {"a": {"Pid": 8}}
-    monkeypatch.setattr(looks, "AGAIN", 0.0)
+    monkeypatch.setattr(inspect_cache, "AGAIN", 0.0)
     assert [one.pid for one in await engine.containers([])] == [8]
     told.ended.set()
     await asyncio.gather(watching, return_exceptions=True)
@@ -543,7 +536,7 @@ async def test_a_guest_whose_inspect_never_ends_holds_up_no_look(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each look took two minutes and then failed: after a restart of the daemon no task of the node came to run."""
-    monkeypatch.setattr(looks, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words = {"a": ("running", "Up"), "b": ("exited", "Exited (0) 1 day ago"), "c": ("running", "Up")}
@@ -586,9 +579,9 @@ async def test_probes_that_an_engine_forgot_begin_anew(
     told.states = {key: {"Health": {"Status": "healthy", "Log": [{"End": "long ago"}]}} for key in "ab"}
     told.states["c"] = {"Health": {"Status": "starting"}}
     hour_ago = time.monotonic() - 3600
-    seen: probes.Seen = {"a": ("long ago", hour_ago), "b": ("before that", hour_ago)}
+    seen: healthchecks.Seen = {"a": ("long ago", hour_ago), "b": ("before that", hour_ago)}
     for _ in range(3):
-        seen = await probes.looked(engine.calls, seen)
+        seen = await healthchecks.looked(engine.calls, seen)
     assert told.paused == ([("pause", "a"), ("unpause", "a")] if release.startswith("20") else [])
 
 
@@ -597,10 +590,10 @@ async def test_a_daemon_that_ends_leaves_no_container_paused(
 ) -> None:
     told, engine = dockerd
     told.release, told.words, told.states = "20.10.24", {"a": ("running", "Up")}, {"a": {}}
-    monkeypatch.setattr(probes, "EVERY", 0.01)
-    monkeypatch.setattr(probes, "LATE", 0.0)
-    monkeypatch.setattr(probes, "USUAL", 0)
-    monkeypatch.setattr(probes, "_let_go_on", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr(healthchecks, "EVERY", 0.01)
+    monkeypatch.setattr(healthchecks, "LATE", 0.0)
+    monkeypatch.setattr(healthchecks, "USUAL", 0)
+    monkeypatch.setattr(healthchecks, "_let_go_on", lambda *_: asyncio.Event().wait())
     watching = asyncio.create_task(anext(engine.events()))
     while not told.paused:
         await asyncio.sleep(0.01)
@@ -626,7 +619,7 @@ async def test_containers_that_take_long_to_stop_hold_up_nobody(
 async def test_a_container_whose_volumes_take_long_to_fill_is_waited_for(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmpy.adapters.docker.calls.ANSWER", 0.2)
+    monkeypatch.setattr("swarmpy.adapters.docker.client.ANSWER", 0.2)
     assert await dockerd[1].create("web.1", {"Image": "x"}) == "c1"
 
 
@@ -773,7 +766,7 @@ async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
     )
     with pytest.raises(EngineGoneError, match="connection refused"):
         await engine.start("c1")
-    monkeypatch.setattr(calls, "OUTAGE", 0.0)
+    monkeypatch.setattr(client, "OUTAGE", 0.0)
     with pytest.raises(EngineError, match="connection refused") as refused:
         await engine.start("c1")
     assert not isinstance(refused.value, EngineGoneError)

@@ -15,12 +15,12 @@ from docker.utils import version_gte
 
 from swarmpy.adapters.dns import NameServers
 from swarmpy.adapters.docker import DockerEngine
-from swarmpy.adapters.docker.nets import NETWORK_DRIVER, NETWORK_LABEL
+from swarmpy.adapters.docker.networks import NETWORK_DRIVER, NETWORK_LABEL
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.model.fabric import Endpoint, NetworkTable, ServiceEntry
-from swarmpy.model.links import Answer, Question
-from swarmpy.plan.agent.connections import asking, local_networks
-from swarmpy.plan.agent.names import Resolver
+from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.plan.agent.network.dns import Resolver
+from swarmpy.plan.agent.network.endpoints import asking, local_networks
 from swarmpy.ports import EngineError
 from tests.contracts.netengine import DRIVER, NetEngine, VethPlumber, create, options
 
@@ -323,7 +323,7 @@ async def ours(
     engine: NetEngine, client: docker.APIClient, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[DockerEngine]:
     """The Engine port, making networks of the driver under test."""
-    monkeypatch.setattr("swarmpy.adapters.docker.nets.NETWORK_DRIVER", DRIVER)
+    monkeypatch.setattr("swarmpy.adapters.docker.networks.NETWORK_DRIVER", DRIVER)
     made = DockerEngine(engine.url)
     yield made
     for one in client.networks(filters={"label": [NETWORK_LABEL]}):

@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 
 from swarmpy.adapters.driver import NetworkDriver, server
-from swarmpy.ports.fabric import FabricError, Joined, Plugged
+from swarmpy.ports.network import FabricError, Joined, Plugged
 
 MAC = "02:00:00:00:00:01"
 

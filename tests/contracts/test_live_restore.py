@@ -14,17 +14,17 @@ import pytest
 
 from swarmpy.adapters.clock import SystemClock
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.docker import DockerEngine, probes
-from swarmpy.adapters.sockets import ProcSockets
+from swarmpy.adapters.docker import DockerEngine, healthchecks
+from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.agent import journal
 from swarmpy.agent.local_state import LocalState
-from swarmpy.agent.worker import Trigger, Worker
+from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import Assigned, Assignments
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.template import NodeFacts
-from swarmpy.sim.mounts import SimMounts
+from swarmpy.sim.fakes.mounts import SimMounts
 from tests.agent.stubs import NullTaskNetwork
 from tests.contracts.engines import Real, until
 
@@ -129,8 +129,8 @@ async def test_health_checks_go_on_after_a_restart_of_the_engine(
     house: Real, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Engines before 23 forget them: a task that was just starting never got further."""
-    monkeypatch.setattr(probes, "EVERY", 0.2)
-    monkeypatch.setattr(probes, "LATE", 0.5)
+    monkeypatch.setattr(healthchecks, "EVERY", 0.2)
+    monkeypatch.setattr(healthchecks, "LATE", 0.5)
     engine = DockerEngine(house.private.url)
     check = {
         "Test": ["CMD-SHELL", "test -e /tmp/ok"],

@@ -17,8 +17,8 @@ from dataclasses import replace
 import pytest
 
 from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.nftables import NftBalancer, NftMesh, blockers, library
-from swarmpy.adapters.nftables.meshrender import INNER
+from swarmpy.adapters.nftables import NftBalancer, NftMesh, conflicts, libnftables
+from swarmpy.adapters.nftables.mesh_rules import INNER
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, raw_sctp, say, sctp_init
 
@@ -426,7 +426,7 @@ async def test_a_node_that_is_no_ingress_node_any_more(mesh: Lab) -> None:
     assert ip(f"-n {mesh.name(backend)} rule").count("20000:") == 2
     await balancer.apply(backend, SandboxTable(), less)
     assert "20000:" not in ip(f"-n {mesh.name(backend)} rule")
-    assert "back_zone" not in inside(backend, library.run, "list ruleset\n")
+    assert "back_zone" not in inside(backend, libnftables.run, "list ruleset\n")
 
 
 async def test_without_its_link_a_sandbox_is_told_to_wait(mesh: Lab) -> None:
@@ -486,7 +486,7 @@ async def test_a_drop_policy_without_dockers_chain_lets_the_mesh_pass(mesh: Lab)
         assert await node.mesh.observe() == ""
         fingerprint = await node.mesh.apply(node.table, node.table)
         assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
-        assert inside(node.space, blockers.find) == []
+        assert inside(node.space, conflicts.find) == []
         for rule in ("-N DOCKER-USER", "-I FORWARD -j DOCKER-USER"):
             run_in(mesh, node.space, f"iptables {rule}")
         assert await node.mesh.observe() == fingerprint
@@ -499,17 +499,17 @@ async def test_a_firewall_that_blocks_the_mesh_is_found(mesh: Lab, drops: str) -
     node = mesh.nodes[0]
     inside(
         node.space,
-        library.run,
+        libnftables.run,
         f"table inet admin {{ chain fw {{ type filter hook forward priority 0; {drops} }}; }}\n",
     )
     try:
         with pytest.raises((TimeoutError, ConnectionRefusedError)):
             call(mesh.outside, node.address, PORT, timeout=0.3)
-        assert inside(node.space, blockers.find) == ["inet admin fw"]
+        assert inside(node.space, conflicts.find) == ["inet admin fw"]
         for side in "io":
             run_in(mesh, node.space, f"nft insert rule inet admin fw {side}ifname gwi accept")
         assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
-        assert inside(node.space, blockers.find) == []
+        assert inside(node.space, conflicts.find) == []
     finally:
         run_in(mesh, node.space, "nft delete table inet admin")
 
@@ -536,12 +536,12 @@ async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
     await node.mesh.clear()
     assert await node.mesh.observe() == ""
     for space in (node.space, node.ingress):
-        assert "swarmpy" not in inside(space, library.run, "list ruleset\n")
+        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
     assert "gwi" not in ip(f"-n {mesh.name(node.space)} link")
     await node.mesh.clear()
     for space in mesh.backends:
         await NftBalancer().clear(space)
-        assert "swarmpy" not in inside(space, library.run, "list ruleset\n")
+        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
         assert len(ip(f"-n {mesh.name(space)} rule").splitlines()) == 3
         assert ip(f"-n {mesh.name(space)} route show table all").count("via") == 1
 

@@ -16,9 +16,9 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.ipvs.nftmarks import NftMarks
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
 from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.nftables import NftBalancer, NftMesh, library
+from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, say
 
@@ -533,12 +533,12 @@ async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     assert await node.mesh.observe() == ""
-    assert "swarmpy" not in inside(node.space, library.run, "list ruleset\n")
+    assert "swarmpy" not in inside(node.space, libnftables.run, "list ruleset\n")
     assert "gwi" not in ip(f"-n {node.name} -6 route show table all")
     assert forwarding(mesh, node) == "0"
     for space in mesh.backends:
         await NftBalancer().clear(space)
-        assert "swarmpy" not in inside(space, library.run, "list ruleset\n")
+        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
         assert len(ip(f"-n {mesh.name(space)} -6 rule").splitlines()) == 2
         assert "fd60::10" not in ip(f"-n {mesh.name(space)} -6 route show table all")
 

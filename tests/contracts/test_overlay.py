@@ -24,8 +24,8 @@ import pytest
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.overlay.identity import Identity, read_network, read_plug, write_plug
-from swarmpy.model.fabric import mac_of
+from swarmpy.adapters.overlay.naming import Identity, read_network, read_plug, write_plug
+from swarmpy.model.network_tables import mac_of
 from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug
 from tests.contracts.overlay_sites import (
     ADDRESSES,

@@ -14,8 +14,8 @@ import pytest
 from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.prober import LEAST, UdpProber
 from swarmpy.ports import FabricError, Prober
-from swarmpy.sim.loop import SimLoop
-from swarmpy.sim.prober import SimProber, Underlay
+from swarmpy.sim.fakes.prober import SimProber, Underlay
+from swarmpy.sim.runtime.loop import SimLoop
 from tests.contracts.netlab import Lab, ip
 
 KEY, OTHER = b"k" * 32, b"o" * 32

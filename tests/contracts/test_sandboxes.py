@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.sandboxes import MOUNTS, MountWatch, mounted
+from swarmpy.adapters.linux.sandboxes import MOUNTS, MountWatch, mounted
 
 pytestmark = pytest.mark.root
 
@@ -84,10 +84,10 @@ async def test_who_cannot_look_at_mounts_for_a_moment_looks_again(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No free descriptor, say: all later containers began without their balancers."""
-    monkeypatch.setattr("swarmpy.adapters.sandboxes.MOUNTS", str(tmp_path / "none"))
+    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTS", str(tmp_path / "none"))
     watch, path = MountWatch(), f"/run/netns/{name}"
     waiting = asyncio.ensure_future(watch.appeared(path, patience=30))
     await asyncio.to_thread(make, name)
-    monkeypatch.setattr("swarmpy.adapters.sandboxes.MOUNTS", MOUNTS)
+    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTS", MOUNTS)
     async with asyncio.timeout(10):
         assert await waiting

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters import sockets
-from swarmpy.adapters.sockets import ProcSockets
+from swarmpy.adapters.linux import sockets
+from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.ports import Sockets
-from swarmpy.sim.clock import SimClock
-from swarmpy.sim.dockerd import Dockerd
-from swarmpy.sim.loop import SimLoop
-from swarmpy.sim.sockets import SimSockets
-from swarmpy.sim.trace import Trace
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.sockets import SimSockets
+from swarmpy.sim.runtime.clock import SimClock
+from swarmpy.sim.runtime.loop import SimLoop
+from swarmpy.sim.runtime.trace import Trace
 
 PROGRAM = """
 import socket, subprocess, sys

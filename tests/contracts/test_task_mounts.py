@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.task_mounts import TmpfsMounts
-from swarmpy.plan.agent.mounts import Mounts, TaskFile
-from swarmpy.sim.mounts import SimMounts
+from swarmpy.adapters.linux.task_mounts import TmpfsMounts
+from swarmpy.plan.agent.tasks.mounts import Mounts, TaskFile
+from swarmpy.sim.fakes.mounts import SimMounts
 
 FILES = Mounts((TaskFile("/a", b"one", 7, 8, 0o440), TaskFile("/b", b"two")))
 

@@ -12,7 +12,7 @@ from tests.e2e.cluster import Cluster
 from tests.faults.campaign import begin, describe, play
 from tests.faults.cases import CASES
 from tests.faults.disks import damage
-from tests.faults.field import Field
+from tests.faults.harness import Field
 from tests.faults.recorder import Recorder
 
 SHOWN = [

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.overlay.identity import room_name
+from swarmpy.adapters.overlay.naming import room_name
 from swarmpy.cli.client import Client
 from tests.e2e.cluster import Cluster, until
 

@@ -73,7 +73,7 @@ def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -
 @pytest.mark.destructive
 @pytest.mark.full
 def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) -> None:
-    """Longer than one that just disappears; see tests/sim/test_membership.py for how long in all."""
+    """Longer than one that just disappears; see tests/sim/scenarios/test_membership.py for how long in all."""
     cluster.create("steady", "--replicas", "5")
     spread = {task["Node"] for task in cluster.await_running("steady", 5)}
     before = cluster.containers("steady", "w1")

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from swarmpy.adapters.overlay.identity import room_name
+from swarmpy.adapters.overlay.naming import room_name
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, until
 from tests.e2e.traffic import answered, balanced, get, traffic
 

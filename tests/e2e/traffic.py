@@ -88,7 +88,7 @@ def answered(cluster: Cluster, node: str, target: str, seconds: float = 20) -> s
 
 def balanced(ask: Callable[[], str], requests: int, replicas: int) -> str:
     """Send requests until every replica answers some of them; returns the last answers. None may fail meanwhile,
-    but who reaches a service already is told of its further replicas some seconds later (agent/fabric.py)."""
+    but who reaches a service already is told of its further replicas some seconds later (agent/network/reconciler.py)."""
     answers = ""
 
     def all_answer() -> bool:

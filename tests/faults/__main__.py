@@ -26,13 +26,13 @@ from collections.abc import Sequence
 from itertools import chain, islice
 from pathlib import Path
 
+from tests.bench_lab import own_lab
 from tests.e2e.cluster import Cluster
 from tests.faults import report
 from tests.faults.campaign import Outcome, campaign, deck, killing, lacks, named, rounds
 from tests.faults.cases import CASES, Case
-from tests.faults.field import Field
+from tests.faults.harness import Field
 from tests.faults.recorder import Recorder
-from tests.own_lab import own_lab
 from tests.report import RELIABILITY, Report, flag
 
 

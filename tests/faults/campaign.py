@@ -28,7 +28,7 @@ from tests.e2e.cluster import until
 from tests.e2e.traffic import answered, traffic
 from tests.faults import disks, upgrades  # noqa: F401 - their cases register themselves
 from tests.faults.cases import CASES, Case
-from tests.faults.field import LONGEST, PATIENCE, PORT, Containers, Field
+from tests.faults.harness import LONGEST, PATIENCE, PORT, Containers, Field
 
 RATE = 20.0
 """Requests a second to the published port, meanwhile."""

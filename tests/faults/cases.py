@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from swarmpy.lab import lab as labs
 from tests.faults.evidence import frames_lost
-from tests.faults.field import LONGEST, PATIENCE, Field
+from tests.faults.harness import LONGEST, PATIENCE, Field
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,11 +17,11 @@ import docker
 
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
-from swarmpy.pki.seal import KEY_FILE
+from swarmpy.pki.encryption import KEY_FILE
 from tests.e2e.cluster import until
 from tests.faults.cases import case
 from tests.faults.evidence import ahead, syncs_hit
-from tests.faults.field import LONGEST, Field, undone
+from tests.faults.harness import LONGEST, Field, undone
 
 STATE = "/var/lib/swarmpy"
 OWN = "/run/small"

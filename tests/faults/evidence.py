@@ -1,7 +1,7 @@
 """What shows that a fault happened: a case whose fault did nothing would pass, and mean nothing.
 
 What belongs here: questions to a clock, to the switch and to a tracer's notes. What does not: the faults (cases.py,
-disks.py), what the cluster made of them (field.py).
+disks.py), what the cluster made of them (harness.py).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import docker
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import SWITCH
 from swarmpy.lab.processes import run
-from tests.faults.field import Field
+from tests.faults.harness import Field
 
 TABLE = "table bridge evidence"
 COUNTERS = f"""{TABLE}

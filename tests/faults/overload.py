@@ -28,11 +28,11 @@ from pathlib import Path
 
 from swarmpy.lab import cgroups, nodes
 from swarmpy.lab.processes import entering
+from tests.bench_lab import own_lab
 from tests.e2e.cluster import Cluster, until
 from tests.faults.campaign import keep_logs
 from tests.faults.recorder import Recorder
 from tests.faults.report import percentile
-from tests.own_lab import own_lab
 from tests.report import RELIABILITY, Report, flag
 
 ELECTED = ": leading in term"

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from swarmpy.lab import unixhttp
+from swarmpy.lab import engine_client
 from swarmpy.lab.processes import patience
 from tests.faults.registers import Book, Register
 
@@ -154,7 +154,9 @@ class Recorder:
             {"X-Swarmpy-Request-Id": request} if request else {}
         )
         data = None if body is None else json.dumps(body).encode()
-        status, answer = unixhttp.request(socket, method, API + path, data, headers=headers, timeout=timeout)
+        status, answer = engine_client.request(
+            socket, method, API + path, data, headers=headers, timeout=timeout
+        )
         try:
             return status, json.loads(answer) if answer.strip() else None
         except ValueError:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from tests.bench.notes import OURS, Figures
+from tests.bench.results import OURS, Figures
 from tests.faults.campaign import Outcome
 
 FAILOVER, ELSEWHERE, DAEMONS = "next write", "replicas elsewhere", "daemons killed"

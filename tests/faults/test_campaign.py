@@ -15,7 +15,7 @@ from tests.e2e import traffic
 from tests.faults import campaign
 from tests.faults.campaign import deck, killing
 from tests.faults.cases import CASES, Case
-from tests.faults.field import Field
+from tests.faults.harness import Field
 from tests.faults.recorder import Recorder
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.sim.history import Op, linearizable
+from swarmpy.sim.checkers.linearizability import Op, linearizable
 from tests.faults.registers import Book, Register
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
-from swarmpy.model.fabric import Endpoint, NetworkTable, digest
+from swarmpy.model.network_tables import Endpoint, NetworkTable, digest
 from swarmpy.ports import UnreadableError
 from tests.faults.versions import MARK, make_next
 
@@ -20,7 +20,7 @@ import json, sys
 from swarmpy import __version__
 from swarmpy.model.objects import Description, Node, Service
 from swarmpy.model import codec
-from swarmpy.model.fabric import NetworkTable, digest
+from swarmpy.model.network_tables import NetworkTable, digest
 from swarmpy.state.changes import Batch, Put
 
 def entry(item):

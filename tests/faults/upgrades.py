@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from swarmpy import __version__
 from tests.e2e.cluster import until
 from tests.faults.cases import case
-from tests.faults.field import LONGEST, Field, undone
+from tests.faults.harness import LONGEST, Field, undone
 from tests.faults.recorder import NO_TASKS
 from tests.faults.versions import MARK, NEWS, make_next
 

@@ -38,16 +38,24 @@ EDITS = (
     ("model/objects.py", _VIPS, f'{_VIPS}    {NEWS}: str = ""\n'),
     ("plan/admission/service.py", _PORTS, f'{_PORTS}        {NEWS}=spec.labels.get("{NEWS}", ""),\n'),
     # What nodes are told of networks may say more, too; nobody asks for that.
-    ("model/fabric.py", "    serving: bool = False\n", "    serving: bool = False\n    weight: int = 0\n"),
-    ("model/fabric.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
+    (
+        "model/network_tables.py",
+        "    serving: bool = False\n",
+        "    serving: bool = False\n    weight: int = 0\n",
+    ),
+    ("model/network_tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
     # Agents, leaders and members of the log have new things to say, with every beat and every connection.
     ("model/messages.py", _UP, f"{_MESSAGE.format('Yawn')}Up = Yawn | Beat |"),
     ("model/messages.py", _DOWN, f"{_MESSAGE.format('Wink')}{_DOWN}    Wink |\n"),
     ("agent/session.py", _BEAT, f"                await channel.send(m.to_body(m.Yawn()))\n{_BEAT}"),
-    ("manager/dispatcher.py", _BEATEN, f"                await session.send(m.Wink())\n{_BEATEN}"),
-    ("adapters/raft/messages.py", _REMOVED, f'{_REMOVED}    "yawn": {{"term": _natural}},\n'),
-    ("adapters/raft/core.py", _INDEX, f'{_INDEX}    "yawn": lambda *_: None,\n'),
-    ("adapters/raft/core.py", _CONNECTED, f'{_CONNECTED}        self.send(node, "yawn", term=self.term)\n'),
+    ("manager/dispatcher/dispatcher.py", _BEATEN, f"                await session.send(m.Wink())\n{_BEATEN}"),
+    ("adapters/raft/consensus/messages.py", _REMOVED, f'{_REMOVED}    "yawn": {{"term": _natural}},\n'),
+    ("adapters/raft/consensus/core.py", _INDEX, f'{_INDEX}    "yawn": lambda *_: None,\n'),
+    (
+        "adapters/raft/consensus/core.py",
+        _CONNECTED,
+        f'{_CONNECTED}        self.send(node, "yawn", term=self.term)\n',
+    ),
     # Snapshots are taken sooner, so that the way back need not wait for ten thousand writes.
     ("adapters/raft/settings.py", "snapshot_entries: int = 10_000", "snapshot_entries: int = 200"),
 )

@@ -21,24 +21,24 @@ import msgpack
 import msgspec
 from hypothesis import strategies as st
 
-from swarmpy.adapters.nftables import blockers
-from swarmpy.adapters.raft import messages as raft_messages
-from swarmpy.adapters.raft.blob import Snapshot
-from swarmpy.adapters.raft.config import Membership
-from swarmpy.adapters.raft.frames import CorruptError, FrameWriter, read_frames
-from swarmpy.adapters.raft.store import replay
+from swarmpy.adapters.nftables import conflicts
+from swarmpy.adapters.raft.consensus import messages as raft_messages
+from swarmpy.adapters.raft.entries import Membership
+from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read_frames
+from swarmpy.adapters.raft.storage.snapshots import Snapshot
+from swarmpy.adapters.raft.storage.store import replay
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import amount
-from swarmpy.adapters.wire.faults import parse_address
-from swarmpy.api import body as api_body
+from swarmpy.adapters.wire.errors import parse_address
 from swarmpy.api import filters as api_filters
+from swarmpy.api import request as api_body
+from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
-from swarmpy.api.events import moment
-from swarmpy.api.passthrough import closing, is_ours
-from swarmpy.api.site import parse_version
-from swarmpy.cli import grammars, values
-from swarmpy.cli import template as cli_template
-from swarmpy.cli.tables import Kind
+from swarmpy.api.proxy.passthrough import closing, is_ours
+from swarmpy.api.resources.events import moment
+from swarmpy.cli.format import template as cli_template
+from swarmpy.cli.parser import structured_values, values
+from swarmpy.cli.parser.definitions import Kind
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
@@ -49,11 +49,11 @@ from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.specs import ContainerSpec, compact, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import ca, certs, identity, tokens
+from swarmpy.pki.encryption import PlainSealer
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
-from swarmpy.pki.seal import PlainSealer
 from swarmpy.plan import template
 from swarmpy.ports import WireError
-from swarmpy.state import image
+from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from tests.fuzz.bytes_ import BODIES, JSON_BYTES, JSON_TEXTS, MSGPACK_LIKE, PLAIN, damaged, of, packed
 
@@ -274,19 +274,19 @@ def batches(data: bytes) -> None:
     assert codec.decode(Batch, codec.encode(found)) == found
 
 
-def _world(parts: list[image.ImagePart]) -> bytes:
+def _world(parts: list[serialization.ImagePart]) -> bytes:
     encoded = map(codec.encode, parts)
-    return image.MARK + b"".join(len(one).to_bytes(4, "big") + one for one in encoded)
+    return serialization.MARK + b"".join(len(one).to_bytes(4, "big") + one for one in encoded)
 
 
-@target(st.lists(of(image.ImagePart), max_size=3).map(_world).flatmap(damaged) | MSGPACK_LIKE)
+@target(st.lists(of(serialization.ImagePart), max_size=3).map(_world).flatmap(damaged) | MSGPACK_LIKE)
 def worlds(data: bytes) -> None:
     """A world that can be read is written as it was read."""
     try:
-        found = image.save(image.load(data))
+        found = serialization.save(serialization.load(data))
     except codec.CodecError:
         return
-    assert image.save(image.load(found)) == found
+    assert serialization.save(serialization.load(found)) == found
 
 
 @target(_UP)
@@ -519,7 +519,7 @@ _FLAG_TEXTS = (
 )
 _KINDS = [
     (f"{room.__name__.rpartition('.')[2]}.{name}", kind)
-    for room in (grammars, values)
+    for room in (structured_values, values)
     for name, kind in sorted(vars(room).items())
     if isinstance(kind, Kind)
 ]
@@ -561,8 +561,8 @@ def durations_round_trip(nanoseconds: int) -> None:
 @target(st.tuples(st.integers(1, 65535), st.integers(0, 65535), st.sampled_from(["tcp", "udp", "sctp"])))
 def ports_round_trip(parts: tuple[int, int, str]) -> None:
     inner, outer, protocol = parts
-    long = grammars.port(f"published={outer},target={inner},protocol={protocol},mode=ingress")
-    short = grammars.port(f"{outer}:{inner}/{protocol}" if outer else f"{inner}/{protocol}")
+    long = structured_values.port(f"published={outer},target={inner},protocol={protocol},mode=ingress")
+    short = structured_values.port(f"{outer}:{inner}/{protocol}" if outer else f"{inner}/{protocol}")
     assert long == short
 
 
@@ -594,7 +594,7 @@ _RULESET_LINES = (
 
 @target(st.lists(st.sampled_from(_RULESET_LINES) | st.text(max_size=20)).map("\n".join))
 def rule_sets(text: str) -> None:
-    for chain in blockers.in_ruleset(text):
+    for chain in conflicts.in_ruleset(text):
         family, table, name = chain.split(" ")
         assert f"table {family} {table} {{" in text
         assert f"chain {name} {{" in text

@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 
 from swarmpy.adapters.wire import codec
-from swarmpy.api import body as api_body
+from swarmpy.api import request as api_body
 from swarmpy.api.errors import HttpError
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.specs import service_view

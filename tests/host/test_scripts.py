@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy import ROOT
+from tests.conventions import ROOT
 
 INSTALL = ROOT / "deploy/install.sh"
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 import pytest
 
 from swarmpy.manager.control import ManagerControl
-from swarmpy.manager.doctor import NetDoctor
-from swarmpy.manager.leader import Leader
+from swarmpy.manager.diagnostics import NetDoctor
+from swarmpy.manager.dispatcher.notifier import Messenger
+from swarmpy.manager.leader_client import Leader
 from swarmpy.manager.logs import LogBroker
-from swarmpy.manager.messenger import Messenger
 from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec

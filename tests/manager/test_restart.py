@@ -12,8 +12,8 @@ from swarmpy.manager import manager
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.ports import UnreadableError
-from tests.raft.cluster import Cluster
-from tests.raft.fakes import FakeClock, FakeEntropy, run_virtual
+from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.fakes import FakeClock, FakeEntropy, run_virtual
 
 
 async def test_a_lack_of_memory_or_threads_ends_no_attempts(monkeypatch: pytest.MonkeyPatch) -> None:

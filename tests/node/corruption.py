@@ -18,22 +18,22 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 
-from swarmpy.adapters.raft.config import REGULAR
-from swarmpy.adapters.raft.frames import CorruptError
-from swarmpy.adapters.raft.journal import Journal
-from swarmpy.adapters.raft.store import Store
+from swarmpy.adapters.raft.entries import REGULAR
+from swarmpy.adapters.raft.storage.frames import CorruptError
+from swarmpy.adapters.raft.storage.journal import Journal
+from swarmpy.adapters.raft.storage.store import Store
 from swarmpy.agent import journal as memory
-from swarmpy.model.fabric import Endpoint, NetworkTable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import Assigned, Manager
+from swarmpy.model.network_tables import Endpoint, NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.node import record
 from swarmpy.pki.ca import Authority
+from swarmpy.pki.encryption import DataKeys, Sealer
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
-from swarmpy.pki.seal import DataKeys, Sealer
-from swarmpy.sim.disk import Platter, SimDisk
-from tests.raft.test_damage import KEY, with_snapshot
+from swarmpy.sim.fakes.disk import Platter, SimDisk
+from tests.adapters.raft.test_corruption import KEY, with_snapshot
 from tests.report import RELIABILITY, Report, flag
 
 NOW = 1_700_000_000_000_000_000

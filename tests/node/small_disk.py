@@ -15,9 +15,9 @@ from pathlib import Path
 
 from swarmpy.daemon import RealTools
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.node.fitness import try_disk, unfit
-from tests.raft.fakes import FakeWire, ListMachine, Network
-from tests.raft.one_member import leading
+from swarmpy.node.preflight import try_disk, unfit
+from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
+from tests.adapters.raft.one_member import leading
 
 
 async def sentence(tools: RealTools) -> str:

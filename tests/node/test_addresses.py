@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from swarmpy.node.addresses import advertise, data_path, listen, moved
-from swarmpy.node.toolbox import Interface
+from swarmpy.node.dependencies import Interface
 
 EVERY = (Interface("br-up", "192.0.2.1"), Interface("docker0", "172.17.0.1"), Interface("eth0", "192.0.2.2"))
 
@@ -24,7 +24,7 @@ def test_an_interface_that_is_called_like_one_of_the_engine_can_be_named_but_is_
 @pytest.mark.root
 def test_the_machine_tells_every_interface() -> None:
     script = 'ip link add br-up type bridge; ip address add 192.0.2.1/24 dev br-up; exec "$0" -c "$1"'
-    ask = "from swarmpy.adapters.interfaces import interfaces; print(interfaces())"
+    ask = "from swarmpy.adapters.linux.interfaces import interfaces; print(interfaces())"
     command = ["unshare", "-n", "sh", "-c", script, sys.executable, ask]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[('br-up', '192.0.2.1')]"

@@ -14,16 +14,16 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.raft import RaftSettings
-from swarmpy.api.info import Info
+from swarmpy.api.resources.info import Info
 from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
 from swarmpy.model.errors import Ambiguous, Refusal
 from swarmpy.model.ids import derive
 from swarmpy.node.node import Node
 from swarmpy.ports import Control, NodeView
-from swarmpy.sim.cluster import Cluster
-from swarmpy.sim.stage import Box
-from swarmpy.sim.tools import SimTools, repeatable_pki
-from swarmpy.sim.workload import service_spec
+from swarmpy.sim.fakes.dependencies import SimTools, repeatable_pki
+from swarmpy.sim.fakes.environment import Box
+from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.workloads.clients import service_spec
 
 SENTENCE = re.compile(r"[^\n]{40,500}")
 NAME = derive("sim service", "web")

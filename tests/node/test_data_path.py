@@ -13,13 +13,13 @@ import pytest
 
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.model.errors import InvalidArgument, Refusal
-from swarmpy.node import addresses, begin
+from swarmpy.node import addresses, bootstrap
+from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
-from swarmpy.node.toolbox import Interface
 from swarmpy.ports import InitRequest, JoinRequest
-from swarmpy.sim.cluster import Cluster
+from swarmpy.sim.fakes.environment import Box
 from swarmpy.sim.runs import quiet_logs
-from swarmpy.sim.stage import Box
+from swarmpy.sim.scenarios.cluster import Cluster
 from swarmpy.state.snapshot import Snapshot
 
 WISHES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
@@ -113,7 +113,7 @@ def test_pools_size_and_port_of_init(world: Snapshot) -> None:
 )
 def test_what_init_refuses(wish: dict[str, Any], sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
-        begin.cluster(SystemClock(), SystemEntropy(), InitRequest(**wish))
+        bootstrap.cluster(SystemClock(), SystemEntropy(), InitRequest(**wish))
     assert sentence in refused.value.message
 
 

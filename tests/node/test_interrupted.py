@@ -16,12 +16,11 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.node import record
 from swarmpy.node.node import Node
 from swarmpy.node.record import LOG_FOLDERS
-from swarmpy.pki.seal import KEY_FILE, DataKeys, PlainSealer, Sealing
+from swarmpy.pki.encryption import KEY_FILE, DataKeys, PlainSealer, Sealing
 from swarmpy.plan.admission.node import LEFT
 from swarmpy.ports import Body, InitRequest, JoinRequest, WireError
-from swarmpy.sim.tools import SimTools, repeatable_pki
-
-from .test_broken_log import Site
+from swarmpy.sim.fakes.dependencies import SimTools, repeatable_pki
+from tests.node.test_broken_log import Site
 
 
 def test_a_key_that_a_join_left_does_not_keep_the_node_out(monkeypatch: pytest.MonkeyPatch) -> None:

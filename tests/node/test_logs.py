@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from swarmpy.api.events import SwarmEvents
-from swarmpy.api.logs import _Reader
+from swarmpy.api.resources.events import SwarmEvents
+from swarmpy.api.resources.logs import _Reader
 from swarmpy.ports import LogQuery
-from swarmpy.sim.containers import Behaviour
-
-from .test_broken_log import NAME, Site
+from swarmpy.sim.fakes.containers import Behaviour
+from tests.node.test_broken_log import NAME, Site
 
 CHATTY = Behaviour(prints=tuple((float(second), "stdout", f"line {second}") for second in range(60)))
 

@@ -9,8 +9,8 @@ import pytest
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.node import record
+from swarmpy.node.raft_member import Seat
 from swarmpy.node.record import LOG_FOLDERS, Record, Remembered
-from swarmpy.node.seat import Seat
 from swarmpy.ports import Body, WireError
 
 MANAGERS = (("n2", "10.0.0.2:2377"),)

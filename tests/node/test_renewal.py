@@ -15,11 +15,10 @@ import pytest
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.node.renewal import Renewal
 from swarmpy.pki.certs import NodeCertificate
+from swarmpy.pki.encryption import PlainSealer
 from swarmpy.pki.identity import IDENTITY_FILE, NodeIdentity
-from swarmpy.pki.seal import PlainSealer
 from swarmpy.ports import Body, WireError
-
-from .test_broken_log import Site
+from tests.node.test_broken_log import Site
 
 pytestmark = pytest.mark.slow
 

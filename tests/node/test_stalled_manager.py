@@ -4,8 +4,7 @@ from functools import partial
 
 from swarmpy.api import render
 from swarmpy.ports import InitRequest, UnreadableError
-
-from .test_broken_log import Site
+from tests.node.test_broken_log import Site
 
 
 def test_a_manager_that_cannot_apply_the_log_is_shown_as_stalled():
@@ -31,7 +30,9 @@ def test_a_manager_that_cannot_apply_the_log_is_shown_as_stalled():
 
 
 def test_force_new_cluster_on_a_node_in_no_cluster_initialises_one(monkeypatch):
-    monkeypatch.setattr("swarmpy.sim.cluster.InitRequest", partial(InitRequest, force_new_cluster=True))
+    monkeypatch.setattr(
+        "swarmpy.sim.scenarios.cluster.InitRequest", partial(InitRequest, force_new_cluster=True)
+    )
     site = Site()
 
     async def scenario():

@@ -17,8 +17,7 @@ from swarmpy.pki.ca import DAY, HOUR, Authority
 from swarmpy.pki.certs import load_der, load_pem
 from swarmpy.pki.errors import CertificateError, CsrError, PkiError
 from swarmpy.pki.identity import make_key_and_csr
-
-from .conftest import NOW
+from tests.pki.conftest import NOW
 
 
 def csr_for(key, subject=(), extensions=()) -> bytes:

@@ -8,11 +8,10 @@ from hypothesis import strategies as st
 
 from swarmpy.pki import identity
 from swarmpy.pki.ca import BACKDATE, DAY, Authority
+from swarmpy.pki.encryption import PlainSealer, Sealer
 from swarmpy.pki.errors import CertificateError, SealError
 from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr, renewal_time
-from swarmpy.pki.seal import PlainSealer, Sealer
-
-from .conftest import NOW
+from tests.pki.conftest import NOW
 
 SEALER = Sealer(bytes(32))
 

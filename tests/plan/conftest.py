@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.state import rows
+from swarmpy.state import persistent_map
 
 
 @pytest.fixture(scope="module")
 def small_tables_are_large():
     """Tables are shared like those of a hundred thousand tasks."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rows, "LARGE", 5)
-        patch.setattr(rows, "SHARE", 2)
+        patch.setattr(persistent_map, "LARGE", 5)
+        patch.setattr(persistent_map, "SHARE", 2)
         yield

@@ -9,11 +9,10 @@ from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.explain import explain
 from swarmpy.plan.liveness import EXCUSE
-from swarmpy.plan.services.progress import progress
-from swarmpy.plan.verdicts import cpus, size
+from swarmpy.plan.orchestrator.progress import progress
+from swarmpy.plan.scheduler.explain import cpus, size
 from swarmpy.state.changes import Put
-
-from .worlds import GIB, SECOND, Stage, node, spec
+from tests.plan.harness import GIB, SECOND, Stage, node, spec
 
 
 def reserve(**what):

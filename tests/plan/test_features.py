@@ -9,8 +9,8 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Description, Resource
 from swarmpy.plan import features
 from swarmpy.plan.admission.admit import admit
-from tests.plan.test_jobs import submit
-from tests.plan.worlds import Stage, node, spec
+from tests.plan.harness import Stage, node, spec
+from tests.plan.orchestrator.test_jobs import submit
 
 SECRET = CreateFile(kind="secret", id="s", spec='{"Name":"s"}', data=b"x")
 SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/s"}

@@ -25,8 +25,7 @@ from swarmpy.plan.liveness import begin_term
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import Snapshot
-
-from .worlds import GIB, SECOND, Stage, cluster, node, spec
+from tests.plan.harness import GIB, SECOND, Stage, cluster, node, spec
 
 pytestmark = pytest.mark.usefixtures("small_tables_are_large")
 

@@ -12,8 +12,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.liveness import EXCUSE, MOST_PATIENCE, begin_term, down_at, is_in_doubt
-
-from .worlds import Stage, node, spec
+from tests.plan.harness import Stage, node, spec
 
 
 class Machine:

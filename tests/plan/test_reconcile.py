@@ -8,8 +8,7 @@ from swarmpy.plan import reconcile
 from swarmpy.plan.reconcile import coalesce
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import Snapshot
-
-from .worlds import SECOND, START, Stage, node, spec
+from tests.plan.harness import SECOND, START, Stage, node, spec
 
 
 def three(**options):

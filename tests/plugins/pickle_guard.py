@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.raft.tamed import pysyncobj
+from swarmpy.adapters.raft.pysyncobj_import import pysyncobj
 
 LIBRARY = pysyncobj.pickle
 """Imported before the guard is installed, because importing it patches pickle's own unpickler."""

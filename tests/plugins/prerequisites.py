@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import machine
+from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
 from tests.uml import machine as uml
 
@@ -67,7 +67,7 @@ def _lab() -> str:
     if missing := _root() or _docker_cli():
         return missing
     try:
-        machine.require()
+        preflight.require()
     except LabError as error:
         return str(error)
     return ""

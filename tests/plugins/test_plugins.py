@@ -7,8 +7,8 @@ import time
 
 import pytest
 
+from tests.conventions import ROOT
 from tests.plugins.event_loops import virtual_now
-from tests.tidy import ROOT
 
 WITHOUT_USER_MODE_LINUX = """
 from tests.uml import machine

@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import pytest
 
+from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
-from swarmpy.lab import nodes, unixhttp
 from swarmpy.lab.layout import SWITCH
 from swarmpy.lab.processes import patience
 from tests.contracts.tap import Tap
@@ -46,12 +46,12 @@ class Stock(Cluster):
     def containers(self, service: str, node: str) -> dict[str, str]:
         wanted = quote(json.dumps({"label": [f"com.docker.swarm.service.name={service}"]}))
         socket = nodes.engine_socket(self.lab, self.lab.node(node))
-        found = json.loads(unixhttp.request(socket, "GET", f"/containers/json?filters={wanted}")[1])
+        found = json.loads(engine_client.request(socket, "GET", f"/containers/json?filters={wanted}")[1])
         return {one["Id"]: str(one["Created"]) for one in found}
 
     def ask(self, node: str, target: str) -> list[dict]:
         socket = nodes.swarmpy_socket(self.lab, self.lab.node(node))
-        status, body = unixhttp.request(socket, "GET", target)
+        status, body = engine_client.request(socket, "GET", target)
         assert status == 200, body
         return json.loads(body)
 
@@ -65,7 +65,7 @@ class Stock(Cluster):
         """What a program of the node prints in the network namespace of the service's container there."""
         socket = nodes.engine_socket(self.lab, self.lab.node(node))
         target = f"/containers/{min(self.containers(service, node))}/json"
-        shown = json.loads(unixhttp.request(socket, "GET", target)[1])
+        shown = json.loads(engine_client.request(socket, "GET", target)[1])
         return self.inside(node, "nsenter", "-t", str(shown["State"]["Pid"]), "-n", *command).stdout
 
 

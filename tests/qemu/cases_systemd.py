@@ -20,7 +20,7 @@ from urllib.parse import quote
 import pytest
 
 from swarmpy.adapters.ipvs import kernel
-from swarmpy.lab import cgroups, images, machine, unixhttp
+from swarmpy.lab import cgroups, engine_client, images, preflight
 from swarmpy.lab.processes import patience
 from tests.e2e.cluster import until
 
@@ -60,7 +60,7 @@ def run(*words: str, check: bool = True) -> str:
 def engine(target: str, **filters: str) -> Any:
     """What the Engine answers: its command line would take seconds here."""
     asked = quote(json.dumps({key: [value] for key, value in filters.items()}))
-    status, body = unixhttp.request(ENGINE, "GET", f"{target}?filters={asked}")
+    status, body = engine_client.request(ENGINE, "GET", f"{target}?filters={asked}")
     assert status == 200, body
     return json.loads(body)
 
@@ -121,7 +121,7 @@ def pid(unit: str) -> str:
 def answers() -> bool:
     """Whether the daemon says that its node is in a cluster, Ready and leading."""
     try:
-        status, body = unixhttp.request(DAEMON, "GET", "/nodes")
+        status, body = engine_client.request(DAEMON, "GET", "/nodes")
     except (OSError, http.client.HTTPException):
         return False
     nodes = json.loads(body) if status == 200 else []
@@ -183,7 +183,7 @@ def test_the_engine_starts_as_a_unit_and_uses_them() -> None:
     print({key: shown[key] for key in ("ServerVersion", "CgroupDriver", "CgroupVersion", "KernelVersion")})
     assert (shown["CgroupDriver"], shown["CgroupVersion"]) == ("systemd", "2")
     archive = Path("/tmp/images.tar")
-    archive.write_bytes(images.archive(machine.busybox()))
+    archive.write_bytes(images.archive(preflight.busybox()))
     run("docker", "load", "-i", str(archive))
 
 

@@ -5,7 +5,7 @@ python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many a
 
 Ctrl-C ends it after the seeds that are being played; these count, too. Ends with status 1 if a seed was
 broken; what it says of one holds the command that plays it again. What belongs here: sharing out, and adding
-up. What does not: playing (`swarmpy sim`), the seeds of the suite (test_cluster.py).
+up. What does not: playing (`swarmpy sim`), the seeds of the suite (scenarios/test_cluster.py).
 """
 
 from __future__ import annotations

@@ -10,10 +10,10 @@ from swarmpy.model import codec
 from swarmpy.model.codec import CodecError
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, Node, Service, Task, TaskStatus, Vip
-from swarmpy.state.answered import KEPT, PART
 from swarmpy.state.changes import Batch, Delete, Put, Request
-from swarmpy.state.image import MARK, MOST, ImagePart, load, pieces, save
 from swarmpy.state.invariants import check
+from swarmpy.state.request_cache import KEPT, PART
+from swarmpy.state.serialization import MARK, MOST, ImagePart, load, pieces, save
 from swarmpy.state.snapshot import Snapshot, apply
 
 IDS = st.sampled_from([f"id{number}" for number in range(6)])

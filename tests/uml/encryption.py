@@ -17,16 +17,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarmpy.adapters import xfrm
-from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.linux import ipsec, netlink
+from swarmpy.adapters.linux.ipsec import KernelCipher
 from swarmpy.adapters.linux.netns import inside
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.xfrm import KernelCipher
 from swarmpy.lab.processes import patience
 from swarmpy.ports import CipherTable, Link, Neighbour, Secret
-from tests.contracts.deaths import die_everywhere
-from tests.contracts.forger import process, send
+from tests.contracts.crash_points import die_everywhere
 from tests.contracts.netlab import Lab, ip
+from tests.contracts.spoofer import process, send
 from tests.contracts.tap import Tap
 
 PLAIN, SEALED = 4789, 4790
@@ -328,20 +327,20 @@ async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
 
 async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
     """Two peers have, by chance, the same index towards the first node, with each secret."""
-    derived, target = xfrm._association, socket.inet_aton(one.address)
+    derived, target = ipsec._association, socket.inet_aton(one.address)
 
-    def clashing(secret: bytes, source: bytes, to: bytes) -> xfrm.Association:
+    def clashing(secret: bytes, source: bytes, to: bytes) -> ipsec.Association:
         made = derived(secret, source, to)
         return made._replace(spi=b"\x7f" + secret[:3]) if to == target else made
 
-    xfrm._association = clashing
+    ipsec._association = clashing
     try:
         for node in (two, one):
             table = replace(node.table(8, 9, 10, sending=9), peers=(node.peer, STRANGER))
             mark = await node.cipher.apply(table)
         return {"answers": await ask(one, SECRET), "at rest": await one.cipher.observe() == mark}
     finally:
-        xfrm._association = derived
+        ipsec._association = derived
 
 
 async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dict[str, Any]:

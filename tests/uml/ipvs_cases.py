@@ -11,14 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.balancers import Successor
-from swarmpy.adapters.ipvs import IpvsBalancer, kernel, steps, sweep
-from swarmpy.adapters.ipvs.iptmarks import IptMarks
-from swarmpy.adapters.ipvs.nftmarks import NftMarks
-from swarmpy.adapters.ipvs.steps import MARK, Step, Verb
+from swarmpy.adapters.balancer_fallback import Successor
+from swarmpy.adapters.ipvs import IpvsBalancer, diff, kernel, sweep
+from swarmpy.adapters.ipvs.diff import MARK, Step, Verb
+from swarmpy.adapters.ipvs.fwmark_iptables import IptMarks
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
+from swarmpy.adapters.linux import routes
 from swarmpy.adapters.linux.netns import apart, inside
-from swarmpy.adapters.nftables import NftBalancer, routes
-from swarmpy.adapters.nftables.render import MARKING, TABLE
+from swarmpy.adapters.nftables import NftBalancer
+from swarmpy.adapters.nftables.balancer_rules import MARKING, TABLE
 from swarmpy.ports import FabricError, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, dial, say, without_syn_retransmits
 from tests.contracts.test_balancer import (  # noqa: F401  fixtures
@@ -33,11 +34,11 @@ from tests.contracts.test_balancer import (  # noqa: F401  fixtures
 )
 
 
-def services(space: str) -> dict[int, steps.Service]:
+def services(space: str) -> dict[int, diff.Service]:
     return inside(space, kernel.services)
 
 
-def connections(space: str) -> steps.Service:
+def connections(space: str) -> diff.Service:
     """The service for TCP of the only virtual address that has servers or drains."""
     (found,) = (one for mark, one in services(space).items() if not mark & 0x800000)
     return found
@@ -134,7 +135,7 @@ def off_and_on() -> None:
         routes.set_switch("ipv6/conf/lo/disable_ipv6", value)
 
 
-TCP, UDP = steps.marks_of(VIP, 1)
+TCP, UDP = diff.marks_of(VIP, 1)
 DAMAGE = {
     "a service removed": lambda: told(Step(Verb.REMOVE_SERVICE, TCP)),
     "the service of datagrams removed": lambda: told(Step(Verb.REMOVE_SERVICE, UDP)),

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer, kernel
-from swarmpy.adapters.ipvs.steps import MARK, Step, Verb
+from swarmpy.adapters.ipvs.diff import MARK, Step, Verb
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import inside
 from swarmpy.ports import SandboxTable

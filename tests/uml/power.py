@@ -8,7 +8,7 @@ User-mode Linux. Each number comes out through a serial line once `propose` retu
 SIGKILL: all that it had not written to its block device is gone, as with a power cut. The next boot on the same image
 says what the log holds: every number that ever came out, each once, and nothing that was never sent.
 
-What belongs here: both ends of that. What does not: the writing child and its check (tests/raft/killing.py), the
+What belongs here: both ends of that. What does not: the writing child and its check (tests/adapters/raft/killing.py), the
 machine (machine.py).
 """
 
@@ -28,7 +28,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.raft.killing import WRITERS, check, child, watch
+from tests.adapters.raft.killing import WRITERS, check, child, watch
 from tests.uml import machine
 
 OPENING = 90.0

@@ -172,7 +172,7 @@ async def _apply(node: Any, ports: tuple[MeshPort, ...]) -> None:
 
 
 def _seen_as_the_node(port: MeshPort) -> MeshPort:
-    """As SCTP's ports always are (plan/tables.py)."""
+    """As SCTP's ports always are (plan/network/tables.py)."""
     return replace(port, snat=True) if port.protocol == "sctp" else port
 
 

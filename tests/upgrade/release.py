@@ -12,8 +12,8 @@ from pathlib import Path
 
 from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab.layout import Lab
+from tests.bench_lab import own_lab
 from tests.e2e.cluster import Cluster
-from tests.own_lab import own_lab
 
 COMMIT = "29c705f"
 STATE = Path(__file__).with_name("state-0.1.0.tar.gz")

@@ -7,12 +7,12 @@ from swarmpy.adapters.raft import RaftLog
 from swarmpy.agent import journal
 from swarmpy.manager.store import Store
 from swarmpy.node import record
+from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
-from swarmpy.pki.seal import DataKeys
 from swarmpy.plan import reconcile
 from swarmpy.state.invariants import check
-from tests.raft.fakes import FakeClock, FakeEntropy, FakeWire, Network
-from tests.raft.one_member import leading
+from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, Network
+from tests.adapters.raft.one_member import leading
 from tests.upgrade.release import STATE
 
 

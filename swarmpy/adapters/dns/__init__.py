@@ -7,8 +7,8 @@ standin: who answers while the daemon is away. keeper: the daemon's side of it. 
 What belongs here: the protocol and its bounds. What does not: which names exist (the agent's `resolve`).
 """
 
-from swarmpy.adapters.dns.keeper import Keeper
-from swarmpy.adapters.dns.names import NameServers
+from swarmpy.adapters.dns.servers import NameServers
+from swarmpy.adapters.dns.supervisor import Keeper
 from swarmpy.adapters.dns.zone import Limits
 
 __all__ = ["Keeper", "Limits", "NameServers"]

@@ -1,7 +1,7 @@
 """What the daemon and its stand-in say to each other: calls and replies, with open sockets beside them.
 
 What belongs here: the messages, and carrying them over a local socket that keeps them apart. What does not:
-what either does (keeper.py is the daemon's side, standin.py the other).
+what either does (supervisor.py is the daemon's side, standby.py the other).
 """
 
 from __future__ import annotations

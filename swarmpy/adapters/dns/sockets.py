@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from swarmpy.adapters.linux import netns
-from swarmpy.ports.fabric import FabricError
+from swarmpy.ports.network import FabricError
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78
 BUFFER = 1 << 20

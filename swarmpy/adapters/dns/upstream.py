@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarmpy.adapters.dns import wire
+from swarmpy.adapters.dns import packets
 
 DEADLINE = 3.5
 """Seconds for one question: the Engine's own resolver waits for 4."""
@@ -23,7 +23,7 @@ STAGGER = 0.8
 ROUNDS = 2
 SICK = 10.0
 """Seconds for which a server that was silent is asked last."""
-POOR = (wire.FORMERR, wire.SERVFAIL, wire.NOTIMP, wire.REFUSED)
+POOR = (packets.FORMERR, packets.SERVFAIL, packets.NOTIMP, packets.REFUSED)
 """Replies after which another server may know better."""
 SERVERS = 8
 """More are not asked."""
@@ -60,7 +60,7 @@ class _Reply(asyncio.DatagramProtocol):
         self._number, self._question = number, question
 
     def datagram_received(self, data: bytes, addr: object) -> None:
-        if not self.reply.done() and wire.answers(data, self._number, self._question):
+        if not self.reply.done() and packets.answers(data, self._number, self._question):
             self.reply.set_result(data)
 
     def error_received(self, exc: Exception) -> None:
@@ -150,7 +150,7 @@ class Upstream:
             writer.write(len(packet).to_bytes(2) + number + packet[2:])
             size = int.from_bytes(await reader.readexactly(2))
             reply = await reader.readexactly(size)
-            return reply if wire.answers(reply, number, question) else None
+            return reply if packets.answers(reply, number, question) else None
         finally:
             writer.close()
 

@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from swarmpy.adapters.dns import answers, wire
-from swarmpy.adapters.dns.memory import Allowance, Memory
+from swarmpy.adapters.dns import packets, resolver
+from swarmpy.adapters.dns.cache import Allowance, Memory
 from swarmpy.adapters.dns.sockets import Pair
-from swarmpy.ports.fabric import Resolve
+from swarmpy.ports.network import Resolve
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class Limits:
     idle: float = 10.0
 
 
-Forward = Callable[[answers.Ask, bytes, str], Awaitable[bytes | None]]
+Forward = Callable[[resolver.Ask, bytes, str], Awaitable[bytes | None]]
 """(what, packet, client) to the reply, id included."""
 
 
@@ -115,7 +115,7 @@ class Zone:
         now, slow = time.monotonic(), 0
         for _ in range(BATCH):
             try:
-                packet, peer = receive(wire.LARGEST_QUERY + 1)
+                packet, peer = receive(packets.LARGEST_QUERY + 1)
             except OSError:  # none left; or a network that is going away
                 return
             client = peer[0]
@@ -134,8 +134,8 @@ class Zone:
 
     def _unremembered(self, pair: Pair, packet: bytes, peer: Any) -> None:
         client = peer[0]
-        said = answers.decide(packet, self.network_id, client, self._resolve, tcp=False)
-        if isinstance(said, answers.Ask):
+        said = resolver.decide(packet, self.network_id, client, self._resolve, tcp=False)
+        if isinstance(said, resolver.Ask):
             task = asyncio.create_task(self._forwarded(pair, said, packet, peer))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -144,7 +144,7 @@ class Zone:
             with contextlib.suppress(OSError):
                 pair.udp.sendto(packet[:2] + said.next(), peer)
 
-    async def _forwarded(self, pair: Pair, what: answers.Ask, packet: bytes, peer: Any) -> None:
+    async def _forwarded(self, pair: Pair, what: resolver.Ask, packet: bytes, peer: Any) -> None:
         reply = await self._forward(what, packet, peer[0])
         if reply is not None:
             with contextlib.suppress(OSError):
@@ -225,16 +225,16 @@ class Zone:
             packet = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
         if not self._allowance.take(client, SLOW, time.monotonic()):
             return False
-        said = answers.decide(packet, self.network_id, client, self._resolve, tcp=True)
+        said = resolver.decide(packet, self.network_id, client, self._resolve, tcp=True)
         if said is None:
             return False
-        if isinstance(said, answers.Ask):
+        if isinstance(said, resolver.Ask):
             reply = await self._forward(said, packet, client)
             if reply is None:
                 return False
         else:
             reply = packet[:2] + said.next()
-        writer.write(min(len(reply), wire.LARGEST_TCP).to_bytes(2) + reply)
+        writer.write(min(len(reply), packets.LARGEST_TCP).to_bytes(2) + reply)
         async with asyncio.timeout(self._limits.idle):
             await writer.drain()
         return True

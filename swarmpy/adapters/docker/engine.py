@@ -1,7 +1,7 @@
 """ports.Engine over a Docker Engine's socket (API 1.41, Engine 20.10, to current).
 
 What belongs here: which call does what the port says, with Docker's own JSON for bodies. What does not: how
-the Engine is called (calls.py), what is run when (plan/agent/tasks, agent/worker), translation (seen.py).
+the Engine is called (client.py), what is run when (plan/agent/tasks/reconcile, agent/tasks/worker), translation (decoding.py).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from swarmpy.adapters.docker import nets, probes
-from swarmpy.adapters.docker.calls import ANSWER, Calls
-from swarmpy.adapters.docker.looks import Looks
-from swarmpy.adapters.docker.seen import (
+from swarmpy.adapters.docker import healthchecks
+from swarmpy.adapters.docker import networks as nets
+from swarmpy.adapters.docker.client import ANSWER, Calls
+from swarmpy.adapters.docker.decoding import (
     container_seen,
     demultiplexed,
     lines,
@@ -26,6 +26,7 @@ from swarmpy.adapters.docker.seen import (
     split_lines,
     with_managed,
 )
+from swarmpy.adapters.docker.inspect_cache import Looks
 from swarmpy.ports import (
     ContainerSeen,
     EngineError,
@@ -267,13 +268,13 @@ class DockerEngine:
             self._looks.end_stream()
 
     async def _keep_probed(self) -> None:
-        seen: probes.Seen = {}
+        seen: healthchecks.Seen = {}
         while True:
             try:
-                seen = await self._understood(probes.looked(self.calls, seen))
+                seen = await self._understood(healthchecks.looked(self.calls, seen))
             except EngineError as error:
                 logger.info("whether health checks go on cannot be seen: %s", error)
-            await asyncio.sleep(probes.EVERY)
+            await asyncio.sleep(healthchecks.EVERY)
 
     async def logs(self, container_id: str, query: LogQuery) -> AsyncIterator[LogFrame]:
         """Output frames; with query.follow until the container stops."""

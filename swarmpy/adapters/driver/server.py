@@ -26,8 +26,8 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from swarmpy.adapters.driver import calls
-from swarmpy.ports.fabric import FabricError, Plugged, Plumber
+from swarmpy.adapters.driver import messages
+from swarmpy.ports.network import FabricError, Plugged, Plumber
 
 log = logging.getLogger(__name__)
 
@@ -137,7 +137,7 @@ class NetworkDriver:
     async def _handle(self, request: web.Request) -> web.Response:
         if request.method != "POST":
             return _reply({"Err": "only POST is understood here"}, status=405)
-        fixed = calls.FIXED.get(request.path)
+        fixed = messages.FIXED.get(request.path)
         method = self._methods.get(request.path)
         if fixed is None and method is None:
             return _reply({"Err": f"{request.path[1:100]} is not implemented"}, status=404)
@@ -156,7 +156,7 @@ class NetworkDriver:
         """The answer to one call, however it arrived."""
         method = self._methods.get(path)
         if method is None:
-            return dict(calls.FIXED.get(path, {"Err": f"{path[1:100]} is not implemented"}))
+            return dict(messages.FIXED.get(path, {"Err": f"{path[1:100]} is not implemented"}))
         return await self._answered(path, method, body)
 
     async def _answered(self, path: str, method: Callable[[bytes], Awaitable[Body]], body: bytes) -> Body:
@@ -174,20 +174,20 @@ class NetworkDriver:
             return {"Err": f"swarmpy's network driver failed ({type(error).__name__}); its log tells more"}
 
     async def _create(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=calls.CreateEndpoint)
-        endpoint = Plugged(_known(call.id), calls.flat(call.options))
+        call = msgspec.json.decode(body, type=messages.CreateEndpoint)
+        endpoint = Plugged(_known(call.id), messages.flat(call.options))
         self._options.pop(call.id, None)
         addresses, mac = await self._asked(
             call.id, lambda: self._plumbed.create(endpoint), "give it addresses"
         )
-        answer = calls.interface_answer(call.interface or calls.Interface(), addresses, mac)
+        answer = messages.interface_answer(call.interface or messages.Interface(), addresses, mac)
         self._options[call.id] = dict(endpoint.options)
         while len(self._options) > REMEMBERED:
             self._options.popitem(last=False)
         return answer
 
     async def _join(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=calls.Join)
+        call = msgspec.json.decode(body, type=messages.Join)
         options = self._options.get(_known(call.id))
         if options is None:
             raise FabricError(
@@ -196,10 +196,10 @@ class NetworkDriver:
             )
         plugged = Plugged(call.id, options, call.sandbox)
         joined = await self._asked(call.id, lambda: self._plumbed.join(plugged), "plug it in", undo=True)
-        return calls.join_answer(joined)
+        return messages.join_answer(joined)
 
     async def _leave(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=calls.Endpoint)
+        call = msgspec.json.decode(body, type=messages.Endpoint)
         key = _known(call.id)
         await self._asked(key, lambda: self._plumbed.leave(key), "unplug it")
         return {}
@@ -207,7 +207,7 @@ class NetworkDriver:
     async def _delete(self, body: bytes) -> Body:
         """Unplugs too: the Engine deletes without leaving where the joining failed."""
         answer = await self._leave(body)
-        self._options.pop(msgspec.json.decode(body, type=calls.Endpoint).id, None)
+        self._options.pop(msgspec.json.decode(body, type=messages.Endpoint).id, None)
         return answer
 
     @property

@@ -1,4 +1,4 @@
-"""ports.Balancer with IPVS. See steps.py for what a virtual address is there.
+"""ports.Balancer with IPVS. See diff.py for what a virtual address is there.
 
 What belongs here: the order in which marks, services and tracked flows are changed. What does not: how.
 
@@ -16,12 +16,12 @@ from functools import cache
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from swarmpy.adapters.ipvs import kernel, steps
-from swarmpy.adapters.ipvs.iptmarks import IptMarks
-from swarmpy.adapters.ipvs.marks import Marks
-from swarmpy.adapters.ipvs.nftmarks import NftMarks
+from swarmpy.adapters.ipvs import diff, kernel
+from swarmpy.adapters.ipvs.fwmark import Marks
+from swarmpy.adapters.ipvs.fwmark_iptables import IptMarks
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
+from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import apart, inside
-from swarmpy.adapters.nftables import conntrack
 from swarmpy.ports import FabricError, SandboxTable
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ class IpvsBalancer:
         self._way()
         numbers = {"192.0.2.1": 1, "2001:db8::1": 2}
         wanted = {"192.0.2.1": ("192.0.2.2",), "2001:db8::1": ("2001:db8::2",)}
-        kernel.carry_out(steps.changes({}, wanted, numbers, ""))
+        kernel.carry_out(diff.changes({}, wanted, numbers, ""))
 
     def _way(self) -> Marks:
         return _first_that_works(self._ways)
@@ -75,37 +75,37 @@ class IpvsBalancer:
             return await asyncio.to_thread(inside, sandbox, work, *arguments)
 
     def _apply(self, sandbox: str, table: SandboxTable) -> str:
-        way, wanted = self._way(), steps.backends_of(table)
+        way, wanted = self._way(), diff.backends_of(table)
         kernel.set_up()
         held = way.read(sandbox)
-        known = steps.unflagged(held.numbers)
+        known = diff.unflagged(held.numbers)
         services, numbers = _numbered(wanted, known, _swept(known))
         moved = _moved(services, known, wanted)
-        staying, going = steps.parted(steps.changes(services, wanted, numbers, sandbox), numbers)
+        staying, going = diff.parted(diff.changes(services, wanted, numbers, sandbox), numbers)
         # Servers are there before packets arrive, and stay until none arrives any more.
         kernel.carry_out(staying)
         try:
-            way.write(sandbox, table, steps.flagged(numbers, wanted), held)
+            way.write(sandbox, table, diff.flagged(numbers, wanted), held)
         finally:
             kernel.carry_out(going)
             if moved:
                 conntrack.cut(lambda flow: flow.target in moved and flow.backend not in moved[flow.target])
-        return steps.digest(way.label(table), wanted)
+        return diff.digest(way.label(table), wanted)
 
     def _seen(self, sandbox: str) -> str:
         held = self._way().read(sandbox)
-        numbers = steps.unflagged(held.numbers)
-        serving = steps.serving(_swept(numbers), numbers)
+        numbers = diff.unflagged(held.numbers)
+        serving = diff.serving(_swept(numbers), numbers)
         if not held.label or serving is None or not kernel.is_set_up():
             return ""
-        return steps.digest(held.label, serving)
+        return diff.digest(held.label, serving)
 
     def _clear(self, sandbox: str) -> None:
         way = self._way()
-        marks = _marks(steps.unflagged(way.read(sandbox).numbers))
+        marks = _marks(diff.unflagged(way.read(sandbox).numbers))
         way.clear(sandbox)
         kernel.clear_ways()
-        kernel.carry_out(steps.Step(steps.Verb.REMOVE_SERVICE, mark) for mark in kernel.services(marks))
+        kernel.carry_out(diff.Step(diff.Verb.REMOVE_SERVICE, mark) for mark in kernel.services(marks))
 
 
 @cache
@@ -124,24 +124,24 @@ def _first_that_works(ways: tuple[type[Marks], ...]) -> Marks:
     raise FabricError("packets cannot be marked for IPVS: " + "; ".join(refusals))
 
 
-def _swept(numbers: Mapping[str, int]) -> Mapping[int, steps.Service]:
+def _swept(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:
     """Services, after those were removed that have drained."""
     live = _marks(numbers)
     services = kernel.services(live)
-    return kernel.services(live) if kernel.carry_out(steps.drained(services, live)) else services
+    return kernel.services(live) if kernel.carry_out(diff.drained(services, live)) else services
 
 
 def _marks(numbers: Mapping[str, int]) -> list[int]:
-    return [mark for vip, number in numbers.items() for mark in steps.marks_of(vip, number)]
+    return [mark for vip, number in numbers.items() for mark in diff.marks_of(vip, number)]
 
 
 def _numbered(
-    wanted: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, steps.Service]
-) -> tuple[Mapping[int, steps.Service], dict[str, int]]:
+    wanted: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, diff.Service]
+) -> tuple[Mapping[int, diff.Service], dict[str, int]]:
     """The services, and the number of each virtual address. One that still drains has a number, too, and may
     be missing in the kernel's list: whether a number is free is asked for before it is given away."""
     while True:
-        numbers = steps.numbered(wanted, known, services)
+        numbers = diff.numbered(wanted, known, services)
         hidden = kernel.single(mark for mark in _marks(numbers) if mark not in services)
         if not hidden:
             return services, numbers
@@ -149,12 +149,12 @@ def _numbered(
 
 
 def _moved(
-    services: Mapping[int, steps.Service], numbers: Mapping[str, int], wanted: Mapping[str, tuple[str, ...]]
+    services: Mapping[int, diff.Service], numbers: Mapping[str, int], wanted: Mapping[str, tuple[str, ...]]
 ) -> dict[str, tuple[str, ...]]:
     """Virtual addresses that are new, have lost backends or went, and where their flows may go."""
     found = {}
     for vip, backends in wanted.items():
-        service = services.get(steps.marks_of(vip, numbers[vip])[1]) if vip in numbers else None
+        service = services.get(diff.marks_of(vip, numbers[vip])[1]) if vip in numbers else None
         if service is None or not service.servers.keys() <= set(backends):
             found[vip] = backends
     return found | {vip: () for vip in numbers if vip not in wanted}

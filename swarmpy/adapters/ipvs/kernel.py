@@ -1,7 +1,7 @@
 """IPVS of the thread's namespace.
 
 What belongs here: reading it, telling it what to do, its settings. What does not: what there is to do
-(steps.py).
+(diff.py).
 
 Raw generic netlink, many commands in one message: pyroute2 takes 1 to 6 ms for each. /proc/net/ip_vs would
 tell everything in one text, but leaves services out where other namespaces have some too: the kernel counts
@@ -23,8 +23,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from swarmpy.adapters.ipvs.steps import EMPTY, MARK, MASK, Server, Service, Step, Verb, ours, six
-from swarmpy.adapters.linux import netlink
+from swarmpy.adapters.ipvs.diff import EMPTY, MARK, MASK, Server, Service, Step, Verb, ours, six
+from swarmpy.adapters.linux import netlink, routes
 from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
@@ -39,7 +39,6 @@ from swarmpy.adapters.linux.netlink import (
     string,
     u32,
 )
-from swarmpy.adapters.nftables import routes
 from swarmpy.ports import FabricError
 
 _CONTROL, _GET_FAMILY = 16, struct.pack("=BBH", 3, 1, 0)

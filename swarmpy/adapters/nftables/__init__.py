@@ -7,7 +7,7 @@ services there are, and who serves them (plan, agent).
 from __future__ import annotations
 
 from swarmpy.adapters.nftables.balancer import NftBalancer
-from swarmpy.adapters.nftables.guard import NftGuard
+from swarmpy.adapters.nftables.firewall import NftGuard
 from swarmpy.adapters.nftables.mesh import NftMesh
 
 __all__ = ["NftBalancer", "NftGuard", "NftMesh"]

@@ -1,4 +1,4 @@
-"""ports.Balancer with nftables. See render.py for the rules, seal.py for how changes by others are noticed.
+"""ports.Balancer with nftables. See balancer_rules.py for the rules, fingerprint.py for how changes by others are noticed.
 
 What belongs here: which part of a table is written, in which order. What does not: the text.
 """
@@ -13,12 +13,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
+from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import apart, inside
-from swarmpy.adapters.nftables import conntrack, errands, library, meshrender, render, seal, ways
-from swarmpy.adapters.nftables.news import Kept
+from swarmpy.adapters.nftables import (
+    balancer_rules,
+    fingerprint,
+    libnftables,
+    mesh_rules,
+    policy_routing,
+    worker_thread,
+)
+from swarmpy.adapters.nftables.monitor import Kept
 from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable, VirtualService
 
-_TABLE = render.TABLE.split()[1]
+_TABLE = balancer_rules.TABLE.split()[1]
 _REMEMBERED = 4096
 _SAMPLE = SandboxTable(
     services=(
@@ -36,7 +44,7 @@ _MESH = MeshTable(
     addresses=("192.0.2.8", "2001:db8::8"),
     ports=tuple(
         MeshPort(protocol, 80, 80, ("192.0.2.5", "2001:db8::5"), snat=True)
-        for protocol in meshrender.PROTOCOLS
+        for protocol in mesh_rules.PROTOCOLS
     ),
     hosts=(("tcp", 80, ""), ("udp", 80, "192.0.2.11"), ("udp", 80, "2001:db8::b")),
 )
@@ -49,10 +57,10 @@ class NftBalancer:
 
     name = "nftables"
 
-    def __init__(self, run: Callable[[str], object] = library.run) -> None:
+    def __init__(self, run: Callable[[str], object] = libnftables.run) -> None:
         self._run = run
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._left: dict[str, seal.Seal] = {}
+        self._left: dict[str, fingerprint.Seal] = {}
         """Saves reading what nobody changed; the kernel is asked whether it still holds."""
         self._kept = Kept()
 
@@ -67,87 +75,91 @@ class NftBalancer:
         return True
 
     def _try(self) -> None:
-        pair = meshrender.Pair("192.0.2.9", "192.0.2.10", "2001:db8::9", "2001:db8::a")
-        way = render.Way("ingress", _SAMPLE.ingress_address, "192.0.2.7", _SAMPLE.ingress_address6,
+        pair = mesh_rules.Pair("192.0.2.9", "192.0.2.10", "2001:db8::9", "2001:db8::a")
+        way = balancer_rules.Way("ingress", _SAMPLE.ingress_address, "192.0.2.7", _SAMPLE.ingress_address6,
                          "2001:db8::7", "2001:db8::6")  # fmt: skip
-        self._run(render.whole(_SAMPLE, way, ""))
-        self._run(meshrender.whole(_MESH, pair, "br0"))
-        self._run(meshrender.host_whole(_MESH.hosts, pair, shut=True))
+        self._run(balancer_rules.whole(_SAMPLE, way, ""))
+        self._run(mesh_rules.whole(_MESH, pair, "br0"))
+        self._run(mesh_rules.host_whole(_MESH.hosts, pair, shut=True))
 
     async def observe(self, sandbox: str) -> str:
         """Fingerprint of what the kernel has."""
         if found := self._kept.recall(sandbox):
             return found
         async with self._turns.setdefault(sandbox, asyncio.Lock()):
-            return await errands.run(f"the balancer of {sandbox}", inside, sandbox, self._seen, sandbox)
+            return await worker_thread.run(f"the balancer of {sandbox}", inside, sandbox, self._seen, sandbox)
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         """Make the sandbox as the table says."""
         async with self._turns.setdefault(sandbox, asyncio.Lock()):
             what = f"the balancer of {sandbox}"
-            return await errands.run(what, inside, sandbox, self._apply, sandbox, table, before)
+            return await worker_thread.run(what, inside, sandbox, self._apply, sandbox, table, before)
 
     async def clear(self, sandbox: str) -> None:
         """Remove everything of ours from the sandbox."""
         async with self._turns.setdefault(sandbox, asyncio.Lock()):
             if await asyncio.to_thread(os.path.exists, sandbox):
-                await errands.run(f"the balancer of {sandbox}", inside, sandbox, self._clear)
+                await worker_thread.run(f"the balancer of {sandbox}", inside, sandbox, self._clear)
             self._left.pop(sandbox, None)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        ways.check(table.returns, render.MAX_NUMBER)
-        label, found = render.digest(table), self._read(sandbox)
-        if found.label == label and found.about == seal.digest(ways.about()):
+        policy_routing.check(table.returns, balancer_rules.MAX_NUMBER)
+        label, found = balancer_rules.digest(table), self._read(sandbox)
+        if found.label == label and found.about == fingerprint.digest(policy_routing.about()):
             return label
-        known, way = _known(found, before), ways.way_of(table)
-        about = seal.digest(ways.set_returns(table, way))
+        known, way = _known(found, before), policy_routing.way_of(table)
+        about = fingerprint.digest(policy_routing.set_returns(table, way))
         back = _back(found, table, before, about)
         if known is None:
-            self._run(render.whole(table, way, sandbox))
+            self._run(balancer_rules.whole(table, way, sandbox))
         else:
-            text = render.change(table, way, sandbox, known, back=back)
-            self._run(found.lifted(render.TABLE) + text)
+            text = balancer_rules.change(table, way, sandbox, known, back=back)
+            self._run(found.lifted(balancer_rules.TABLE) + text)
         _cut(table, known)
         if len(self._left) >= _REMEMBERED:
             self._left.clear()  # of sandboxes that ended without being cleared, mostly
         self._left[sandbox] = (
-            seal.write(_TABLE, render.MAPS, label, about) if known is None
-            else seal.quick(_TABLE, render.chains(table, way), label, about)
+            fingerprint.write(_TABLE, balancer_rules.MAPS, label, about) if known is None
+            else fingerprint.quick(_TABLE, balancer_rules.chains(table, way), label, about)
         )  # fmt: skip
         return label
 
-    def _read(self, sandbox: str) -> seal.Seal:
-        return seal.read(_TABLE, render.MAPS, self._left.get(sandbox))
+    def _read(self, sandbox: str) -> fingerprint.Seal:
+        return fingerprint.read(_TABLE, balancer_rules.MAPS, self._left.get(sandbox))
 
     def _seen(self, sandbox: str) -> str:
         now, found = self._kept.now(sandbox), self._read(sandbox)
         if found.quick:
-            found = seal.write(_TABLE, render.MAPS, found.label, found.about, since=found.generation)
+            found = fingerprint.write(
+                _TABLE, balancer_rules.MAPS, found.label, found.about, since=found.generation
+            )
             self._left[sandbox] = found
-        whole = found.label if found.about == seal.digest(ways.about()) else ""
+        whole = found.label if found.about == fingerprint.digest(policy_routing.about()) else ""
         self._kept.keep(sandbox, now, whole)
         return whole
 
     def _clear(self) -> None:
-        ways.set_returns(SandboxTable(), None)
-        if seal.read(_TABLE, render.MAPS).chains:
-            self._run(f"delete table {render.TABLE}\n")
+        policy_routing.set_returns(SandboxTable(), None)
+        if fingerprint.read(_TABLE, balancer_rules.MAPS).chains:
+            self._run(f"delete table {balancer_rules.TABLE}\n")
 
 
-def _known(found: seal.Seal, before: SandboxTable | None) -> Mapping[str, tuple[str, ...] | None] | None:
+def _known(
+    found: fingerprint.Seal, before: SandboxTable | None
+) -> Mapping[str, tuple[str, ...] | None] | None:
     """Backends by virtual address as the kernel has them. None where its rule set was changed by others."""
-    if not found.label or render.MARKING in found.chains:
+    if not found.label or balancer_rules.MARKING in found.chains:
         return None
-    if before is not None and render.digest(before) == found.label:
+    if before is not None and balancer_rules.digest(before) == found.label:
         return {one.vip: one.backends for one in before.services}
-    return {vip: None for vip in map(render.vip_of, found.chains) if vip}
+    return {vip: None for vip in map(balancer_rules.vip_of, found.chains) if vip}
 
 
-def _back(found: seal.Seal, table: SandboxTable, before: SandboxTable | None, about: str) -> bool:
+def _back(found: fingerprint.Seal, table: SandboxTable, before: SandboxTable | None, about: str) -> bool:
     """Whether the rules of returns are to be written anew (or away). `about`: what is true around them."""
     if not table.returns and "back_zone" not in found.chains:
         return False
-    if before is None or render.digest(before) != found.label:
+    if before is None or balancer_rules.digest(before) != found.label:
         return True
     if replace(before, services=()) != replace(table, services=()):
         return True

@@ -1,4 +1,4 @@
-"""ports.Mesh with nftables. See meshrender.py for the rules, seal.py for how changes by others are noticed.
+"""ports.Mesh with nftables. See mesh_rules.py for the rules, fingerprint.py for how changes by others are noticed.
 
 What belongs here: the order in which host and ingress namespace are made. What does not: the rules' text.
 The ingress namespace goes first: the host sends nothing to where nobody would send it on.
@@ -11,10 +11,18 @@ import os
 import socket
 from collections.abc import Callable, Iterable, Mapping
 
+from swarmpy.adapters.linux import conntrack, routes, veth
 from swarmpy.adapters.linux.netns import OWN, inside
-from swarmpy.adapters.nftables import conntrack, errands, library, meshrender, pair, render, routes, seal, six
-from swarmpy.adapters.nftables.meshrender import HOST_MAPS, INNER, MAPS, NAME, OUTER, SHUT, Host, Pair
-from swarmpy.adapters.nftables.news import Kept
+from swarmpy.adapters.nftables import (
+    balancer_rules,
+    fingerprint,
+    ipv6,
+    libnftables,
+    mesh_rules,
+    worker_thread,
+)
+from swarmpy.adapters.nftables.mesh_rules import HOST_MAPS, INNER, MAPS, NAME, OUTER, SHUT, Host, Pair
+from swarmpy.adapters.nftables.monitor import Kept
 from swarmpy.ports import FabricError, MeshPort, MeshTable
 
 _NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
@@ -30,7 +38,7 @@ class NftMesh:
         self,
         namespace: Callable[[str], str],
         host: str = OWN,
-        run: Callable[[str], object] = library.run,
+        run: Callable[[str], object] = libnftables.run,
         engine_started: Callable[[], bool] = lambda: True,
     ) -> None:
         self._engine_started = engine_started
@@ -38,7 +46,7 @@ class NftMesh:
         self._host = host
         self._run = run
         self._turn = asyncio.Lock()
-        self._left: dict[str, seal.Seal] = {}
+        self._left: dict[str, fingerprint.Seal] = {}
         """By namespace; see NftBalancer."""
         self._shut = False
         """Whether the host forwarded nothing over IPv6 before us: it is to forward for the mesh only."""
@@ -49,17 +57,17 @@ class NftMesh:
     async def observe(self) -> str:
         """Fingerprint of what the kernel has."""
         async with self._turn:
-            return await errands.run(_WHAT, self._observe)
+            return await worker_thread.run(_WHAT, self._observe)
 
     async def apply(self, table: MeshTable, before: MeshTable | None) -> str:
         """Make host and ingress namespace as the table says."""
         async with self._turn:
-            return await errands.run(_WHAT, self._apply, table, before)
+            return await worker_thread.run(_WHAT, self._apply, table, before)
 
     async def clear(self) -> None:
         """Remove everything of ours."""
         async with self._turn:
-            await errands.run(_WHAT, self._clear)
+            await worker_thread.run(_WHAT, self._clear)
 
     def _observe(self) -> str:
         if found := self._kept.recall(self._host):
@@ -77,20 +85,20 @@ class NftMesh:
         return found
 
     def _apply(self, table: MeshTable, before: MeshTable | None) -> str:
-        space, label = self._namespace(table.network_id), render.digest(table)
+        space, label = self._namespace(table.network_id), balancer_rules.digest(table)
         if not os.path.exists(space):
             raise FabricError(f"the ingress network's namespace {space} is not there (yet)")
         # At boot the daemon starts first. The Engine sets the FORWARD policy to DROP only if it is the one
         # that turns forwarding on: were the mesh earlier, the host would forward for anybody.
-        if not self._engine_started() and not inside(self._host, pair.found):
+        if not self._engine_started() and not inside(self._host, veth.found):
             raise FabricError("the routing mesh is set up once the Docker Engine has started")
         own6 = any(":" in one for one in table.addresses)
-        wanted6 = own6 and inside(self._host, six.reachable)
+        wanted6 = own6 and inside(self._host, ipv6.reachable)
         steady = bool(self._kept.recall(self._host))
-        links = inside(self._host, pair.ensure, table.network_id, space, wanted6)
+        links = inside(self._host, veth.ensure, table.network_id, space, wanted6)
         inside(space, self._inner, space, table, before, links, label)
         # Docker's rules are known where nothing has changed: asking takes longer than all the rest.
-        inside(self._host, lambda: pair.docker_accept(untold=steady))
+        inside(self._host, lambda: veth.docker_accept(untold=steady))
         inside(self._host, self._outer, table, before, links, label)
         return label
 
@@ -109,98 +117,98 @@ class NftMesh:
             routes.set_switch("ipv6/conf/all/forwarding", "1")
             routes.set_default(links.outer6, INNER)
             for name in (bridge, INNER):
-                pair.speak(name)
-        found, about = seal.read(NAME, MAPS, self._left.get(space)), seal.digest(_inner_about())
+                veth.speak(name)
+        found, about = fingerprint.read(NAME, MAPS, self._left.get(space)), fingerprint.digest(_inner_about())
         if (found.label, found.about) == (label, about):
             return
-        same = before is not None and render.digest(before) == found.label
+        same = before is not None and balancer_rules.digest(before) == found.label
         if not found.label or found.about != about:
-            self._run(meshrender.whole(table, links, bridge))
+            self._run(mesh_rules.whole(table, links, bridge))
         else:
             known: Mapping[str, MeshPort | None] = {
-                chain: None for chain in found.chains if meshrender.is_port(chain)
+                chain: None for chain in found.chains if mesh_rules.is_port(chain)
             }
             if before is not None and same and before.addresses == table.addresses:
-                known = {meshrender.chain_of(port): port for port in before.ports}
+                known = {mesh_rules.chain_of(port): port for port in before.ports}
             fixed = before is None or not same or before.addresses != table.addresses
-            text = meshrender.change(table, links, bridge, known, fixed=fixed)
-            self._run(found.lifted(meshrender.TABLE) + text)
+            text = mesh_rules.change(table, links, bridge, known, fixed=fixed)
+            self._run(found.lifted(mesh_rules.TABLE) + text)
         _cut_inner(table, links)
-        self._left[space] = seal.write(NAME, MAPS, label, about)
+        self._left[space] = fingerprint.write(NAME, MAPS, label, about)
 
     def _outer(self, table: MeshTable, before: MeshTable | None, links: Pair, label: str) -> None:
         routes.set_switch(f"ipv4/conf/{OUTER}/route_localnet", "1")
         routes.set_switch(f"ipv4/conf/{OUTER}/rp_filter", "0")
         routes.set_switch("ipv4/ip_forward", "1")
-        self._interfaces = meshrender.interfaces(table.hosts)
+        self._interfaces = mesh_rules.interfaces(table.hosts)
         places = routes.of_interfaces(self._interfaces)
-        hosts = meshrender.on_addresses(table.hosts, places)
-        found = seal.read(NAME, HOST_MAPS, self._left.get(self._host))
+        hosts = mesh_rules.on_addresses(table.hosts, places)
+        found = fingerprint.read(NAME, HOST_MAPS, self._left.get(self._host))
         # Forwarding is switched on behind rules that let pass nothing but the mesh. That it was off is noted
         # before, at the link: who flushes all rules while no agent runs would have made a router of the host.
-        self._shut |= SHUT in found.chains or pair.shut() or (bool(links.outer6) and not six.forwards())
+        self._shut |= SHUT in found.chains or veth.shut() or (bool(links.outer6) and not ipv6.forwards())
         if self._shut:
-            pair.note_shut()
-        about = seal.digest(_host_about(places))
+            veth.note_shut()
+        about = fingerprint.digest(_host_about(places))
         if (found.label, found.about) == (label, about):
             return
         known: tuple[Host, ...] | None = None
-        if before is not None and render.digest(before) == found.label:
-            known = meshrender.on_addresses(before.hosts, places)
+        if before is not None and balancer_rules.digest(before) == found.label:
+            known = mesh_rules.on_addresses(before.hosts, places)
         if not found.label or found.about != about:
-            self._run(meshrender.host_whole(hosts, links, shut=self._shut))
+            self._run(mesh_rules.host_whole(hosts, links, shut=self._shut))
             known = None
         else:
-            self._run(found.lifted(meshrender.TABLE) + meshrender.host_change(hosts, known))
+            self._run(found.lifted(mesh_rules.TABLE) + mesh_rules.host_change(hosts, known))
         if links.outer6:
-            six.begin()
-            about = seal.digest(_host_about(places))
+            ipv6.begin()
+            about = fingerprint.digest(_host_about(places))
         if known is None or set(known) != set(hosts):
             _cut_outer(hosts, links)
-        self._left[self._host] = seal.write(NAME, HOST_MAPS, label, about)
+        self._left[self._host] = fingerprint.write(NAME, HOST_MAPS, label, about)
 
     def _clear(self) -> None:
-        network_id = inside(self._host, pair.found)
+        network_id = inside(self._host, veth.found)
         space = self._namespace(network_id) if network_id else ""
         inside(self._host, self._clear_host)
-        inside(self._host, pair.docker_forget)
+        inside(self._host, veth.docker_forget)
         if space and os.path.exists(space):
             inside(space, self._clear_table, MAPS)
-        inside(self._host, pair.remove)
+        inside(self._host, veth.remove)
 
     def _clear_host(self) -> None:
-        if self._shut or pair.shut() or SHUT in seal.read(NAME, HOST_MAPS).chains:
-            six.close()
+        if self._shut or veth.shut() or SHUT in fingerprint.read(NAME, HOST_MAPS).chains:
+            ipv6.close()
             self._shut = False
         self._clear_table(HOST_MAPS)
 
     def _clear_table(self, maps: tuple[str, ...]) -> None:
-        if seal.read(NAME, maps).chains:
-            self._run(f"delete table {meshrender.TABLE}\n")
+        if fingerprint.read(NAME, maps).chains:
+            self._run(f"delete table {mesh_rules.TABLE}\n")
 
 
-def _host_seen(left: seal.Seal | None, interfaces: tuple[str, ...]) -> tuple[str, str, bool]:
+def _host_seen(left: fingerprint.Seal | None, interfaces: tuple[str, ...]) -> tuple[str, str, bool]:
     """(network, label of the host's rules, whether Docker's chain lacks ours)."""
-    network_id, found = pair.found(), seal.read(NAME, HOST_MAPS, left)
+    network_id, found = veth.found(), fingerprint.read(NAME, HOST_MAPS, left)
     about = _host_about(routes.of_interfaces(interfaces))
-    label = found.label if found.label and found.about == seal.digest(about) else ""
-    return network_id, label, bool(label and pair.docker_lacks())
+    label = found.label if found.label and found.about == fingerprint.digest(about) else ""
+    return network_id, label, bool(label and veth.docker_lacks())
 
 
 def _untold_holds() -> bool:
     """Whether that is as it should be of whose changes the kernel does not tell."""
-    return routes.switch(f"ipv4/conf/{OUTER}/route_localnet") == "1" and not pair.docker_lacks(untold=True)
+    return routes.switch(f"ipv4/conf/{OUTER}/route_localnet") == "1" and not veth.docker_lacks(untold=True)
 
 
-def _inner_seen(left: seal.Seal | None) -> str:
-    found = seal.read(NAME, MAPS, left)
-    return found.label if found.label and found.about == seal.digest(_inner_about()) else ""
+def _inner_seen(left: fingerprint.Seal | None) -> str:
+    found = fingerprint.read(NAME, MAPS, left)
+    return found.label if found.label and found.about == fingerprint.digest(_inner_about()) else ""
 
 
 def _host_about(places: Mapping[str, tuple[str, ...]]) -> tuple[object, ...]:
-    return (meshrender.HOST_FORM, _link(OUTER), *(routes.switch(path) for path in (
+    return (mesh_rules.HOST_FORM, _link(OUTER), *(routes.switch(path) for path in (
         f"ipv4/conf/{OUTER}/route_localnet", f"ipv4/conf/{OUTER}/rp_filter", "ipv4/ip_forward")),
-        *six.about(), *places.items())  # fmt: skip
+        *ipv6.about(), *places.items())  # fmt: skip
 
 
 def _inner_about() -> tuple[object, ...]:
@@ -210,7 +218,7 @@ def _inner_about() -> tuple[object, ...]:
     found = routes.addresses()
     speaking = {one.link for one in found if not one.address.startswith("fe80:")}
     names = [name for number, name in socket.if_nameindex() if number in speaking]
-    end = pair.link(INNER)
+    end = veth.link(INNER)
     given = {one for one in found if end and one.link == end.number and one.address.startswith("fe80:")}
     places = sorted(one for one in found if one.link in speaking and one not in given)
     return (_link(INNER), defaults, [routes.sent_out(name) for name in names], places,
@@ -221,7 +229,7 @@ def _inner_about() -> tuple[object, ...]:
 
 def _link(name: str) -> tuple[object, ...]:
     """A link and its addresses, () where there is none."""
-    link = pair.link(name)
+    link = veth.link(name)
     if link is None:
         return ()
     return (

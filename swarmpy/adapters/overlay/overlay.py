@@ -14,10 +14,11 @@ from typing import TypeVar
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import FOLDER, OWN, Spaces, Worker
-from swarmpy.adapters.overlay import identity, links, mending, rooms, sentences
-from swarmpy.adapters.overlay.identity import BRIDGE, LOOPBACK, TUNNEL, free_name, port_name
-from swarmpy.adapters.overlay.mending import Mender
-from swarmpy.adapters.overlay.sentences import doing
+from swarmpy.adapters.overlay import errors as sentences
+from swarmpy.adapters.overlay import links, namespace_state, naming, reconcile
+from swarmpy.adapters.overlay.errors import doing
+from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, TUNNEL, free_name, port_name
+from swarmpy.adapters.overlay.reconcile import Mender
 from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug
 
 T = TypeVar("T")
@@ -89,7 +90,7 @@ class KernelOverlay:
 
     def namespace(self, network_id: str) -> str:
         """Path of the network's namespace."""
-        return self._spaces.path(identity.room_name(network_id))
+        return self._spaces.path(naming.room_name(network_id))
 
     async def clear(self) -> None:
         """Remove everything of ours from the kernel: all that can be, whatever else is refused."""
@@ -108,7 +109,7 @@ class KernelOverlay:
 
     def _sweep(self) -> None:
         """Names without a namespace: a process died before it mounted one, or after it unmounted it."""
-        for name in self._spaces.names(identity.PREFIX):
+        for name in self._spaces.names(naming.PREFIX):
             if not self._spaces.exists(name):
                 with doing("sweep the name of a namespace that is gone", name):
                     self._spaces.delete(name)
@@ -134,25 +135,25 @@ class KernelOverlay:
 
     def _observe(self) -> dict[str, LinkSeen]:
         found: dict[str, LinkSeen] = {}
-        for name in self._spaces.names(identity.PREFIX):
+        for name in self._spaces.names(naming.PREFIX):
             # One that ends while we look is gone, which is as it should be seen.
             with doing("look at the links", name), suppress(FileNotFoundError):
                 if self._spaces.exists(name):
-                    with rooms.entered(self._spaces, name) as room:
-                        seen = rooms.seen(room)
+                    with namespace_state.entered(self._spaces, name) as room:
+                        seen = namespace_state.seen(room)
                     if seen is not None:
                         found[seen.network_id] = seen
         return found
 
     def _remove(self, network_id: str) -> None:
-        name = identity.room_name(network_id)
+        name = naming.room_name(network_id)
         with doing("remove the links", network_id):
             if self._spaces.exists(name):
-                with rooms.entered(self._spaces, name) as room:
+                with namespace_state.entered(self._spaces, name) as room:
                     sentences.refuse_foreign(
                         room.devices[LOOPBACK].alias, network_id, self._spaces.path(name)
                     )
-            mending.demolish(self._spaces, name, self._step)
+            reconcile.demolish(self._spaces, name, self._step)
 
     def _forward(self, network_id: str, add: tuple[Neighbour, ...], remove: tuple[Neighbour, ...]) -> None:
         with self._opened("set the forwarding entries", network_id) as (_, inside):
@@ -160,14 +161,14 @@ class KernelOverlay:
             if tunnel is None:
                 raise sentences.unmade("set the forwarding entries", network_id, "VXLAN device")
             self._step("forward")
-            refused, first = mending.program(inside, tunnel.index, add, remove)
+            refused, first = reconcile.program(inside, tunnel.index, add, remove)
         if first is not None:
             what = f"set {refused} of the forwarding entries"
             raise sentences.sentence(what, network_id, first)
 
     def _plug(self, plug: Plug) -> str:
         port, free = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
-        alias = identity.write_plug(plug)
+        alias = naming.write_plug(plug)
         what = f"plug in endpoint {plug.endpoint_id}"
         with self._opened(what, plug.network_id, sentences.PAIR) as (_, inside):
             bridge = links.device(inside, BRIDGE)
@@ -178,7 +179,7 @@ class KernelOverlay:
             with Netlink() as home:
                 other = links.device(home, free)
                 if other is not None:  # of a plug in another network: one endpoint has one
-                    found = identity.read_plug(other.alias)
+                    found = naming.read_plug(other.alias)
                     if found is None or found.endpoint_id != plug.endpoint_id:
                         raise FabricError(
                             f"cannot {what} of network {plug.network_id}: a link {free} that is not ours is "
@@ -200,21 +201,21 @@ class KernelOverlay:
         return free
 
     def _unplug(self, network_id: str, endpoint_id: str) -> None:
-        if self._spaces.exists(identity.room_name(network_id)):
+        if self._spaces.exists(naming.room_name(network_id)):
             with self._opened(f"unplug endpoint {endpoint_id}", network_id) as (_, inside):
                 self._step("unplug")
                 _drop(inside, port_name(endpoint_id))
 
     def _clear(self) -> None:
         refusals: list[FabricError] = []
-        for name in self._spaces.names(identity.PREFIX):
+        for name in self._spaces.names(naming.PREFIX):
             try:
                 with doing("remove the links", name):
                     if self._spaces.exists(name):
-                        with rooms.entered(self._spaces, name) as room:
+                        with namespace_state.entered(self._spaces, name) as room:
                             if room.identity is None:
                                 continue
-                    mending.demolish(self._spaces, name, self._step)
+                    reconcile.demolish(self._spaces, name, self._step)
             except FabricError as error:  # no reason to leave the others
                 refusals.append(error)
         if refusals:
@@ -225,7 +226,7 @@ class KernelOverlay:
         self, what: str, network_id: str, help_: Mapping[int, str] | None = None
     ) -> Generator[tuple[int, Netlink], None, None]:
         """The network's namespace and a socket in it. Raises FabricError where it is missing."""
-        name = identity.room_name(network_id)
+        name = naming.room_name(network_id)
         if not self._spaces.exists(name):
             raise sentences.unmade(what, network_id, "namespace")
         with doing(what, network_id, help_), self._spaces.opened(name) as descriptor:

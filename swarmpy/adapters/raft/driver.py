@@ -1,7 +1,7 @@
 """The driver: turns of the core with the disk as a barrier between what it decides and what it says.
 
 What belongs here: the loop, the barrier, snapshots in the background, and waiting for conditions. What does
-not: Raft (core.py) and what callers mean (log.py).
+not: Raft (consensus/core.py) and what callers mean (log.py).
 
 A turn: what arrived goes into the core, the core ticks once, what it wrote goes to disk in one append and
 one sync, and only then its messages and callbacks go out, in order. While the disk works, nothing enters
@@ -20,18 +20,18 @@ from errno import ETIMEDOUT
 from functools import partial
 from typing import Any
 
-from swarmpy.adapters.raft.alarm import Alarm
-from swarmpy.adapters.raft.blob import Snapshot, checksum
-from swarmpy.adapters.raft.config import Membership
-from swarmpy.adapters.raft.core import Core, Proposal
+from swarmpy.adapters.raft.consensus.core import Core, Proposal
+from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON
+from swarmpy.adapters.raft.consensus.snapshot_transfer import Arrived
+from swarmpy.adapters.raft.consensus.state import LEADER, Drop, Outgoing, Send
+from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.errors import DiskError
-from swarmpy.adapters.raft.frames import CorruptError
-from swarmpy.adapters.raft.installing import Arrived
-from swarmpy.adapters.raft.journal import Batch
-from swarmpy.adapters.raft.pinned import FAIL_REASON
 from swarmpy.adapters.raft.settings import RaftSettings
-from swarmpy.adapters.raft.state import LEADER, Drop, Outgoing, Send
-from swarmpy.adapters.raft.store import Store
+from swarmpy.adapters.raft.storage.frames import CorruptError
+from swarmpy.adapters.raft.storage.journal import Batch
+from swarmpy.adapters.raft.storage.snapshots import Snapshot, checksum
+from swarmpy.adapters.raft.storage.store import Store
+from swarmpy.adapters.raft.timer import Alarm
 from swarmpy.adapters.raft.transport import Transport
 from swarmpy.ports import Disk, Image
 

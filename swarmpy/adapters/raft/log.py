@@ -1,7 +1,7 @@
 """RaftLog: the replicated log as ports.Log.
 
 What belongs here: what callers see: proposals, reads, membership, status, starting and stopping. What does
-not: the turns (driver.py), Raft (core.py), the disk's layout (store.py).
+not: the turns (driver.py), Raft (consensus/core.py), the disk's layout (storage/store.py).
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from swarmpy.adapters.raft.blob import Snapshot
-from swarmpy.adapters.raft.config import REGULAR, Membership
-from swarmpy.adapters.raft.core import ApplyFailed, Core, Proposal
+from swarmpy.adapters.raft.consensus.core import ApplyFailed, Core, Proposal
+from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, Surroundings, raft_node
+from swarmpy.adapters.raft.consensus.state import LEADER
 from swarmpy.adapters.raft.driver import Driver
+from swarmpy.adapters.raft.entries import REGULAR, Membership
 from swarmpy.adapters.raft.errors import ApplyError, DiskError, MembershipError
-from swarmpy.adapters.raft.journal import Journal
-from swarmpy.adapters.raft.pinned import FAIL_REASON, Surroundings, raft_node
 from swarmpy.adapters.raft.settings import RaftSettings
-from swarmpy.adapters.raft.state import LEADER
-from swarmpy.adapters.raft.store import Store, first_image
+from swarmpy.adapters.raft.storage.journal import Journal
+from swarmpy.adapters.raft.storage.snapshots import Snapshot
+from swarmpy.adapters.raft.storage.store import Store, first_image
 from swarmpy.adapters.raft.transport import Transport
-from swarmpy.pki.seal import Sealing
+from swarmpy.pki.encryption import Sealing
 from swarmpy.ports import (
     AmbiguousError,
     Clock,

@@ -1,7 +1,7 @@
 """Connections between members: one outgoing channel to each, and whatever the others opened to us.
 
 What belongs here: dialling with backoff, reading, sending in order, identity. What does not: what the
-messages mean (core.py) and when they may leave (driver.py).
+messages mean (consensus/core.py) and when they may leave (driver.py).
 
 A peer is a seat (model.ids): the hello names the caller's seat, whose node must be the one that the
 certificate names (`channel.peer.node_id`); bodies carry no name. It names the log's lineage, too: two
@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from swarmpy.adapters.raft.messages import check, is_new
+from swarmpy.adapters.raft.consensus.messages import check, is_new
 from swarmpy.adapters.raft.settings import RaftSettings
 from swarmpy.model.ids import node_of
 from swarmpy.ports import Body, Channel, Entropy, RefusedError, Wire, WireError

@@ -13,7 +13,7 @@ import msgpack
 import msgspec
 
 from swarmpy.model.errors import Refusal as ModelRefusal
-from swarmpy.pki import rpc
+from swarmpy.pki import authorization
 from swarmpy.ports import (
     AmbiguousError,
     Body,
@@ -82,14 +82,14 @@ def unpack_frame(data: bytes) -> tuple[int, list[Any]]:
     return frame[0], frame[1:]
 
 
-def refused(refusal: rpc.Refusal) -> RefusedError:
+def refused(refusal: authorization.Refusal) -> RefusedError:
     """A refusal of the table as the exception of the port; its reason is in `data`."""
     return RefusedError(refusal.code, refusal.message, {"reason": refusal.reason})
 
 
 def refuse(reason: str, message: str) -> RefusedError:
     """A refusal of the wire itself."""
-    return refused(rpc.Refusal(reason, message))
+    return refused(authorization.Refusal(reason, message))
 
 
 def refusal_of(error: BaseException) -> RefusedError | None:

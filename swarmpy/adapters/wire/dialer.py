@@ -20,10 +20,10 @@ from yarl import URL
 
 from swarmpy.adapters.wire import codec
 from swarmpy.adapters.wire.channel import amount
-from swarmpy.adapters.wire.faults import explain, parse_address
+from swarmpy.adapters.wire.errors import explain, parse_address
 from swarmpy.adapters.wire.frames import Frames
 from swarmpy.adapters.wire.settings import WireSettings
-from swarmpy.pki import rpc
+from swarmpy.pki import authorization
 from swarmpy.ports import Body, WireError
 
 _BROKEN = (aiohttp.ClientError, OSError, ssl.SSLError, TimeoutError, asyncio.IncompleteReadError)
@@ -64,9 +64,9 @@ def url_of(address: str, kind: str, method: str) -> URL:
         raise WireError(f"{address!r} is not an address to dial: {error}") from error
 
 
-def rule_of(method: str, kind: rpc.Kind) -> rpc.Rule:
+def rule_of(method: str, kind: authorization.Kind) -> authorization.Rule:
     """The method's row. Raises ValueError: dialling an unlisted method is a defect, not a refusal."""
-    rule = rpc.find_rule(method, kind)
+    rule = authorization.find_rule(method, kind)
     if rule is None:
         raise ValueError(f"{method} is not a {kind} of pki.rpc's table")
     return rule
@@ -99,7 +99,7 @@ async def post(
     data = codec.pack(codec.plain_body(body))
     if len(data) > rule.max_body:
         raise codec.refuse(
-            rpc.TOO_LARGE,
+            authorization.TOO_LARGE,
             f"the body of {method} has {len(data)} bytes, at most {rule.max_body} are allowed",
         )
     try:

@@ -17,9 +17,9 @@ import ssl
 from collections import Counter
 from collections.abc import Callable
 
-from swarmpy.adapters.wire.faults import explain_listen, parse_address
+from swarmpy.adapters.wire.errors import explain_listen, parse_address
 from swarmpy.adapters.wire.settings import WireSettings
-from swarmpy.pki.rate import source_of
+from swarmpy.pki.rate_limit import source_of
 
 log = logging.getLogger(__name__)
 

@@ -13,11 +13,11 @@ import aiohttp
 from aiohttp import web
 
 from swarmpy.adapters.wire import codec
+from swarmpy.adapters.wire.authentication import Gate
 from swarmpy.adapters.wire.channel import WireChannel, amount
 from swarmpy.adapters.wire.frames import Frames
-from swarmpy.adapters.wire.gate import Gate
 from swarmpy.adapters.wire.settings import WireSettings
-from swarmpy.pki import rpc
+from swarmpy.pki import authorization
 from swarmpy.ports import CallHandler, ChannelHandler, Peer, RefusedError, WireError
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ class WireServer:
             return await self._open(request, method)
         try:
             if request.method != "POST" or kind != "rpc":
-                raise codec.refuse(rpc.UNKNOWN_METHOD, "this port speaks swarmpy's wire only")
+                raise codec.refuse(authorization.UNKNOWN_METHOD, "this port speaks swarmpy's wire only")
             return _reply(200, await self._served(request, method))
         except RefusedError as refusal:
             return _reply(_STATUS.get(refusal.code, 400), codec.pack_refusal(refusal))
@@ -73,7 +73,7 @@ class WireServer:
     async def _served(self, request: web.BaseRequest, method: str) -> bytes:
         transport = request.transport
         if transport is None:
-            raise codec.refuse(rpc.BAD_REQUEST, "the connection is gone")
+            raise codec.refuse(authorization.BAD_REQUEST, "the connection is gone")
         try:
             return await self._call(request, transport, method)
         finally:
@@ -91,7 +91,7 @@ class WireServer:
         try:
             body = codec.unpack_body(data)
         except codec.FrameError as error:
-            raise codec.refuse(rpc.BAD_REQUEST, str(error)) from error
+            raise codec.refuse(authorization.BAD_REQUEST, str(error)) from error
         self._own_node(method, peer, body)
         try:
             reply = codec.pack(codec.plain_body(await handler(peer, body)))
@@ -99,23 +99,23 @@ class WireServer:
             raise _said(error, method, peer) from error
         if len(reply) > rule.max_reply:
             log.error("the reply to %s has %d bytes, the limit is %d", method, len(reply), rule.max_reply)
-            raise codec.refuse(rpc.INTERNAL, f"the answer to {method} is too large to send")
+            raise codec.refuse(authorization.INTERNAL, f"the answer to {method} is too large to send")
         return reply
 
-    def _rule(self, method: str, kind: rpc.Kind, peer: Peer) -> rpc.Rule:
-        refusal = rpc.authorize(method, kind, peer.role)
+    def _rule(self, method: str, kind: authorization.Kind, peer: Peer) -> authorization.Rule:
+        refusal = authorization.authorize(method, kind, peer.role)
         if refusal is not None:
             raise codec.refused(refusal)
-        return rpc.TABLE[method]
+        return authorization.TABLE[method]
 
     def _own_node(self, method: str, peer: Peer, body: dict[str, object]) -> None:
-        refusal = rpc.authorize_body(method, peer.node_id, body)
+        refusal = authorization.authorize_body(method, peer.node_id, body)
         if refusal is not None:
             raise codec.refused(refusal)
 
-    async def _read(self, request: web.BaseRequest, rule: rpc.Rule) -> bytes:
+    async def _read(self, request: web.BaseRequest, rule: authorization.Rule) -> bytes:
         too_large = codec.refuse(
-            rpc.TOO_LARGE, f"the body of {rule.method} may have at most {rule.max_body} bytes"
+            authorization.TOO_LARGE, f"the body of {rule.method} may have at most {rule.max_body} bytes"
         )
         if (request.content_length or 0) > rule.max_body:
             raise too_large
@@ -129,19 +129,21 @@ class WireServer:
                         raise too_large
                     parts.append(part)
         except (TimeoutError, aiohttp.ClientError, web.RequestPayloadError, OSError) as error:
-            raise codec.refuse(rpc.BAD_REQUEST, "the body did not arrive in full") from error
+            raise codec.refuse(authorization.BAD_REQUEST, "the body did not arrive in full") from error
         return b"".join(parts)
 
     async def _open(self, request: web.BaseRequest, method: str) -> web.StreamResponse:
-        rule = rpc.find_rule(method, "channel")
+        rule = authorization.find_rule(method, "channel")
         socket = web.WebSocketResponse(compress=False)
         if not socket.can_prepare(request):
-            refusal = codec.refuse(rpc.BAD_REQUEST, "channels are opened by websocket")
+            refusal = codec.refuse(authorization.BAD_REQUEST, "channels are opened by websocket")
             return _reply(400, codec.pack_refusal(refusal))
         try:
             await socket.prepare(request)
         except ConnectionError:  # whoever dialled has hung up
-            return _reply(400, codec.pack_refusal(codec.refuse(rpc.BAD_REQUEST, "the connection is gone")))
+            return _reply(
+                400, codec.pack_refusal(codec.refuse(authorization.BAD_REQUEST, "the connection is gone"))
+            )
         if request.transport is None:
             return socket
         limit = (rule.max_body if rule else 0) + codec.SLACK
@@ -176,7 +178,7 @@ class WireServer:
                 raise codec.FrameError("a channel begins with a hello")
             hello, credit = codec.as_body(rest[0]), amount(rest[1])
         except (codec.FrameError, TimeoutError) as error:
-            raise codec.refuse(rpc.BAD_REQUEST, f"no hello: {error}") from error
+            raise codec.refuse(authorization.BAD_REQUEST, f"no hello: {error}") from error
         self._own_node(method, peer, hello)
         return hello, credit
 
@@ -229,12 +231,12 @@ def _said(error: Exception, method: str, peer: Peer) -> RefusedError:
     if refusal is not None:
         return refusal
     log.error("the handler of %s failed for node %s", method, peer.node_id, exc_info=error)
-    return codec.refuse(rpc.INTERNAL, _INTERNAL)
+    return codec.refuse(authorization.INTERNAL, _INTERNAL)
 
 
 def _not_served(method: str) -> RefusedError:
     return codec.refuse(
-        rpc.NOT_SERVED, f"this node does not serve {method} at the moment: try another manager"
+        authorization.NOT_SERVED, f"this node does not serve {method} at the moment: try another manager"
     )
 
 

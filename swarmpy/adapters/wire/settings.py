@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.pki.rate import Rate
+from swarmpy.pki.rate_limit import Rate
 
 _EACH = Rate(burst=200, per_second=10)
 _TOTAL = Rate(burst=1000, per_second=100)

@@ -17,14 +17,14 @@ import aiohttp
 from aiohttp import web
 
 from swarmpy.adapters.wire import codec, dialer
+from swarmpy.adapters.wire.authentication import Gate, shown
 from swarmpy.adapters.wire.channel import WireChannel
-from swarmpy.adapters.wire.faults import PeersFaults, explain
+from swarmpy.adapters.wire.errors import PeersFaults, explain
 from swarmpy.adapters.wire.frames import Frames, abort
-from swarmpy.adapters.wire.gate import Gate, shown
 from swarmpy.adapters.wire.listener import Listener
 from swarmpy.adapters.wire.server import WireServer
 from swarmpy.adapters.wire.settings import WireSettings
-from swarmpy.pki import rpc
+from swarmpy.pki import authorization
 from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.errors import CertificateError
 from swarmpy.ports import (
@@ -65,12 +65,12 @@ class TlsWire:
         self,
         identity: WireIdentity,
         clock: Clock,
-        revoked: rpc.Revoked | None = None,
+        revoked: authorization.Revoked | None = None,
         settings: WireSettings | None = None,
     ) -> None:
         self._identity = identity
         self._clock = clock
-        self._revoked = revoked if revoked is not None else rpc.Revoked()
+        self._revoked = revoked if revoked is not None else authorization.Revoked()
         self._settings = settings or WireSettings()
         self._channels: set[WireChannel] = set()
         self._gate = Gate(identity.cluster_id, clock, self._revoked, self._settings)

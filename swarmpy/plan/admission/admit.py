@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from swarmpy.model import commands as c
 from swarmpy.plan import features
-from swarmpy.plan.admission import cluster, files, guest, network, node, service, tasks
+from swarmpy.plan.admission import cluster, files, network, node, service, standalone, tasks
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import Snapshot
 
@@ -76,9 +76,9 @@ def _admit_network(now: int, world: Snapshot, command: c.NetworkCommand) -> tupl
         case c.RemoveNetwork():
             return network.remove(now, world, command)
         case c.AttachContainer():
-            return guest.attach(now, world, command)
+            return standalone.attach(now, world, command)
         case c.DetachContainer():
-            return guest.detach(now, world, command)
+            return standalone.detach(now, world, command)
 
 
 def _admit_node(

@@ -13,8 +13,8 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact, swarm_view
-from swarmpy.plan import pools
 from swarmpy.plan.admission import network
+from swarmpy.plan.allocator import pools
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import Snapshot
 

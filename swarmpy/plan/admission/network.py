@@ -1,7 +1,7 @@
 """Admission of networks: a network's subnets and VXLAN id are settled when it is created, or it is refused.
 
 What belongs here: the rules for creating and removing a network. What does not: the addresses of services
-and tasks in it (plan/addresses), the arithmetic (plan/pools), networks of a single node, which are the
+and tasks in it (plan/allocator/addresses), the arithmetic (plan/allocator/pools), networks of a single node, which are the
 Engine's.
 """
 
@@ -26,8 +26,9 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Cluster, Network, Subnet, Task
 from swarmpy.model.specs import MTU_OPTION, VNI_OPTION, IPAMConfig, NetworkSpec, compact, network_view, parsed
 from swarmpy.model.specs.network import REMOVED_KEY
-from swarmpy.plan import pools, tables
 from swarmpy.plan.admission.validate import is_label
+from swarmpy.plan.allocator import pools
+from swarmpy.plan.network import tables
 from swarmpy.plan.nodes import reachable
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import Snapshot

@@ -23,8 +23,9 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Description, Node, NodeStatus, Revoked
 from swarmpy.model.specs import NodeSpec, compact, node_view
-from swarmpy.plan import features, pools, published
+from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import present, require_node
+from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.liveness import EXCUSE, patience
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import Snapshot
@@ -121,7 +122,7 @@ def _validate(spec: NodeSpec) -> None:
 
 def _check_port(world: Snapshot, node: Node, instead: str) -> None:
     """The routing mesh takes a published port on every node: a manager could not be reached at its own."""
-    taken = published.through_mesh(world).get(("tcp", node.listen_port))
+    taken = ports.through_mesh(world).get(("tcp", node.listen_port))
     if taken is not None:
         raise FailedPrecondition(
             f"node {node.hostname} cannot be a manager: it listens on port {node.listen_port}, which service "

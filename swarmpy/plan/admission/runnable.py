@@ -25,8 +25,8 @@ from swarmpy.model.specs import (
     TaskTemplate,
     Ulimit,
 )
-from swarmpy.plan.agent.connections import OPTION
-from swarmpy.plan.attachments import USABLE
+from swarmpy.plan.agent.network.endpoints import OPTION
+from swarmpy.plan.allocator.attachments import USABLE
 
 LAST_SIGNAL = 64
 LONGEST_HOSTNAME = 64

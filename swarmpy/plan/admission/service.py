@@ -24,10 +24,11 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact, parsed, service_view, typed
-from swarmpy.plan import attachments, published, references
+from swarmpy.plan import references
 from swarmpy.plan.admission import validate
+from swarmpy.plan.allocator import attachments, ports
+from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.services.modes import MODES, mode_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import Snapshot
 
@@ -53,7 +54,7 @@ def create(now: int, world: Snapshot, command: CreateService) -> Admitted:
         auth=command.auth,
         created_at=now,
         last_execution=0 if MODES[spec.mode.word].rolling else now,
-        ports=published.resolve(world, command.id, spec.ports, ()),
+        ports=ports.resolve(world, command.id, spec.ports, ()),
     )
     return [Put(service, "service create")], Result(id=service.id, warnings=_warnings(spec))
 
@@ -79,7 +80,7 @@ def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
         resolve_networks(world, parsed(back.spec))  # its networks may be gone by now
         _check_files(world, back.view, "; it was removed, so update the service instead of rolling it back")
         _check_mesh(world, back.view)
-        back = replace(back, ports=published.resolve(world, service.id, back.view.ports, service.ports))
+        back = replace(back, ports=ports.resolve(world, service.id, back.view.ports, service.ports))
         return [Put(_rerun(now, world, back), "service rollback")], Result(id=service.id)
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
@@ -97,7 +98,7 @@ def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
         previous_spec_version=before[1],
         previous_auth=before[2],
         update=None,
-        ports=published.resolve(world, service.id, spec.ports, service.ports),
+        ports=ports.resolve(world, service.id, spec.ports, service.ports),
     )
     return [Put(_rerun(now, world, after), "service update")], Result(id=service.id, warnings=_warnings(spec))
 

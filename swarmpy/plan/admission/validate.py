@@ -30,9 +30,10 @@ from swarmpy.model.specs import (
     TaskTemplate,
     UpdateConfig,
 )
-from swarmpy.plan import leaving, template
+from swarmpy.plan import template
 from swarmpy.plan.admission import runnable
-from swarmpy.plan.agent import api_socket, listening
+from swarmpy.plan.agent.tasks import api_socket, readiness
+from swarmpy.plan.network import draining
 from swarmpy.plan.scheduler import constraints
 
 MIN_NANO_CPUS = 1_000_000
@@ -345,17 +346,17 @@ def _update(config: UpdateConfig, kind: str) -> None:
 
 def _waits(labels: Mapping[str, str]) -> None:
     """A time that cannot be read would be the default, and nobody would know."""
-    text = labels.get(leaving.DRAIN_LABEL)
-    if text is not None and leaving.seconds_of(text) is None:
+    text = labels.get(draining.DRAIN_LABEL)
+    if text is not None and draining.seconds_of(text) is None:
         raise InvalidArgument(
-            f"invalid label {leaving.DRAIN_LABEL}={text}: a number of seconds from 0 to "
-            f"{leaving.LONGEST:.0f} is expected, such as 10 or 0.5"
+            f"invalid label {draining.DRAIN_LABEL}={text}: a number of seconds from 0 to "
+            f"{draining.LONGEST:.0f} is expected, such as 10 or 0.5"
         )
-    text = labels.get(listening.LABEL)
-    if text is not None and listening.seconds_of(text) is None:
+    text = labels.get(readiness.LABEL)
+    if text is not None and readiness.seconds_of(text) is None:
         raise InvalidArgument(
-            f"invalid label {listening.LABEL}={text}: a duration from 0s (do not wait) to "
-            f"{listening.LONGEST / 3600:.0f}h is expected, such as 30s or 1m30s"
+            f"invalid label {readiness.LABEL}={text}: a duration from 0s (do not wait) to "
+            f"{readiness.LONGEST / 3600:.0f}h is expected, such as 30s or 1m30s"
         )
 
 

@@ -1,7 +1,7 @@
 """Placement constraints: `KEY==VALUE` and `KEY!=VALUE`, their grammar and when a node satisfies them.
 
 Used by placement, the global planner, the enforcer and by admission, which refuses what does not parse.
-What does not belong here: the other filters (filters.py), choosing a node (choice.py).
+What does not belong here: the other filters (filters.py), choosing a node (ranking.py).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The filters, their order and their sentences are SwarmKit's, because users read the sentences on pending
 tasks. What belongs here: one node against one task. What does not: choosing among fitting nodes
-(choice.py), the long explanation (plan/explain.py).
+(ranking.py), the long explanation (plan/explain.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, TaskState, is_held
 from swarmpy.model.objects import Description, Node, Resource, Task
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
 from swarmpy.plan import features
-from swarmpy.plan.attachments import Networks, targets
+from swarmpy.plan.allocator.attachments import Networks, targets
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
 

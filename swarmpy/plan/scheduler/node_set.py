@@ -5,7 +5,7 @@ nodes are numbers with a bit for each member: thousands of nodes are a few hundr
 have in common is found in one operation. So a task for a large cluster costs little more than one for a small
 one.
 What belongs here: that memory. What does not: what a task needs and whether a node has it (filters.py), which
-node it gets (choice.py).
+node it gets (ranking.py).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from functools import lru_cache
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import TaskState, is_held
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan.attachments import Networks
+from swarmpy.plan.allocator.attachments import Networks
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     FILTERS,
@@ -31,7 +31,7 @@ from swarmpy.plan.scheduler.filters import (
     sentence,
     static_fit,
 )
-from swarmpy.plan.scheduler.waiting import Kind, Waiting
+from swarmpy.plan.scheduler.pending import Kind, Waiting
 from swarmpy.plan.types import Pair, Pairs
 from swarmpy.state.snapshot import Snapshot
 from swarmpy.state.table import Table, differing

@@ -1,7 +1,7 @@
 """Placement: tasks that wait for a node get one, or the reason why none fits.
 
 What belongs here: whose turn it is, and what is written down of it. What does not: what a node must have
-(filters.py), which of those that have it is the best one (choice.py), why none has it (plan/explain.py).
+(filters.py), which of those that have it is the best one (ranking.py), why none has it (plan/explain.py).
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ import msgspec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.attachments import networks_of
+from swarmpy.plan.allocator.attachments import networks_of
 from swarmpy.plan.nodes import usable
-from swarmpy.plan.scheduler.choice import Choice
 from swarmpy.plan.scheduler.filters import Needs, NodeInfo, first_failing, needs_among, why_not
-from swarmpy.plan.scheduler.line import K, Line
 from swarmpy.plan.scheduler.node_set import NodeSet, Ranks
-from swarmpy.plan.scheduler.waiting import MESSAGE_PENDING, Crowd, Group, Waiting, reason_of
+from swarmpy.plan.scheduler.pending import MESSAGE_PENDING, Crowd, Group, Waiting, reason_of
+from swarmpy.plan.scheduler.queue import K, Line
+from swarmpy.plan.scheduler.ranking import Choice
 from swarmpy.plan.types import NOTHING, Plan, finished
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import Snapshot
@@ -42,7 +42,7 @@ FAILURE_WINDOW = 300 * SECOND
 
 def plan(now: int, world: Snapshot) -> Plan:
     """Every task that waits for a node gets one, or the reason why none fits. Tasks without their addresses
-    are not looked at: they have their reason already (plan/addresses.py)."""
+    are not looked at: they have their reason already (plan/allocator/addresses.py)."""
     node_set = NodeSet()
     node_set.waiting = Waiting(networks_of(world), world.unplaced())
     return finished(steps(now, world, node_set, len(world.tasks)))

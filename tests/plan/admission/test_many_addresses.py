@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from swarmpy.model.commands import ObserveNode
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan import pools
 from swarmpy.plan.admission.node import observe
-from tests.plan.worlds import START, Stage, node
+from swarmpy.plan.allocator import pools
+from tests.plan.harness import START, Stage, node
 
 
 def test_the_addresses_of_all_others_are_not_parsed_for_it(monkeypatch):

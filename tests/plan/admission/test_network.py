@@ -42,8 +42,9 @@ from swarmpy.model.objects import (
     TaskStatus,
 )
 from swarmpy.model.specs import MTU_OPTION, VNI_OPTION, Port
-from swarmpy.plan import pools, published
 from swarmpy.plan.admission import cluster, network, service
+from swarmpy.plan.allocator import pools
+from swarmpy.plan.allocator import ports as published
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import Snapshot
 

@@ -7,11 +7,12 @@ from contextlib import suppress
 
 import pytest
 
-from swarmpy.adapters.docker import seen
-from swarmpy.api import passthrough
-from swarmpy.cli import registry, values
-from swarmpy.cli.template import Template
-from swarmpy.cli.template import TemplateError as FormatError
+from swarmpy.adapters.docker import decoding
+from swarmpy.api.proxy import passthrough
+from swarmpy.cli import image_registry
+from swarmpy.cli.format.template import Template
+from swarmpy.cli.format.template import TemplateError as FormatError
+from swarmpy.cli.parser import values
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.gotemplate.parser import MAX_DEPTH
 from swarmpy.plan import template
@@ -41,8 +42,8 @@ CASES: list[tuple[Callable[[str], object], str, str, str]] = [
     (validate._IMAGE.match, "", "a--", "!"),
     (validate._IMAGE.match, "", "a/", "!"),
     (validate._IMAGE.match, "a@", "a+", "!"),
-    (registry._IMAGE.match, "", "a__", "!"),
-    (registry._IMAGE.match, "", "a/", "!"),
+    (image_registry._IMAGE.match, "", "a__", "!"),
+    (image_registry._IMAGE.match, "", "a/", "!"),
     (values._DOMAIN.match, "", "a-", "!"),
     (runnable._SYSCTL.match, "", "a.", "!"),
     (constraints._KEY.match, "", "a.", "!"),
@@ -58,8 +59,8 @@ CASES: list[tuple[Callable[[str], object], str, str, str]] = [
     (layout, "{{", " ", "x}"),
     (layout, "{{", " ", "}}"),
     (lambda text: passthrough._CONNECTION.search(text.encode()), "connection:", " ", "\n\r\n"),
-    (seen._CLASH.search, "", "cannot program address a ", ""),
-    (seen._CLASH.search, "", CLASH, ""),
+    (decoding._CLASH.search, "", "cannot program address a ", ""),
+    (decoding._CLASH.search, "", CLASH, ""),
 ]
 
 

@@ -1,0 +1,38 @@
+"""Finds others' firewall rules that block the routing mesh, for `net doctor`.
+
+An accept in our table cannot undo a drop in another. This recognizes the usual case, a forward chain that
+drops or rejects by default and has no exception for the mesh's link. It does not evaluate rules.
+"""
+
+from __future__ import annotations
+
+import re
+
+from swarmpy.adapters.linux import veth
+from swarmpy.adapters.nftables import libnftables
+from swarmpy.adapters.nftables.mesh_rules import OUTER
+
+_TABLE = re.compile(r"^table ((?:ip|inet) \S+) \{.*?^\}", re.MULTILINE | re.DOTALL)
+_FORWARD = re.compile(
+    r"^\tchain (\S+) \{\n\t\ttype filter hook forward ([^\n]*)(.*?)^\t\}", re.MULTILINE | re.DOTALL
+)
+_DROP_ALL = re.compile(r"^\s*(?:counter packets \d+ bytes \d+ )?(?:drop|reject\b.*)$", re.MULTILINE)
+
+
+def find() -> list[str]:
+    """ "FAMILY TABLE CHAIN" of each such chain in the thread's namespace. Raises FabricError."""
+    return in_ruleset(libnftables.run("list ruleset\n")) if veth.found() else []
+
+
+def in_ruleset(text: str) -> list[str]:
+    """The same, in the output of `nft list ruleset`."""
+    found = []
+    for table in _TABLE.finditer(text):
+        for name, head, rules in _FORWARD.findall(table[0]):
+            drop = _DROP_ALL.search(rules)
+            reached = rules[: drop.start()] if drop else rules
+            # The mesh's connections are translated, and firewalld lets those pass.
+            excepted = f'"{OUTER}"' in reached or "ct status dnat accept" in reached
+            if (drop or "policy drop" in head) and not excepted:
+                found.append(f"{table[1]} {name}")
+    return found

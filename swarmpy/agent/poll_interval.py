@@ -1,0 +1,25 @@
+"""How often a node does what costs the more the more containers it has, and may wait a little.
+
+What belongs here: when the next time may begin. What does not: what is done, and why it is wanted (tasks/worker.py,
+network/reconciler.py).
+"""
+
+from __future__ import annotations
+
+
+class Pace:
+    """Each start of a container wants such work; without a rest, a node that starts many does little else.
+    `rest` after each time, as a multiple of what it took; `longest`, in seconds, is the most: who answers
+    slowly is not to be asked seldom, too. Times are seconds of the loop's clock."""
+
+    def __init__(self, rest: float, longest: float) -> None:
+        self._rest, self._longest = rest, longest
+        self._due = float("-inf")
+
+    def worked(self, began: float, ended: float) -> None:
+        """It took from `began` to `ended`, what was concluded from it included."""
+        self._due = ended + min(self._rest * (ended - began), self._longest)
+
+    def wait(self, now: float) -> float:
+        """How long until it may begin again; 0 where it may."""
+        return max(0.0, self._due - now)

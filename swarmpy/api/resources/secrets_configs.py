@@ -1,0 +1,121 @@
+"""Endpoints of secrets and configs: Docker's, and `/swarmpy/v1/…/revisions`, which replaces the content."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any, Literal
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import filters, lookup, render
+from swarmpy.api import request as body
+from swarmpy.api.context import Route, Site
+from swarmpy.api.errors import plain
+from swarmpy.model.commands import CreateFile, RemoveFile, ReviseFile, UpdateFile
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.objects import StoredFile
+from swarmpy.model.specs import FileSpec, compact, parsed, spelled, typed
+
+_FILTERS = ("id", "label", "name", "names")
+
+
+class _Revision(msgspec.Struct, frozen=True, rename="pascal"):
+    data: bytes
+
+
+def split_data(raw: dict[str, Any]) -> tuple[str, bytes]:
+    """A request's spec as it is stored, and its decoded Data. Raises HttpError."""
+    with plain():
+        spec = parsed(compact(spelled(FileSpec, raw)))
+        data = typed(FileSpec, spec).data
+    spec.pop("Data", None)
+    return compact(spec), data
+
+
+class Files:
+    """Handlers of /secrets or of /configs."""
+
+    def __init__(self, site: Site, kind: Literal["secret", "config"]) -> None:
+        self._site, self._name, self._kind = site, kind, REGISTRY[kind]
+
+    def routes(self) -> list[Route]:
+        """Method, path and handler of each endpoint."""
+        base = f"/{self._kind.table}"
+        return [
+            ("GET", base, self.list),
+            ("POST", f"{base}/create", self.create),
+            ("GET", f"{base}/{{id}}", self.inspect),
+            ("DELETE", f"{base}/{{id}}", self.remove),
+            ("POST", f"{base}/{{id}}/update", self.update),
+            ("POST", f"/swarmpy/v1{base}/{{id}}/revisions", self.revise),
+        ]
+
+    async def list(self, request: web.Request) -> web.Response:
+        """The current revision of each."""
+        asked = filters.parse(request.query.get("filters", "")).only(_FILTERS)
+        world = await self._site.control().world()
+        return render.respond(
+            [
+                self._shown(item)
+                for item in world.listed(self._kind)
+                if asked.prefix("id", item.id)
+                and asked.prefix("name", item.name)
+                and asked.exact("names", item.name)
+                and asked.labels("label", item.view.labels)
+            ]
+        )
+
+    async def inspect(self, request: web.Request) -> web.Response:
+        """One; an old revision is found by its full ID only."""
+        return render.respond(self._shown(await self._find(request)))
+
+    async def create(self, request: web.Request) -> web.Response:
+        """The first revision."""
+        spec, data = split_data(await body.read_object(request))
+        request_id, key = self._site.request_id(request), self._site.fresh_id()
+        command = CreateFile(request_id=request_id, kind=self._name, id=key, spec=spec, data=data)
+        return render.respond({"ID": (await self._site.submit(command)).id}, 201)
+
+    async def update(self, request: web.Request) -> web.Response:
+        """Docker's update, of labels only."""
+        spec, data = split_data(await body.read_object(request))
+        version = body.version_index(request, self._name)
+        request_id, item = self._site.request_id(request), await self._find(request)
+        await self._site.submit(
+            UpdateFile(
+                request_id=request_id, kind=self._name, id=item.id, version=version, spec=spec, data=data
+            )
+        )
+        return web.Response()
+
+    async def revise(self, request: web.Request) -> web.Response:
+        """{"Data": BASE64} -> the current ID, and the services that are being updated to it."""
+        data = body.convert(_Revision, await body.read_object(request)).data
+        before = await self._site.control().world()
+        item = lookup.find(self._kind, before, request.match_info["id"])
+        request_id, key = self._site.request_id(request), self._site.fresh_id()
+        result = await self._site.submit(
+            ReviseFile(request_id=request_id, kind=self._name, id=item.id, new_id=key, data=data)
+        )
+        old = {one.id for one in before.revisions(self._kind, item.name)} - {result.id}
+        services = [{"ID": one.id, "Name": one.name} for one in before.users(self._kind, old)]
+        return render.respond({"ID": result.id, "Services": services})
+
+    async def remove(self, request: web.Request) -> web.Response:
+        """All revisions."""
+        request_id, item = self._site.request_id(request), await self._find(request)
+        await self._site.submit(RemoveFile(request_id=request_id, kind=self._name, id=item.id))
+        return web.Response(status=204)
+
+    async def _find(self, request: web.Request) -> StoredFile:
+        item: StoredFile = lookup.find(
+            self._kind, await self._site.control().world(), request.match_info["id"]
+        )
+        return item
+
+    def _shown(self, item: StoredFile) -> render.Json:
+        spec = {"Labels": {}, **parsed(item.spec)}
+        if "data" not in self._kind.redacted:
+            spec["Data"] = base64.b64encode(item.data).decode()
+        return {**render.head(item), "Spec": spec, "Revision": item.revision}

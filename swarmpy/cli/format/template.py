@@ -1,0 +1,53 @@
+"""--format templates: handling of fields that the API omits, and exit code 64 for template errors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.cli.format.fields import ZEROS, may_lack
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.gotemplate import errors
+from swarmpy.gotemplate.evaluator import reject_missing, render
+from swarmpy.gotemplate.format_functions import FORMAT_FUNCTIONS, HEADER_FUNCTIONS
+from swarmpy.gotemplate.parser import parse
+from swarmpy.gotemplate.values import valid_utf8
+
+BAD_TEMPLATE = 64
+
+
+class TemplateError(CommandError):
+    """The template cannot be parsed or evaluated."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(f"template parsing error: {text}", BAD_TEMPLATE)
+
+
+class Template:
+    """A parsed template. Raises TemplateError."""
+
+    def __init__(self, text: str) -> None:
+        try:
+            self._tree = parse(text, FORMAT_FUNCTIONS)
+        except errors.TemplateError as error:
+            raise TemplateError(error.reason) from None
+
+    def render(self, data: Any, *, strict: bool = False, header: bool = False) -> str:
+        """Evaluate the template. Raises TemplateError.
+
+        A field that the API omits when empty has its zero value, unless `strict` is set. `header` renders the
+        header row of a table.
+        """
+
+        def zero_value(parent: Any, name: str) -> Any:
+            if parent is None:
+                return None
+            if isinstance(parent, dict) and may_lack(parent, name, data):
+                return ZEROS.get(name)
+            return reject_missing(parent, name)
+
+        functions = HEADER_FUNCTIONS if header else FORMAT_FUNCTIONS
+        try:
+            text = render(self._tree, data, functions, missing=reject_missing if strict else zero_value)
+        except errors.TemplateError as error:
+            raise TemplateError(error.reason) from None
+        return valid_utf8(text)

@@ -1,0 +1,370 @@
+"""From a task to the body of Docker's POST /containers/create.
+
+What belongs here: the mapping of every field of a task's template that a container on this node can carry,
+the labels by which containers are found again, and loud refusals of what cannot be honoured.
+What does not belong here: its places in networks (plan/agent/network/endpoints.py), when it is made (reconcile.py), how the Engine
+is asked (adapters/docker).
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from swarmpy.model.messages import Assigned
+from swarmpy.model.specs import (
+    ContainerSpec,
+    Healthcheck,
+    Mount,
+    Port,
+    Privileges,
+    Resources,
+    TaskTemplate,
+    TmpfsOptions,
+    endpoint_view,
+    template_view,
+)
+from swarmpy.plan.agent.network.endpoints import (
+    OPTION,
+    Connection,
+    LocalNetwork,
+    asking,
+    connection_of,
+    node_connection,
+)
+from swarmpy.plan.template import Context, NodeFacts, expand_container
+
+CLUSTER_LABEL = "io.swarmpy.cluster"
+"""Label that marks a container as ours; its value is the cluster's id."""
+GRACE_LABEL = "io.swarmpy.grace"
+"""Seconds between stop signal and SIGKILL, for containers whose task is no longer known."""
+TASK_LABEL = "com.docker.swarm.task.id"
+NODE_LABEL = "com.docker.swarm.node.id"
+DEFAULT_GRACE = 10.0
+CPU_PERIODS = (100_000, 1_000_000)
+"""The kernel's usual period for processor quotas, and its longest, in microseconds."""
+LEAST_QUOTA = 1000
+"""The kernel gives no less in a period."""
+ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
+_INTERFACE_SYSCTL = re.compile(r"(net\.(?:ipv4|ipv6|mpls)\.\w+)\.eth(\d{1,3})\.(\w+)")
+_PREDEFINED_NETWORKS = ("host", "none", "bridge")
+
+
+class ContainerError(ValueError):
+    """The task asks for what this node cannot give; one sentence for the user."""
+
+
+def context_of(task: Assigned, node: NodeFacts) -> Context:
+    """What the templates of the task may name."""
+    return Context(
+        service_id=task.service_id,
+        service_name=task.service_name,
+        task_id=task.id,
+        task_name=task.name,
+        slot=str(task.slot) if task.slot else task.node_id,
+        node=node,
+        service_labels=task.service_labels,
+    )
+
+
+def create_body(
+    task: Assigned, node: NodeFacts, cluster_id: str, networks: Mapping[str, LocalNetwork]
+) -> tuple[dict[str, Any], tuple[Connection, ...]]:
+    """The create request of the task's container, and its networks: the Engine takes the first one with the
+    request, and the others one by one before the start.
+
+    Raises ContainerError or TemplateError (both ValueError) with a sentence for the user.
+    """
+    template = template_view(task.template)
+    spec = expand_container(template.container, context_of(task, node))
+    _refuse_unsupported(template, spec)
+    ports = _host_ports(task)
+    body: dict[str, Any] = {
+        "Image": spec.image,
+        "Env": [*spec.env, *(f"DOCKER_RESOURCE_{one.kind.upper()}={one.text}" for one in task.generic)],
+        "Labels": _labels(task, spec, cluster_id),
+        "Tty": spec.tty,
+        "OpenStdin": spec.open_stdin,
+        "StopTimeout": math.ceil(spec.grace_seconds),
+        "HostConfig": _host_config(template, spec, ports),
+    }
+    places = _places(task, networks)
+    if _has_endpoint_sysctls(node.engine_version):
+        places = _move_interface_sysctls(body, places)
+    places += tuple(map(node_connection, task.node_networks))
+    _connect(body, places)
+    body["HostConfig"] |= asking(body["HostConfig"], [networks[one.network_id] for one in task.networks])
+    optional = {
+        "Entrypoint": list(spec.command),
+        "Cmd": list(spec.args),
+        "Hostname": spec.hostname,
+        "WorkingDir": spec.dir,
+        "User": spec.user,
+        "StopSignal": spec.stop_signal,
+        "Healthcheck": _healthcheck(spec.healthcheck),
+        "ExposedPorts": {key: {} for key in ports},
+    }
+    body.update({key: value for key, value in optional.items() if value})
+    return body, places
+
+
+def _places(task: Assigned, networks: Mapping[str, LocalNetwork]) -> tuple[Connection, ...]:
+    isolated = all(networks[one.network_id].internal for one in task.networks)
+    return tuple(
+        connection_of(task.id, one, networks[one.network_id], isolated=isolated) for one in task.networks
+    )
+
+
+def _has_endpoint_sysctls(engine_version: str) -> bool:
+    major = engine_version.partition(".")[0]
+    return major.isdecimal() and int(major) >= 27
+
+
+def _move_interface_sysctls(body: dict[str, Any], places: tuple[Connection, ...]) -> tuple[Connection, ...]:
+    """Turn sysctls of eth0, eth1... into options of those endpoints: Engine 28 rejects them in HostConfig."""
+    host = body["HostConfig"]
+    interfaces = [one.network for one in places if one.options[OPTION + "prefix"] == "eth"]
+    if not places and host.get("NetworkMode", "bridge") == "bridge":
+        interfaces = ["bridge"]
+    moved: dict[str, list[str]] = {}
+    for key in list(host.get("Sysctls", ())):
+        found = _INTERFACE_SYSCTL.fullmatch(key)
+        if found and int(found[2]) < len(interfaces):
+            setting = f"{found[1]}.IFNAME.{found[3]}={host['Sysctls'].pop(key)}"
+            moved.setdefault(interfaces[int(found[2])], []).append(setting)
+    options = {network: {ENDPOINT_SYSCTLS: ",".join(settings)} for network, settings in moved.items()}
+    if not places and options:
+        host["NetworkMode"] = "bridge"
+        body["NetworkingConfig"] = {"EndpointsConfig": {"bridge": {"DriverOpts": options["bridge"]}}}
+    return tuple(replace(one, options={**one.options, **options.get(one.network, {})}) for one in places)
+
+
+def _connect(body: dict[str, Any], places: tuple[Connection, ...]) -> None:
+    if not places:
+        return
+    first = places[0]
+    host = body["HostConfig"]
+    host["NetworkMode"] = first.network
+    endpoint: dict[str, Any] = {"DriverOpts": dict(first.options)}
+    if first.aliases:
+        endpoint["Aliases"] = list(first.aliases)
+    body["NetworkingConfig"] = {"EndpointsConfig": {first.network: endpoint}}
+
+
+def _refuse_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
+    if template.plugin_spec is not None or template.runtime not in ("", "container"):
+        raise ContainerError(
+            f"the runtime {template.runtime or 'plugin'!r} is not supported: tasks can only be containers"
+        )
+    if not spec.image:
+        raise ContainerError("the task names no image: set ContainerSpec.Image")
+    if spec.isolation not in ("", "default"):
+        raise ContainerError(f"isolation {spec.isolation!r} does not exist on Linux: leave it at 'default'")
+
+
+def _labels(task: Assigned, spec: ContainerSpec, cluster_id: str) -> dict[str, str]:
+    """The user's labels, overridden by Swarm's six and ours."""
+    return {
+        **spec.labels,
+        "com.docker.swarm.task": "",
+        TASK_LABEL: task.id,
+        "com.docker.swarm.task.name": task.name,
+        NODE_LABEL: task.node_id,
+        "com.docker.swarm.service.id": task.service_id,
+        "com.docker.swarm.service.name": task.service_name,
+        CLUSTER_LABEL: cluster_id,
+        GRACE_LABEL: format(spec.grace_seconds, "g"),
+    }
+
+
+def grace_of(labels: Mapping[str, str]) -> float:
+    """The grace period that a container's labels tell, seconds; the default where they do not."""
+    try:
+        grace = float(labels.get(GRACE_LABEL, DEFAULT_GRACE))
+    except ValueError:
+        return DEFAULT_GRACE
+    return grace if 0 <= grace < math.inf else DEFAULT_GRACE
+
+
+def _host_ports(task: Assigned) -> dict[str, list[dict[str, str]]]:
+    bindings: dict[str, list[dict[str, str]]] = {}
+    for port in endpoint_view(task.endpoint).ports:
+        if port.publish_mode == "host":
+            where = {"HostIp": port.host_ip} if port.host_ip else {}
+            binding = {**where, "HostPort": str(port.published_port or "")}
+            bindings.setdefault(_port_key(port), []).append(binding)
+    return bindings
+
+
+def _port_key(port: Port) -> str:
+    return f"{port.target_port}/{port.protocol or 'tcp'}"
+
+
+def _host_config(
+    template: TaskTemplate, spec: ContainerSpec, ports: Mapping[str, list[dict[str, str]]]
+) -> dict[str, Any]:
+    dns = spec.dns_config
+    log = template.log_driver
+    optional: dict[str, Any] = {
+        "Mounts": [_mount(mount) for mount in spec.mounts if not _has_options(mount)],
+        "Tmpfs": {mount.target: _tmpfs(mount) for mount in spec.mounts if _has_options(mount)},
+        "PortBindings": dict(ports),
+        "NetworkMode": _network_mode(template),
+        "GroupAdd": list(spec.groups),
+        "ReadonlyRootfs": spec.read_only,
+        "Sysctls": dict(spec.sysctls),
+        "CapAdd": list(spec.capability_add),
+        "CapDrop": list(spec.capability_drop),
+        "Ulimits": [{"Name": one.name, "Hard": one.hard, "Soft": one.soft} for one in spec.ulimits],
+        "OomScoreAdj": spec.oom_score_adj,
+        "Dns": list(dns.nameservers) if dns else [],
+        "DnsSearch": list(dns.search) if dns else [],
+        "DnsOptions": list(dns.options) if dns else [],
+        "ExtraHosts": [host for entry in spec.hosts for host in _extra_hosts(entry)],
+        "LogConfig": {"Type": log.name, "Config": dict(log.options)} if log else None,
+        "SecurityOpt": _security(spec.privileges),
+        **_resources(template.resources),
+    }
+    config = {key: value for key, value in optional.items() if value}
+    if spec.init is not None:
+        config["Init"] = spec.init
+    if template.resources.memory_swappiness is not None:
+        config["MemorySwappiness"] = template.resources.memory_swappiness
+    # The cluster restarts tasks; the Engine must not.
+    config["RestartPolicy"] = {"Name": "no", "MaximumRetryCount": 0}
+    return config
+
+
+def _network_mode(template: TaskTemplate) -> str:
+    for network in template.networks:
+        if network.target in _PREDEFINED_NETWORKS:
+            return network.target
+    return ""
+
+
+def _resources(resources: Resources) -> dict[str, Any]:
+    limits = resources.limits
+    result: dict[str, Any] = {
+        "Memory": limits.memory_bytes,
+        "PidsLimit": limits.pids,
+    }
+    if limits.nano_cpus:  # the Engine refuses NanoCpus beyond what the machine has, but no quota
+        usual, longest = CPU_PERIODS
+        period = usual if limits.nano_cpus * usual >= LEAST_QUOTA * 10**9 else longest
+        result |= {"CpuPeriod": period, "CpuQuota": limits.nano_cpus * period // 10**9}
+    swap = resources.swap_bytes
+    if swap is not None:
+        # Docker counts memory and swap together; -1 is no limit.
+        result["MemorySwap"] = -1 if swap < 0 else limits.memory_bytes + swap
+    return result
+
+
+def _extra_hosts(entry: str) -> list[str]:
+    """Swarm writes "IP name [alias…]" as in /etc/hosts; the Engine wants "name:IP" for each name."""
+    words = entry.split()
+    if len(words) < 2:
+        raise ContainerError(f"the host entry {entry!r} is not 'IP NAME'")
+    return [f"{name}:{words[0]}" for name in words[1:]]
+
+
+def _healthcheck(check: Healthcheck | None) -> dict[str, Any]:
+    if check is None:
+        return {}
+    fields: dict[str, Any] = {
+        "Test": list(check.test),
+        "Interval": check.interval,
+        "Timeout": check.timeout,
+        "StartPeriod": check.start_period,
+        "StartInterval": check.start_interval,
+        "Retries": check.retries,
+    }
+    return {key: value for key, value in fields.items() if value}
+
+
+def _mount(mount: Mount) -> dict[str, Any]:
+    kind = mount.type or "volume"  # as admission reads it; the Engine wants the word
+    if kind not in ("volume", "bind", "tmpfs"):
+        raise ContainerError(f"mounts of type {mount.type!r} are not supported: use volume, bind or tmpfs")
+    if not mount.target:
+        raise ContainerError("a mount has no target path")
+    fields: dict[str, Any] = {
+        "Type": kind,
+        "Source": mount.source,
+        "Target": mount.target,
+        "ReadOnly": mount.read_only,
+        "Consistency": mount.consistency,
+        "BindOptions": _bind_options(mount),
+        "VolumeOptions": _volume_options(mount),
+        "TmpfsOptions": _tmpfs_options(mount),
+    }
+    return {key: value for key, value in fields.items() if value}
+
+
+def _has_options(mount: Mount) -> bool:
+    """Whether it is a tmpfs with options, which Engines do not take with mounts, or only some of them."""
+    return mount.type == "tmpfs" and mount.tmpfs_options is not None and bool(mount.tmpfs_options.options)
+
+
+def _tmpfs(mount: Mount) -> str:
+    """The words of `docker run --tmpfs`, of which every Engine takes all."""
+    options = mount.tmpfs_options or TmpfsOptions()
+    words = ["ro"] if mount.read_only else []
+    words += [f"size={options.size_bytes}"] if options.size_bytes else []
+    words += [f"mode={options.mode:o}"] if options.mode else []
+    return ",".join([*words, *("=".join(one) for one in options.options)])
+
+
+def _bind_options(mount: Mount) -> dict[str, Any]:
+    options = mount.bind_options
+    if options is None:
+        return {}
+    fields: dict[str, Any] = {
+        "Propagation": options.propagation,
+        "NonRecursive": options.non_recursive,
+        "CreateMountpoint": options.create_mountpoint,
+        "ReadOnlyNonRecursive": options.read_only_non_recursive,
+        "ReadOnlyForceRecursive": options.read_only_force_recursive,
+    }
+    return {key: value for key, value in fields.items() if value}
+
+
+def _volume_options(mount: Mount) -> dict[str, Any]:
+    options = mount.volume_options
+    if options is None:
+        return {}
+    driver = options.driver_config
+    fields: dict[str, Any] = {
+        "NoCopy": options.no_copy,
+        "Labels": dict(options.labels),
+        "DriverConfig": {"Name": driver.name, "Options": dict(driver.options)} if driver else None,
+        "Subpath": options.subpath,
+    }
+    return {key: value for key, value in fields.items() if value}
+
+
+def _tmpfs_options(mount: Mount) -> dict[str, Any]:
+    options = mount.tmpfs_options
+    if options is None:
+        return {}
+    fields = {"SizeBytes": options.size_bytes, "Mode": options.mode}
+    return {key: value for key, value in fields.items() if value}
+
+
+def _security(privileges: Privileges) -> list[str]:
+    """Docker's --security-opt words."""
+    selinux, seccomp = privileges.selinux_context, privileges.seccomp
+    labels = {"user": selinux.user, "role": selinux.role, "type": selinux.type, "level": selinux.level}
+    options = ["label=disable"] if selinux.disable else []
+    options += [f"label={key}:{value}" for key, value in labels.items() if value]
+    if seccomp.mode == "unconfined":
+        options.append("seccomp=unconfined")
+    if seccomp.mode == "custom":
+        options.append(f"seccomp={seccomp.profile.decode(errors='replace')}")
+    if privileges.app_armor.mode == "disabled":
+        options.append("apparmor=unconfined")
+    if privileges.no_new_privileges:
+        options.append("no-new-privileges=true")
+    return options

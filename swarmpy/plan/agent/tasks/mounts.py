@@ -1,0 +1,138 @@
+"""The mounts that the agent supplies to a task: secrets, configs and the API socket.
+
+The files live in a tmpfs folder per task (ports.TaskMounts) and are bind-mounted one by one. None of this
+appears in the stored spec.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.gotemplate.evaluator import Functions
+from swarmpy.gotemplate.values import from_bytes
+from swarmpy.model.messages import Payload
+from swarmpy.model.specs import ContainerSpec, FileReference
+from swarmpy.plan import template
+from swarmpy.plan.agent.tasks import api_socket
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFile:
+    """A secret or config as the container sees it at `path`."""
+
+    path: str
+    data: bytes = field(repr=False)
+    uid: int = 0
+    gid: int = 0
+    mode: int = 0o444
+
+
+@dataclass(frozen=True, slots=True)
+class Mounts:
+    """What one task needs. `api` is "cluster" or "read-only" if it gets an API socket."""
+
+    files: tuple[TaskFile, ...] = ()
+    api: str = ""
+    api_targets: tuple[str, ...] = ()
+    """The paths in the container whose bind mounts are redirected to that socket."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """The paths on the node that hold a task's Mounts."""
+
+    files: tuple[str, ...] = ()
+    api: str = ""
+
+
+def mounts_of(
+    spec: ContainerSpec, context: template.Context, payloads: Mapping[str, Payload]
+) -> Mounts | None:
+    """The task's mounts, None if it has none. `payloads` must hold all its files. Raises ValueError."""
+    spec = template.expand_container(spec, context)
+    access = api_socket.access_of(spec)
+    targets = tuple(one.target for one in spec.mounts if api_socket.is_docker_socket(one))
+    if access == api_socket.ENGINE:
+        targets = ()
+    if not spec.files and not targets:
+        return None
+    files = tuple(
+        TaskFile(
+            one.path,
+            _content(one, spec, context, payloads),
+            int(one.target.uid or 0),
+            int(one.target.gid or 0),
+            one.target.mode,
+        )
+        for one in spec.files
+    )
+    return Mounts(files, access if targets else "", targets)
+
+
+def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: Sources) -> dict[str, Any]:
+    """The container's create request with the files added and the Docker socket redirected."""
+    # With slave propagation, a restarted daemon can mount its new socket into the running container.
+    redirected = {"Source": sources.api, "BindOptions": {"Propagation": "rslave"}}
+    host = config["HostConfig"]
+    own = [one | redirected if one["Target"] in mounts.api_targets else one for one in host.get("Mounts", ())]
+    files = [
+        {"Type": "bind", "Source": source, "Target": one.path, "ReadOnly": True}
+        for one, source in zip(mounts.files, sources.files, strict=True)
+    ]
+    return {**config, "HostConfig": {**host, "Mounts": [*own, *files]}}
+
+
+def _data(reference: FileReference, payloads: Mapping[str, Payload]) -> bytes:
+    data = payloads[reference.id].data
+    if data is None:
+        raise ValueError(f"{reference.kind} {reference.name} was removed before the task started")
+    return data
+
+
+def _content(
+    reference: FileReference, spec: ContainerSpec, context: template.Context, payloads: Mapping[str, Payload]
+) -> bytes:
+    data = _data(reference, payloads)
+    if not payloads[reference.id].templated:
+        return data
+    try:
+        return template.expand_file(data, context, _functions(spec, payloads, from_bytes(data)))
+    except TemplateError as error:
+        # The reason quotes the template, which for a secret must not reach the task's error.
+        reason = "it is not valid" if reference.kind == "secret" else error.reason
+        raise ValueError(
+            f"cannot expand the template of {reference.kind} {reference.name}, line {error.line}: {reason}"
+        ) from None
+
+
+def _functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str) -> Functions:
+    """Swarm's functions for secrets and configs. `source` is the text of the template that calls them."""
+    references = {(one.kind, one.target.name): one for one in reversed(spec.files)}
+
+    def file(kind: str) -> Callable[[str], str]:
+        def read(target: str) -> str:
+            if (kind, target) not in references:
+                # A computed target could be the value of a secret.
+                shown = f"the target {target[:64]!r}" if f'"{target}"' in source else "that target"
+                raise TemplateError(f"the service has no {kind} with {shown}")
+            try:
+                return from_bytes(_data(references[kind, target], payloads))
+            except ValueError as error:
+                raise TemplateError(str(error)) from None
+
+        return read
+
+    def function(name: str, read: Callable[[str], str]) -> Callable[..., str]:
+        def call(*values: Any) -> str:
+            if len(values) != 1 or not isinstance(values[0], str):
+                raise TemplateError(f"{name} takes one string")
+            return read(values[0])
+
+        return call
+
+    env = dict(entry.partition("=")[::2] for entry in spec.env)
+    readers = {"secret": file("secret"), "config": file("config"), "env": lambda name: env.get(name, "")}
+    return {name: function(name, read) for name, read in readers.items()}

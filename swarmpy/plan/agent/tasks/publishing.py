@@ -1,0 +1,41 @@
+"""Ports of a container that are published on a network interface of its node.
+
+What belongs here: from an interface to its addresses, in the request that makes the container. What does not:
+the request (container.py), the routing mesh (plan/agent/network/local_tables.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from swarmpy.model import addressing
+from swarmpy.plan.agent.tasks.container import ContainerError
+
+
+def interfaces(config: Mapping[str, Any]) -> frozenset[str]:
+    """The interfaces that a create request names, which the Engine does not know."""
+    bindings = config.get("HostConfig", {}).get("PortBindings", {}).values()
+    named = (one.get("HostIp", "") for some in bindings for one in some)
+    return frozenset(filter(addressing.is_interface, named))
+
+
+def on_addresses(config: Mapping[str, Any], places: Mapping[str, tuple[str, ...]]) -> dict[str, Any]:
+    """The create request with the addresses of its interfaces in their place. Raises ContainerError."""
+    host = config["HostConfig"]
+    bindings = {port: [new for one in some for new in _on_addresses(port, one, places)]
+                for port, some in host["PortBindings"].items()}  # fmt: skip
+    return {**config, "HostConfig": {**host, "PortBindings": bindings}}
+
+
+def _on_addresses(
+    port: str, binding: dict[str, str], places: Mapping[str, tuple[str, ...]]
+) -> Iterator[dict[str, str]]:
+    name = binding.get("HostIp", "")
+    if places.get(name) == ():
+        raise ContainerError(
+            f"port {port} cannot be published on {name}: this node has no network interface of that name "
+            "with an address; add a --constraint for the nodes that have one"
+        )
+    for address in places.get(name, (name,)):
+        yield {**binding, "HostIp": address}

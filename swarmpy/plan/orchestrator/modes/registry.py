@@ -1,0 +1,146 @@
+"""Service modes: the one interface behind which replicated, global and job services differ.
+
+Restarts, placement and task history are the same in all modes. A job is a service whose completed tasks keep
+their slots and are not restarted; updating it discards all tasks and begins a new iteration.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan.nodes import is_active
+from swarmpy.plan.orchestrator.modes import global_, replicated
+from swarmpy.plan.orchestrator.slot_index import Roster
+from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import Snapshot
+
+
+class Mode(ABC):
+    """How many tasks a service has, and what an update does to them."""
+
+    per_node = False
+    """Whether there is one task for each eligible node, instead of numbered slots."""
+    rolling = True
+    """Whether tasks run until they are stopped, and are replaced by a rolling update."""
+
+    def discard(self, now: int, service: Service, roster: Roster) -> Plan:
+        """Remove the tasks that an update has made obsolete all at once."""
+        if self.rolling or roster.versions.keys() <= {service.spec_version}:
+            return NOTHING
+        tasks = (task for place in sorted(roster.slots) for task in roster.slots[place].tasks)
+        why = f"job {service.name} began a new iteration"
+        old = (task for task in tasks if task.spec_version != service.spec_version)
+        return Plan(tuple(Put(retire(task, now, TaskState.REMOVE), why) for task in old))
+
+    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+        """Add or remove at most `most` numbered slots."""
+        return NOTHING
+
+    @abstractmethod
+    def total(self, world: Snapshot, service: Service) -> int:
+        """How many slots must run, or for a job complete, until the service has converged."""
+
+    def desired(self, service: Service, tasks: list[Task]) -> int:
+        """DesiredTasks of `service ls`."""
+        return sum(task.desired == TaskState.RUNNING for task in tasks)
+
+    def replicas(self, service: Service) -> int | None:
+        """The number that `service scale` sets; None if the mode has none."""
+        return None
+
+
+class Replicated(Mode):
+    """A fixed number of tasks."""
+
+    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+        """As many slots as replicas."""
+        return replicated.of_service(now, world, service, roster, service.view.replicas, most)
+
+    def total(self, world: Snapshot, service: Service) -> int:
+        """Its replicas."""
+        return service.view.replicas
+
+    def desired(self, service: Service, tasks: list[Task]) -> int:
+        """Its replicas."""
+        return service.view.replicas
+
+    def replicas(self, service: Service) -> int:
+        """Its replicas."""
+        return service.view.replicas
+
+
+class Global(Mode):
+    """One task on every eligible node."""
+
+    per_node = True
+
+    def total(self, world: Snapshot, service: Service) -> int:
+        """The eligible nodes, and the others on which a task runs on or has completed."""
+        kept = {
+            task.node_id
+            for task in world.tasks_of(service.id)
+            if (task.desired, task.status.state) == (TaskState.RUNNING, TaskState.RUNNING)
+            or is_completion(service, task)
+        }
+        return len(
+            kept | {node.id for node in world.nodes if is_active(node) and global_.wants(service, node)}
+        )
+
+
+class ReplicatedJob(Mode):
+    """Tasks that run until TotalCompletions of them have succeeded, MaxConcurrent at a time."""
+
+    rolling = False
+
+    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+        """Start further slots as earlier ones end."""
+        concurrent, total = service.view.mode.job_counts
+        missing = total - len(roster.filled)
+        if missing <= 0:
+            return NOTHING
+        active = sum(bool(slot.live) for slot in roster.slots.values())
+        wanted = len(roster.filled) + max(0, min(missing, concurrent - active))
+        return replicated.of_service(now, world, service, roster, wanted, most, highest=total)
+
+    def total(self, world: Snapshot, service: Service) -> int:
+        """Its TotalCompletions."""
+        return self.replicas(service)
+
+    def desired(self, service: Service, tasks: list[Task]) -> int:
+        """Its MaxConcurrent, as in Swarm."""
+        return service.view.mode.job_counts[0]
+
+    def replicas(self, service: Service) -> int:
+        """Its TotalCompletions."""
+        return service.view.mode.job_counts[1]
+
+
+class GlobalJob(Global):
+    """One successful task on every eligible node, including nodes that join later."""
+
+    rolling = False
+
+
+MODES: dict[str, Mode] = {
+    "replicated": Replicated(),
+    "global": Global(),
+    "replicated-job": ReplicatedJob(),
+    "global-job": GlobalJob(),
+}
+
+
+def mode_of(service: Service) -> Mode:
+    """The service's mode."""
+    return MODES[service.view.mode.word]
+
+
+def is_completion(service: Service, task: Task) -> bool:
+    """Whether the task has succeeded in a job's current iteration."""
+    return bool(task.job) and (task.status.state, task.spec_version) == (
+        TaskState.COMPLETE,
+        service.spec_version,
+    )

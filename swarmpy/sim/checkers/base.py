@@ -1,0 +1,45 @@
+"""The interface between the cluster scenario and its invariant checkers.
+
+The scenario calls its checkers in a fixed order, and the first violation ends the run. Raft's own invariants
+are checked after every event loop callback instead, in both scenarios (raft.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarmpy.state.changes import Change
+from swarmpy.state.snapshot import Snapshot
+
+Broken = tuple[str, str]
+"""A violated invariant: (rule name, error message)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Transition:
+    """One committed batch. `machine` is the name of the manager that applied it first."""
+
+    machine: str
+    old: Snapshot
+    new: Snapshot
+    changes: Sequence[Change]
+
+
+class Checker:
+    """Base class of checkers. Every hook does nothing unless overridden."""
+
+    def start(self) -> None:
+        """Schedule periodic checks. Called once, when the cluster has formed."""
+
+    def check_step(self, step: Transition) -> Iterable[Broken]:
+        """Check safety. Called once for each batch that changes the cluster state, in log order."""
+        return ()
+
+    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterable[Broken]:
+        """Check convergence. Polled with the leader's state after the last fault, until no checker reports
+        anything or the scenario times out.
+
+        `excused` holds the ids of services that cannot converge for lack of addresses or node resources.
+        """
+        return ()

@@ -1,0 +1,22 @@
+"""The result of running one seed of a scenario."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from swarmpy.sim.fakes.environment import Violation
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What a run was: `violation` None when nothing was wrong."""
+
+    seed: int | str
+    violation: Violation | None
+    hash: str
+    steps: int
+    time: float
+    lines: list[str]
+    faults: dict[str, int] = field(default_factory=dict)
+    acked: int = 0
+    events: int = 0

@@ -1,0 +1,19 @@
+"""Whether an address is the machine's, by the real kernel."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmpy.adapters.linux.interfaces import address_towards, has_address
+
+
+@pytest.mark.parametrize(
+    ("address", "own"), [("127.0.0.1", True), ("192.0.2.1", False), ("::1", True), ("2001:db8::1", False)]
+)
+def test_the_machines_own_addresses_are_told_from_others(address: str, own: bool) -> None:
+    assert has_address(address) is own
+
+
+@pytest.mark.parametrize(("host", "own"), [("127.0.0.9", "127.0.0.1"), ("::1", "::1"), ("no such name", "")])
+def test_what_another_machine_sees(host: str, own: str) -> None:
+    assert address_towards(host) == own

@@ -1,0 +1,59 @@
+"""Managers dial each other for ever, but not as fast as they can."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from swarmpy.ports import Member
+from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.fakes import FakeWire, run_virtual
+
+
+def test_a_member_whose_log_stopped_is_dialled_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It accepted each connection and ended it, which the others took for a success: they came back at once."""
+    dialled: Counter[str] = Counter()
+    dial = FakeWire.open
+
+    async def count(self: FakeWire, address: str, *args: Any, **more: Any) -> Any:
+        dialled[address] += 1
+        return await dial(self, address, *args, **more)
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"x")
+        await cluster.settle()
+        log = cluster.logs["c"]
+        await log.stop()
+        await asyncio.sleep(5)
+        monkeypatch.setattr(FakeWire, "open", count)
+        await asyncio.sleep(20)
+        assert 20 < dialled["c:2377"] < 60, "by two members"
+        for name in "ab":
+            assert cluster.logs[name].status().silence["c"] < 5, "its machine is there"
+        await log.start()
+        await cluster.settle()
+
+    run_virtual(main())
+
+
+def test_seats_that_are_given_up_are_forgotten() -> None:
+    """Each promotion takes another one: a manager kept a link and a task for every one that there ever was."""
+
+    async def main() -> None:
+        cluster = await Cluster("a").boot()
+        leader = await cluster.wait_leader()
+        for name in "bcdefg":
+            await cluster.start(name)
+            await leader.add_member(Member(name, f"{name}:2377"))
+            await leader.remove_member(name)
+            await cluster.kill(name)
+        await asyncio.sleep(5)
+        driver: Any = leader._driver
+        assert len(driver.transport._links) <= 1, "the last one may be there until the members change again"
+        assert len([task for task in asyncio.all_tasks() if "Transport._send" in repr(task)]) <= 1
+
+    run_virtual(main())

@@ -1,0 +1,101 @@
+"""What arrives later than the leader thinks: answers to an earlier life, members that began anew unheard, entries
+that are still on their way over a slow connection."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from swarmpy.ports import Body, LogRole
+from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.fakes import run_virtual
+from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, with_a_straggler
+
+MB = 1_000_000
+
+
+class Held:
+    """A member's second disk, whose work waits until it is let go."""
+
+    def __init__(self, disk: Any) -> None:
+        self._disk = disk
+        self.go = asyncio.Event()
+
+    async def work(self, job: Callable[[], Any]) -> Any:
+        await self.go.wait()
+        return await self._disk.work(job)
+
+
+def test_a_snapshot_that_is_ready_after_its_leader_began_anew_stops_nobody() -> None:
+    async def main() -> None:
+        cluster, leader, lost = await with_a_straggler(2)
+        await asyncio.sleep(20)  # the leader has said much
+        straggler = await cluster.start(lost)
+        driver = straggler._driver
+        assert driver is not None
+        held = Held(driver._bulk)
+        driver._bulk = held  # type: ignore[assignment]
+        async with asyncio.timeout(20):
+            while driver.core._preparing is None:
+                await asyncio.sleep(0.01)
+        await cluster.kill(next(name for name in "abc" if name not in (leader, lost)))
+        await cluster.kill(leader)
+        log = await cluster.start(leader)
+        await cluster.wait_leader()
+        await asyncio.sleep(1)
+        assert log.status().role is LogRole.LEADER
+        held.go.set()
+        await caught_up(cluster, lost)
+        assert log.failure is None
+
+    run_virtual(main())
+
+
+def test_a_member_that_lost_its_part_of_a_snapshot_unheard_gets_it_anew() -> None:
+    """It was restarted while the cable was out: the leader's connection never broke."""
+
+    async def main() -> None:
+        cluster, _, lost = await with_a_straggler(12)
+        tap = Tap(cluster, lost)
+        forgot = False
+
+        def forget(sent: int) -> None:
+            nonlocal forgot
+            driver = cluster.logs[lost]._driver
+            if not forgot and sent > 6 * MB and driver is not None:
+                forgot = True
+                driver.core._incoming, driver.core._received = None, bytearray()
+
+        tap.on_piece = forget
+        await cluster.start(lost)
+        await caught_up(cluster, lost)
+        assert forgot
+        assert tap.sent < 24 * MB
+
+    run_virtual(main())
+
+
+def test_entries_on_their_way_over_a_slow_connection_are_not_sent_again() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"first")
+        leader = (await cluster.wait_leader()).self_id
+        lost = next(name for name in "abc" if name != leader)
+        await cluster.kill(lost)
+        for number in range(12):
+            await cluster.propose(bytes([number]) * MB)
+        cluster.net.bandwidth = MB / 2
+        sent = 0
+
+        def see(_source: str, target: str, body: Body) -> None:
+            nonlocal sent
+            if target == lost and body.get("type") == "append_entries":
+                sent += sum(len(entry[0]) for entry in body["entries"])
+
+        cluster.net.tap = see
+        await cluster.start(lost)
+        await caught_up(cluster, lost, timeout=40.0)
+        assert sent < 20 * MB
+
+    run_virtual(main())

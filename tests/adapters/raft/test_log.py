@@ -1,0 +1,591 @@
+"""The log as its callers see it: proposing, reading, failover, restarts, membership."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from swarmpy.adapters.raft import MembershipError, RaftSettings
+from swarmpy.adapters.raft.consensus.core import Core
+from swarmpy.adapters.raft.consensus.pinned import Surroundings
+from swarmpy.adapters.raft.consensus.state import LEADER
+from swarmpy.adapters.raft.storage.journal import Journal
+from swarmpy.adapters.raft.storage.store import first_image
+from swarmpy.ports import (
+    AmbiguousError,
+    LogError,
+    LogRole,
+    Member,
+    NoQuorumError,
+    NotLeaderError,
+    SeatSpentError,
+)
+from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.fakes import ListMachine, run_virtual
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def test_one_member_leads_at_once_and_applies() -> None:
+    async def main() -> None:
+        cluster = await Cluster("a").boot()
+        begin = now()
+        leader = await cluster.wait_leader()
+        assert now() - begin < 0.1
+        index, result = await leader.propose(b"x")
+        assert result == 1
+        assert await leader.read_index() >= index
+        assert cluster.machines["a"].values() == [b"x"]
+
+    run_virtual(main())
+
+
+def test_three_members_replicate_and_survive_the_loss_of_the_leader() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        for number in range(20):
+            await cluster.propose(b"%d" % number)
+        old = (await cluster.wait_leader()).self_id
+        await cluster.kill(old)
+        begin = now()
+        index = await cluster.propose(b"after")
+        assert now() - begin < 2.0
+        await cluster.start(old)
+        await cluster.logs[old].wait_applied(index)
+        await cluster.settle()
+        assert cluster.machines[old].values() == [b"%d" % n for n in range(20)] + [b"after"]
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_writes_resume_within_two_seconds_of_a_kill(seed: int) -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc", seed).boot()
+        await cluster.propose(b"before")
+        await cluster.kill((await cluster.wait_leader()).self_id)
+        begin = now()
+        await cluster.propose(b"after")
+        assert now() - begin < 2.0
+
+    run_virtual(main())
+
+
+def test_a_leader_that_stood_still_reads_what_came_before_it_judges_the_others() -> None:
+    """Its event loop had not run for a second, and it took its own silence for theirs."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"x")
+        leader = await cluster.wait_leader()
+        term = leader.status().term
+        for _ in range(10):
+            leader._clock.drift += 1.5  # type: ignore[attr-defined]
+            await asyncio.sleep(0.7)
+            assert (leader.status().role, leader.status().term) == (LogRole.LEADER, term)
+
+    run_virtual(main())
+
+
+def test_a_leader_that_is_cut_off_gives_up_however_often_it_stands_still() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"x")
+        leader = await cluster.wait_leader()
+        cluster.net.cut({leader.self_id}, set(cluster.logs) - {leader.self_id})
+        clock = leader._clock
+        begin = clock.monotonic()
+        while leader.status().role is LogRole.LEADER:
+            clock.drift += 0.4  # type: ignore[attr-defined]
+            await asyncio.sleep(0.1)
+            assert clock.monotonic() < begin + 3.2
+
+    run_virtual(main())
+
+
+def test_a_leader_that_stood_still_takes_no_lost_member_for_reachable() -> None:
+    """It would have removed the one member that made a majority with it."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"x")
+        leader = await cluster.wait_leader()
+        lost, well = sorted(set(cluster.logs) - {leader.self_id})
+        cluster.net.cut({lost}, set(cluster.logs) - {lost})
+        await asyncio.sleep(1.2)
+        leader._clock.drift += 0.2  # type: ignore[attr-defined]
+        await asyncio.sleep(0.1)
+        with pytest.raises(MembershipError, match="no majority"):
+            await leader.remove_member(well)
+        assert await cluster.propose(b"y")
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("one_way", [True, False])
+def test_a_leader_with_a_slow_disk_that_is_cut_off_gives_up(one_way: bool) -> None:
+    """It heard others ask for votes, and every slow write was an excuse."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"x")
+        leader = await cluster.wait_leader()
+        lost, deaf = sorted(set(cluster.logs) - {leader.self_id})
+        cluster.disks[leader.self_id].delay = lambda: 0.4
+        await cluster.kill(lost)
+        cluster.net.cut({leader.self_id}, {deaf}, one_way=one_way)
+
+        async def write() -> None:
+            while True:
+                with suppress(LogError):
+                    await leader.propose(b"y", timeout=0.3)
+                await asyncio.sleep(0.01)
+
+        writing, begin = asyncio.create_task(write()), now()
+        while leader.status().role is LogRole.LEADER:
+            assert now() < begin + 2.7
+            await asyncio.sleep(0.1)
+        writing.cancel()
+
+    run_virtual(main())
+
+
+def test_all_restart_and_keep_everything() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        for number in range(50):
+            await cluster.propose(b"%d" % number)
+        for name in "abc":
+            await cluster.kill(name)
+        for name in "abc":
+            await cluster.start(name)
+        leader = await cluster.wait_leader()
+        await leader.read_index()
+        assert cluster.machines[leader.self_id].values() == [b"%d" % n for n in range(50)]
+
+    run_virtual(main())
+
+
+def test_a_follower_refuses_and_names_the_leader() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        await cluster.settle()
+        follower = next(log for log in cluster.logs.values() if log is not leader)
+        for call in (follower.propose(b"y"), follower.read_index(), follower.transfer()):
+            with pytest.raises(NotLeaderError) as error:
+                await call
+            assert error.value.leader == leader.self_id
+
+    run_virtual(main())
+
+
+def test_without_a_majority_proposals_are_ambiguous_and_reads_fail() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        for name in "abc":
+            if name != leader.self_id:
+                await cluster.kill(name)
+        results = await asyncio.gather(
+            leader.propose(b"y", timeout=5),
+            leader.read_index(timeout=5),
+            return_exceptions=True,
+        )
+        assert isinstance(results[0], AmbiguousError)
+        assert isinstance(results[1], NotLeaderError | NoQuorumError)
+        assert leader.status().role is not LogRole.LEADER
+
+    run_virtual(main())
+
+
+def test_many_proposals_share_turns_and_keep_their_order() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"first")
+        before = cluster.disks[leader.self_id].operations
+        results = await asyncio.gather(*(leader.propose(b"%d" % n) for n in range(1000)))
+        indexes = [index for index, _ in results]
+        assert indexes == sorted(indexes)
+        assert cluster.disks[leader.self_id].operations - before < 40
+        await cluster.settle()
+        assert all(len(m.values()) == 1001 for m in cluster.machines.values())
+
+    run_virtual(main())
+
+
+def test_a_large_proposal_is_refused_and_the_largest_goes_through() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        with pytest.raises(ValueError, match="more than"):
+            await leader.propose(bytes(cluster.settings.max_entry + 1))
+        await asyncio.gather(*(leader.propose(bytes(cluster.settings.max_entry)) for _ in range(9)))
+        await cluster.settle()
+
+    run_virtual(main())
+
+
+def test_a_machine_that_raises_poisons_nothing() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        with pytest.raises(Exception, match="poison"):
+            await leader.propose(b"raise")
+        await leader.propose(b"after")
+        await cluster.settle()
+        assert cluster.machines["a"].values() == [b"raise", b"after"]
+
+    run_virtual(main())
+
+
+def test_wait_status_returns_on_change() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await cluster.settle()
+        follower = next(log for log in cluster.logs.values() if log is not leader)
+        seen = await follower.wait_status(None)
+        await cluster.kill(leader.self_id)
+        changed = await asyncio.wait_for(follower.wait_status(seen), 5)
+        assert changed != seen
+
+    run_virtual(main())
+
+
+def test_the_silence_of_a_dead_leader_does_not_begin_with_the_next_term() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        first = await cluster.wait_leader()
+        await cluster.settle()
+        await cluster.kill(first.self_id)
+        died = asyncio.get_running_loop().time()
+        second = await cluster.wait_leader()
+        await asyncio.sleep(2)
+        silence = second.status().silence
+        passed = asyncio.get_running_loop().time() - died
+        assert passed <= silence[first.self_id] < passed + 0.5
+        (other,) = set("abc") - {first.self_id, second.self_id}
+        assert silence[other] < 0.5
+
+    run_virtual(main())
+
+
+# ---------------------------------------------------------------- membership
+
+
+def test_a_member_joins_catches_up_and_votes() -> None:
+    async def main() -> None:
+        cluster = await Cluster("a").boot()
+        leader = await cluster.wait_leader()
+        for number in range(100):
+            await leader.propose(b"%d" % number)
+        for name in "bc":
+            joiner = await cluster.start(name)
+            assert joiner.status().role is LogRole.LEARNER
+            await leader.add_member(Member(name, f"{name}:2377"))
+        assert [m.voter for m in leader.status().members] == [True] * 3
+        await cluster.settle()
+        await cluster.kill("a")
+        await cluster.propose(b"after")
+        assert (await cluster.wait_leader()).self_id in "bc"
+
+    run_virtual(main())
+
+
+def test_an_unreachable_joiner_stays_a_learner_and_harms_nobody() -> None:
+    async def main() -> None:
+        cluster = await Cluster("a").boot()
+        leader = await cluster.wait_leader()
+        with pytest.raises(NoQuorumError, match="catch up"):
+            await leader.add_member(Member("b", "b:2377"), timeout=3)
+        await leader.propose(b"still works")
+        await cluster.start("b")
+        await leader.add_member(Member("b", "b:2377"))
+        await leader.propose(b"with two")
+
+    run_virtual(main())
+
+
+def test_a_removed_member_learns_it_and_its_id_is_spent() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        gone, away = (n for n in "abc" if n != leader.self_id)
+        with pytest.raises(MembershipError, match="itself"):
+            await leader.remove_member(leader.self_id)
+        await leader.remove_member(gone)
+        await asyncio.sleep(1)
+        assert cluster.logs[gone].status().role is LogRole.REMOVED
+        with pytest.raises(SeatSpentError, match="never used again"):
+            await leader.add_member(Member(gone, f"{gone}:2377"))
+        assert away in leader.status().reachable
+
+    run_virtual(main())
+
+
+def test_a_member_removed_while_away_learns_it_when_it_returns() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        gone = next(n for n in "abc" if n != leader.self_id)
+        await cluster.kill(gone)
+        await leader.remove_member(gone)
+        term = leader.status().term
+        await cluster.start(gone)
+        await asyncio.sleep(5)
+        assert cluster.logs[gone].status().role is LogRole.REMOVED
+        assert leader.status().term == term
+
+    run_virtual(main())
+
+
+def test_removing_a_live_member_when_the_rest_has_no_majority_is_refused() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        live, dead = (n for n in "abc" if n != leader.self_id)
+        await cluster.kill(dead)
+        await asyncio.sleep(1.5)
+        with pytest.raises(MembershipError, match="no majority"):
+            await leader.remove_member(live)
+        await leader.remove_member(dead)
+        await leader.remove_member(live)
+        await leader.propose(b"alone")
+
+    run_virtual(main())
+
+
+def test_leadership_is_handed_over_and_the_old_leader_can_be_removed() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        begin = now()
+        await leader.transfer()
+        assert now() - begin < 0.5
+        after = await cluster.wait_leader(besides=leader.self_id)
+        await after.propose(b"y")
+        await after.remove_member(leader.self_id)
+        await after.propose(b"z")
+
+    run_virtual(main())
+
+
+def test_proposals_during_a_transfer_are_never_lost_or_doubted_without_need() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        transfer = asyncio.ensure_future(leader.transfer())
+        await asyncio.sleep(0)
+        results = await asyncio.gather(*(leader.propose(b"%d" % n) for n in range(5)), return_exceptions=True)
+        await transfer
+        assert all(isinstance(r, NotLeaderError | tuple) for r in results)
+
+    run_virtual(main())
+
+
+def test_a_long_absent_member_hears_a_leader_it_does_not_know() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"x")
+        away = next(n for n in "abc" if n != leader.self_id)
+        await cluster.settle()
+        await cluster.kill(away)
+        await cluster.start("d")
+        await leader.add_member(Member("d", "d:2377"))
+        await leader.transfer("d")
+        await (await cluster.wait_leader(besides=leader.self_id)).propose(b"y")
+        await cluster.start(away)
+        await cluster.settle()
+        assert away in {m.id for m in cluster.logs["d"].status().members}
+
+    run_virtual(main())
+
+
+def test_recover_alone_keeps_everything_and_spends_the_other_ids() -> None:
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        for number in range(10):
+            await cluster.propose(b"%d" % number)
+        await cluster.settle()
+        for name in "abc":
+            await cluster.kill(name)
+        log = await cluster.start("a")
+        await log.stop()
+        await log.recover_alone()
+        await log.start()
+        leader = await cluster.wait_leader()
+        await leader.propose(b"alone")
+        assert cluster.machines["a"].values() == [b"%d" % n for n in range(10)] + [b"alone"]
+        with pytest.raises(SeatSpentError):
+            await leader.add_member(Member("b", "b:2377"))
+        for name in "bc":
+            await cluster.start(name)
+        await asyncio.sleep(5)
+        assert leader.status().role is LogRole.LEADER
+
+    run_virtual(main())
+
+
+def test_two_histories_of_one_cluster_are_never_mixed() -> None:
+    """One that began anew did not know a member that came later, heard it as the leader, and its log was cut."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"common")
+        await cluster.settle()
+        await cluster.kill("c")
+        leader = await cluster.wait_leader()
+        await cluster.start("d")
+        await leader.add_member(Member("d", "d:2377"))
+        await leader.transfer("d")
+        await (await cluster.wait_leader(besides=leader.self_id)).propose(b"without c")
+        await cluster.settle()
+        for name in "abd":
+            await cluster.kill(name)
+        log = await cluster.start("c")
+        await log.stop()
+        await log.recover_alone()
+        await log.start()
+        await (await cluster.wait_leader()).propose(b"alone")
+        assert log.lineage, "it is another history"
+        for name in "abd":
+            await cluster.start(name)
+        await asyncio.sleep(30)
+        assert log.status().role is LogRole.LEADER
+        assert cluster.machines["c"].values() == [b"common", b"alone"]
+        assert b"alone" not in cluster.machines["d"].values()
+        assert cluster.logs["d"].lineage == 0
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("missing", [20, 90])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_newcomer_may_be_cut_off_in_the_middle_of_old_history(missing: int, restarts: bool) -> None:
+    """What it has is of the history before, and it took itself for a member of that: it was heard no more."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc", batch=200).boot()
+        for number in range(100):
+            await cluster.propose(b"%99d" % number)
+        for name in "abc":
+            await cluster.kill(name)
+        log = await cluster.start("c")
+        await log.stop()
+        await log.recover_alone()
+        await log.start()
+        await (await cluster.wait_leader()).propose(b"alone")
+        newcomer = await cluster.start("d")
+        adding = asyncio.create_task(log.add_member(Member("d", "d:2377"), timeout=60))
+        await newcomer.wait_applied(100 - missing)
+        if restarts:
+            await cluster.kill("d")
+            await cluster.start("d")
+        else:
+            assert log._driver is not None
+            log._driver.transport.drop("d")
+        await adding
+        await cluster.settle()
+        assert cluster.machines["d"].values() == cluster.machines["c"].values()
+
+    run_virtual(main())
+
+
+def test_a_leader_whose_disk_hangs_gives_way_and_comes_back() -> None:
+    """It kept its office by heartbeats for as long as the disk hung, and nobody could write anything."""
+
+    async def main() -> None:
+        cluster = await Cluster("abc").boot()
+        await cluster.propose(b"before")
+        await cluster.settle()
+        stuck = await cluster.wait_leader()
+        disk = cluster.disks[stuck.self_id]
+        disk.delay = lambda: 60.0
+        with suppress(LogError):
+            await stuck.propose(b"lost", timeout=1)
+        await asyncio.sleep(20)
+        assert stuck.status().role is LogRole.STOPPED
+        assert "a write takes more than 15 seconds" in (stuck.failure or "")
+        others = [log for log in cluster.logs.values() if log is not stuck]
+        leader = next(log for log in others if log.status().role is LogRole.LEADER)
+        index, _ = await leader.propose(b"after")
+        disk.delay = lambda: 0.0
+        await stuck.stop()
+        await stuck.start()
+        await stuck.wait_applied(index, timeout=70)
+        await cluster.settle()
+        assert cluster.machines[stuck.self_id].values()[-1] == b"after"
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("founders", ["a", "abc"])
+def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: str) -> None:
+    """Its removal was given up by who asked for it while it waited, and it was promoted right behind it: nobody
+    listened to it, and its vote was counted on."""
+
+    async def main() -> None:
+        cluster = await Cluster(founders).boot()
+        leader = await cluster.wait_leader()
+        await cluster.start("x")
+        await leader.add_member(Member("x", "x:2377", voter=False))
+        await cluster.settle()
+        disk = cluster.disks[leader.self_id]
+        disk.delay = lambda: 0.3
+        writing = asyncio.ensure_future(leader.propose(b"y", timeout=30))
+        await asyncio.sleep(0.05)
+        disk.delay = lambda: 0.0
+        removing = asyncio.ensure_future(leader.remove_member("x"))
+        await asyncio.sleep(0.01)
+        removing.cancel()
+        with suppress(LogError):
+            await leader.add_member(Member("x", "x:2377"))
+        await writing
+        await asyncio.sleep(20)
+        assert "x" not in {one.id for one in leader.status().members}
+        await cluster.propose(b"z", timeout=5)
+
+    run_virtual(main())
+
+
+def test_late_pre_votes_are_no_licence_to_campaign_without_them() -> None:
+    now_is = [100.0]
+    founders = [Member(name, f"{name}:1") for name in "abc"]
+    around = Surroundings(lambda: now_is[0], lambda: 0.5, Journal(first_image(founders)))
+
+    def vote(core: Core, voter: str, term: int, *, pre: bool) -> None:
+        core.receive(voter, {"type": "response_vote", "term": term, "pre": pre, "granted": True})
+        core.tick()
+
+    with around:
+        core = Core("a", around, ListMachine(), RaftSettings(), None, on_unreadable=lambda _: None)
+        for peer in "bc":
+            core.connection_up(peer)
+        now_is[0] += 2.1
+        core.tick()
+        vote(core, "b", 2, pre=True)
+        now_is[0] += 2.1
+        core.tick()  # its votes are late: it asks for pre-votes for the next term
+        vote(core, "b", 2, pre=False)
+        vote(core, "c", 3, pre=True)
+        assert (core.raft_state, core.term) == (LEADER, 2)
+        for peer in "bc":
+            core.connection_down(peer)
+        for _ in range(100):
+            now_is[0] += 0.1
+            core.tick()
+        assert core.term == 2, "nobody said that it may have another term"

@@ -1,0 +1,212 @@
+"""The daemon's log has two handles on the disk: a slow snapshot delays no commit, and touches nothing of the journal's."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import threading
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.disk import FileDisk
+from swarmpy.adapters.raft.entries import Membership
+from swarmpy.adapters.raft.log import RaftLog
+from swarmpy.adapters.raft.storage.journal import BASE, ENTRY, Batch, LogImage
+from swarmpy.adapters.raft.storage.snapshots import Snapshot
+from swarmpy.adapters.raft.storage.store import Recovered, Store
+from swarmpy.daemon import RealTools
+from swarmpy.pki.encryption import PlainSealer
+from swarmpy.ports import LogRole
+from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
+
+
+class SlowSnapshots:
+    """From now on writing a snapshot takes until `go`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.begun = threading.Event()
+        self.go = threading.Event()
+        replace = FileDisk.replace
+
+        def slowly(disk: FileDisk, path: str, data: bytes) -> None:
+            if path.endswith(".img"):
+                self.begun.set()
+                self.go.wait(30)
+            replace(disk, path, data)
+
+        monkeypatch.setattr(FileDisk, "replace", slowly)
+
+
+def no_threads(machine: pytest.MonkeyPatch) -> None:
+    def start(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    machine.setattr(threading.Thread, "start", start)
+
+
+def a_log(tmp_path: Path) -> RaftLog:
+    tools = RealTools(tmp_path, "unix:///nowhere")
+    wire = FakeWire(Network(1), "a")
+    log = tools.log("a", "a:2377", wire, ListMachine(), PlainSealer(), bootstrap=True, begins=lambda: None)
+    assert isinstance(log, RaftLog)
+    log._settings = dataclasses.replace(log._settings, snapshot_entries=5, keep_entries=0)
+    return log
+
+
+async def led(log: RaftLog) -> RaftLog:
+    await log.start()
+    seen = log.status()
+    while seen.role is not LogRole.LEADER:
+        seen = await log.wait_status(seen)
+    return log
+
+
+async def test_a_slow_snapshot_delays_no_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    slow = SlowSnapshots(monkeypatch)
+    log = await led(a_log(tmp_path))
+    try:
+        for number in range(10):
+            await log.propose(b"%d" % number)
+        assert await asyncio.to_thread(slow.begun.wait, 10)
+        for number in range(10, 30):
+            await log.propose(b"%d" % number, timeout=10)
+        assert not slow.go.is_set()
+    finally:
+        slow.go.set()
+        await log.stop()
+
+
+async def test_stopping_waits_for_the_snapshot_that_a_thread_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow = SlowSnapshots(monkeypatch)
+    log = await led(a_log(tmp_path))
+    for number in range(10):
+        await log.propose(b"%d" % number)
+    assert await asyncio.to_thread(slow.begun.wait, 10)
+    stopping = asyncio.create_task(log.stop())
+    done, _ = await asyncio.wait({stopping}, timeout=0.2)
+    assert not done
+    slow.go.set()
+    await stopping
+    assert not list(tmp_path.rglob("*.tmp"))
+    assert list(tmp_path.rglob("*.img"))
+
+
+async def test_a_journal_that_is_deleted_after_the_end_gives_its_room_back(tmp_path: Path) -> None:
+    """Of a manager that was demoted it was held open, and kept its room, until the daemon was restarted."""
+    log = await led(a_log(tmp_path))
+    await log.propose(b"x")
+    held = {entry.resolve() for entry in Path("/proc/self/fd").iterdir()}
+    assert any(tmp_path in path.parents for path in held)
+    await log.stop()
+    held = {entry.resolve() for entry in Path("/proc/self/fd").iterdir()}
+    assert not any(tmp_path in path.parents for path in held)
+
+
+async def test_stopping_waits_for_a_start_that_was_cancelled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its thread went on, and wrote the journal anew after the node had given it up."""
+    begun, go, written = threading.Event(), threading.Event(), threading.Event()
+    read = Store.open
+
+    def slowly(store: Store) -> Recovered:
+        begun.set()
+        go.wait(30)
+        found = read(store)
+        written.set()
+        return found
+
+    monkeypatch.setattr(Store, "open", slowly)
+    log = a_log(tmp_path)
+    starting = asyncio.create_task(log.start())
+    assert await asyncio.to_thread(begun.wait, 10)
+    starting.cancel()
+    await asyncio.gather(starting, return_exceptions=True)
+    asyncio.get_running_loop().call_later(0.05, go.set)
+    await log.stop()
+    assert written.is_set()
+
+
+async def test_a_log_that_runs_needs_no_further_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That of the snapshots was begun with the first one: where the machine had none left, the log ended."""
+    log = await led(a_log(tmp_path))
+    with monkeypatch.context() as machine:
+        no_threads(machine)
+        for number in range(10):
+            await log.propose(b"%d" % number)
+        await log.stop()
+    assert list(tmp_path.rglob("*.img"))
+
+
+async def test_a_job_that_found_no_thread_is_refused_and_not_done_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk, done = FileDisk(tmp_path), list[str]()
+    with monkeypatch.context() as machine:
+        no_threads(machine)
+        with pytest.raises(OSError, match="no thread left"):
+            await disk.work(lambda: done.append("refused"))
+    await disk.work(lambda: done.append("taken"))
+    disk.close()
+    assert done == ["taken"]
+
+
+def test_nobody_else_uses_the_handles_of_the_log(tmp_path: Path) -> None:
+    """A FileDisk closes the file that it appends to when it writes another: shared between threads, the
+    journal's descriptor could be closed, and given to another file, in the middle of an append."""
+    tools = RealTools(tmp_path, "unix:///nowhere")
+    log = tools.log(
+        "a",
+        "a:2377",
+        FakeWire(Network(1), "a"),
+        ListMachine(),
+        PlainSealer(),
+        bootstrap=True,
+        begins=lambda: None,
+    )
+    assert isinstance(log, RaftLog)
+    journal, bulk = log._disks
+    assert len({id(tools.disk), id(journal), id(bulk)}) == 3
+
+
+def test_saving_a_snapshot_leaves_the_journals_file_open(tmp_path: Path) -> None:
+    journal, bulk = FileDisk(tmp_path), FileDisk(tmp_path)
+    store = Store(journal, "raft", PlainSealer(), "a", bulk)
+    store.open()
+    store.create(LogImage(1, None, (BASE,)))
+    store.write(Batch(records=[[ENTRY, 2, 1, b"\x00x"]]))
+    appending = journal._appending
+    assert appending is not None
+    store.save_snapshot(2, Snapshot(2, 1, Membership(), b"image").to_blob())
+    assert journal._appending == appending
+    assert store.read_blob() is not None
+    assert journal._appending == appending
+    journal.close()
+    bulk.close()
+
+
+def test_a_snapshot_replaced_while_it_is_read_is_read_again(tmp_path: Path) -> None:
+    journal = FileDisk(tmp_path)
+
+    class Slow(FileDisk):
+        def read(self, path: str) -> bytes:
+            if path.endswith(f"{2:016x}.img"):
+                entries = (BASE, (b"\x00x", 2, 1), (b"\x00y", 3, 1))
+                blob = Snapshot(3, 1, Membership(), b"newer").to_blob()
+                store.save_snapshot(3, blob)
+                store.write(Batch(image=LogImage(1, None, entries, 3)))
+            return super().read(path)
+
+    store = Store(journal, "raft", PlainSealer(), "a", Slow(tmp_path))
+    store.open()
+    store.create(LogImage(1, None, (BASE,)))
+    store.save_snapshot(2, Snapshot(2, 1, Membership(), b"older").to_blob())
+    found = store.read_blob()
+    assert found is not None
+    assert found[0] == 3
+    journal.close()

@@ -1,0 +1,355 @@
+"""Channels under slowness, silence, revocation and renewal."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from asyncio import sslproto
+
+import pytest
+
+from swarmpy.adapters.wire import WireSettings
+from swarmpy.pki.authorization import MIB, REVOKED, Revoked
+from swarmpy.pki.ca import DAY
+from swarmpy.pki.identity import Identity
+from swarmpy.ports import RefusedError, WireError
+from tests.adapters.wire.conftest import Town, at
+from tests.plugins.event_loops import virtual_now
+
+QUICK = WireSettings(heartbeat=0.2, window=64 * 1024, close_seconds=0.5)
+
+
+async def echo(channel, hello):
+    while True:
+        await channel.send(await channel.recv())
+
+
+async def until(condition, seconds=5.0):
+    end = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < end, "not in time"
+        await asyncio.sleep(0.01)
+
+
+async def test_a_slow_reader_holds_the_sender_and_stays_connected(town: Town) -> None:
+    server = await town.server(settings=QUICK)
+    sent = 0
+    taking = asyncio.Event()
+    got = []
+
+    async def session(channel, hello):
+        channel.accept()
+        await taking.wait()
+        while True:
+            got.append((await channel.recv())["n"])
+
+    server.on_channel("session", session)
+    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+
+    async def send() -> None:
+        nonlocal sent
+        for n in range(400):
+            await channel.send({"n": n, "fill": bytes(4096)})
+            sent += 1
+
+    sending = asyncio.create_task(send())
+    # Longer than any heartbeat would wait, were the slow reader taken for a dead one.
+    await asyncio.sleep(1.0)
+    assert 10 < sent <= 17, "the window is 64 KiB and each message a little over 4"
+    assert not channel.ended
+    taking.set()
+    await sending
+    await until(lambda: len(got) == 400)
+    assert got == list(range(400))
+
+
+async def test_cancelling_recv_loses_nothing(town: Town) -> None:
+    server = await town.server(settings=QUICK)
+
+    async def session(channel, hello):
+        for n in range(300):
+            await channel.send({"n": n, "fill": bytes(1000)})
+        await channel.recv()
+
+    server.on_channel("session", session)
+    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    got = []
+    while len(got) < 300:
+        try:
+            got.append((await asyncio.wait_for(channel.recv(), 0.0005))["n"])
+        except TimeoutError:
+            continue
+    assert got == list(range(300))
+
+
+async def test_large_messages_pass_whatever_the_window(town: Town) -> None:
+    server = await town.server()
+    server.on_channel("raft", echo)
+    channel = await town.wire("m2").open(at(server), "raft", {})
+    big = {"x": bytes(12 * 1024 * 1024)}
+    for _ in range(2):
+        await channel.send(big)
+        assert await channel.recv() == big
+    with pytest.raises(ValueError, match="above the limit"):
+        await channel.send({"x": bytes(17 * 1024 * 1024)})
+    await channel.send({"x": b"still here"})
+    assert await channel.recv() == {"x": b"still here"}
+
+
+async def test_a_worker_may_say_less_at_a_time_than_it_is_told(town: Town) -> None:
+    """A leader stands still while it decodes: with 16 MiB of small items a worker held it up for seconds."""
+    server = await town.server()
+    ended = []
+
+    async def session(channel, hello):
+        await channel.send({"x": bytes(15 * MIB)})
+        try:
+            await channel.recv()
+        except WireError as error:
+            ended.append(str(error))
+
+    server.on_channel("session", session)
+    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    assert len((await channel.recv())["x"]) == 15 * MIB
+    with pytest.raises(ValueError, match="above the limit"):
+        await channel.send({"x": bytes(5 * MIB)})
+    channel._limit = 16 * MIB  # as that of a node that keeps to no rules
+    await channel.send({"x": bytes(5 * MIB)})
+    await until(lambda: ended)
+    assert "broke the rules" in ended[0]
+
+
+async def test_a_message_may_take_longer_than_a_dead_peer_is_waited_for(town: Town, relays) -> None:
+    settings = WireSettings(heartbeat=0.6)
+    server = await town.server(settings=settings)
+    relay, address = await relays(server)
+    server.on_channel("raft", echo)
+    channel = await town.wire("m2", settings=settings).open(address, "raft", {})
+    relay.pause = 0.01
+    big = {"x": bytes(12 * 1024 * 1024)}  # takes two seconds each way
+    await channel.send(big)
+    assert await channel.recv() == big
+
+
+async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) -> None:
+    """As a leader that plans much, or a machine that is moved. How long a peer was silent was counted so roughly that
+    some channels broke after two thirds of the time that they promise."""
+    server = await town.server()
+    server.on_channel("raft", echo)
+    relay, address = await relays(server)
+    client = town.wire("m2")
+    channels = []
+    for _ in range(10):
+        channels.append(await client.open(address, "raft", {}))
+        await asyncio.sleep(0.1)
+    for channel in channels:  # all are heard at the same moment, and look for life at different ones
+        await channel.send({"n": 1})
+        await channel.recv()
+    relay.deafen()
+    await asyncio.sleep(1.15 * WireSettings().heartbeat)
+    assert [channel.ended for channel in channels] == [False] * 10
+
+
+@pytest.mark.virtual_time
+async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None:
+    server = await town.server(settings=QUICK)
+    relay, address = await relays(server)
+    ended = asyncio.Event()
+
+    async def session(channel, hello):
+        try:
+            await echo(channel, hello)
+        finally:
+            ended.set()
+
+    server.on_channel("session", session)
+    channel = await town.wire("w1", "worker", settings=QUICK).open(address, "session", {})
+    await channel.send({"n": 1})
+    assert await channel.recv() == {"n": 1}
+    relay.deafen()
+    began = virtual_now()
+    with pytest.raises(WireError, match="does not answer"):
+        await channel.recv()
+    await asyncio.wait_for(ended.wait(), 2)
+    assert virtual_now() - began < 1.0
+
+
+async def test_a_sender_into_silence_is_freed(town: Town, relays) -> None:
+    settings = WireSettings(heartbeat=0.2, window=64 * 1024 * 1024)
+    server = await town.server(settings=settings)
+    server.on_channel("session", echo)
+    relay, address = await relays(server)
+    channel = await town.wire("w1", "worker", settings=settings).open(address, "session", {})
+    relay.deafen()
+
+    async def flood() -> None:
+        while True:
+            await channel.send({"x": bytes(1024 * 1024)})
+
+    with pytest.raises(WireError):
+        await asyncio.wait_for(flood(), 3)
+
+
+async def test_a_channel_is_cut_whose_connection_is_closed_already(town: Town, monkeypatch) -> None:
+    """Seen with Python 3.11.2, whose abort fails there: this is that abort."""
+
+    def abort(self) -> None:
+        self._closed = True
+        self._ssl_protocol._abort()
+
+    monkeypatch.setattr(sslproto._SSLProtocolTransport, "abort", abort)
+    server = await town.server(settings=QUICK)
+    server.on_channel("session", echo)
+    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    for _ in range(2):
+        channel._frames.transport.close()
+    channel.cut("enough")
+    with pytest.raises(WireError, match="enough"):
+        await channel.recv()
+
+
+async def test_reconnecting_after_a_break(town: Town, relays) -> None:
+    server = await town.server(settings=QUICK)
+    server.on_channel("session", echo)
+    relay, address = await relays(server)
+    client = town.wire("w1", "worker", settings=QUICK)
+    for n in range(3):
+        channel = await client.open(address, "session", {})
+        await channel.send({"n": n})
+        assert await channel.recv() == {"n": n}
+        relay.cut()
+        with pytest.raises(WireError):
+            await channel.recv()
+
+
+@pytest.mark.parametrize("by", ["node", "serial", "cut"])
+@pytest.mark.virtual_time
+async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> None:
+    server = await town.server()
+    server.on_channel("session", echo)
+
+    async def ping(peer, body):
+        return {}
+
+    server.on_call("ping", ping)
+    identity = town.identity("w1", "worker")
+    # The node itself does not know of its removal.
+    client = town.wire("w1", identity=identity, revoked=Revoked())
+    other = town.wire("w2", "worker")
+    channel = await client.open(at(server), "session", {})
+    kept = await other.open(at(server), "session", {})
+    await client.call(at(server), "ping", {})
+    began = virtual_now()
+    if by == "node":
+        town.revoked.revoke(node_id="w1")
+    elif by == "serial":
+        town.revoked.revoke(serial=identity.certificate.serial)
+    else:
+        server.cut("w1")
+    with pytest.raises(WireError):
+        await channel.recv()
+    assert virtual_now() - began < 1.0
+    await kept.send({"n": 1})
+    assert await kept.recv() == {"n": 1}
+    if by != "cut":
+        for ask in (client.call(at(server), "ping", {}), client.open(at(server), "session", {})):
+            with pytest.raises(RefusedError) as caught:
+                await ask
+            assert caught.value.data == {"reason": REVOKED}
+    else:
+        await client.call(at(server), "ping", {})
+
+
+async def test_channels_to_a_removed_manager_are_cut_and_not_opened(town: Town) -> None:
+    server = await town.server("m1")
+    server.on_channel("raft", echo)
+    ours = Revoked()
+    client = town.wire("m2", revoked=ours)
+    channel = await client.open(at(server), "raft", {})
+    ours.revoke(node_id="m1")
+    with pytest.raises(WireError, match="was removed"):
+        await channel.recv()
+    with pytest.raises(RefusedError, match="was removed"):
+        await client.open(at(server), "raft", {})
+
+
+async def test_renewal_leaves_channels_and_uses_the_new_certificate(town: Town) -> None:
+    server_identity = Identity(town.identity("m1"))
+    client_identity = Identity(town.identity("w1", "worker"))
+    from swarmpy.adapters.wire import TlsWire
+
+    server = TlsWire(server_identity, town.clock, town.revoked)
+    client = TlsWire(client_identity, town.clock, town.revoked)
+    town.wires += [server, client]
+    await server.start("127.0.0.1:0")
+    server.on_channel("session", echo)
+    serials = []
+
+    async def ping(peer, body):
+        serials.append(peer.serial)
+        return {}
+
+    server.on_call("ping", ping)
+    old = await client.open(at(server), "session", {})
+    await client.call(at(server), "ping", {})
+    server_identity.swap(town.identity("m1"))
+    client_identity.swap(town.identity("w1", "worker"))
+    await client.call(at(server), "ping", {})
+    new = await client.open(at(server), "session", {})
+    for channel in (old, new):
+        await channel.send({"n": 1})
+        assert await channel.recv() == {"n": 1}
+    assert serials[0] != serials[1] == client_identity.certificate.serial
+    assert new.peer.serial == server_identity.certificate.serial != old.peer.serial
+
+
+async def test_an_expired_certificate_ends_its_channels(town: Town) -> None:
+    settings = WireSettings(expiry_sweep=0.1)
+    server = await town.server(settings=settings)
+    server.on_channel("session", echo)
+    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    town.clock.offset = 91 * DAY
+    with pytest.raises(WireError):
+        await asyncio.wait_for(channel.recv(), 2)
+
+
+async def test_a_handler_that_waits_accepts_in_time(town: Town) -> None:
+    server = await town.server(settings=WireSettings(accept_seconds=0.1))
+    go = asyncio.Event()
+
+    async def session(channel, hello):
+        await go.wait()
+        await channel.send({"late": True})
+
+    server.on_channel("session", session)
+    channel = await town.wire("w1", "worker").open(at(server), "session", {}, timeout=2)
+    go.set()
+    assert await channel.recv() == {"late": True}
+
+
+@pytest.mark.virtual_time
+async def test_stop_ends_channels_and_handlers(town: Town) -> None:
+    server = await town.server(settings=QUICK)
+    cancelled = asyncio.Event()
+
+    async def stuck(channel, hello):
+        try:
+            channel.accept()
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    server.on_channel("session", stuck)
+    client = town.wire("w1", "worker", settings=QUICK)
+    channel = await client.open(at(server), "session", {})
+    began = virtual_now()
+    await server.stop()
+    await server.stop()
+    assert cancelled.is_set()
+    with pytest.raises(WireError):
+        await channel.recv()
+    assert virtual_now() - began < 2
+    await client.stop()
+    with pytest.raises(WireError, match="stopped"):
+        await client.call("127.0.0.1:1", "ping", {})
+    assert [task for task in asyncio.all_tasks() if task is not asyncio.current_task()] == []

@@ -1,0 +1,152 @@
+"""Channels with nodes that read and write their websockets by aiohttp, as all did once: it masks what clients say,
+and a server may refuse in the same packet in which it shakes hands."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from swarmpy.adapters.wire import WireSettings, codec, dialer
+from swarmpy.pki import authorization
+from swarmpy.pki.identity import (
+    Identity,
+    NodeIdentity,
+    _load_key,
+    _trust,
+    client_context,
+    server_context,
+)
+from swarmpy.ports import RefusedError, WireError
+from tests.adapters.wire.conftest import Town, at
+
+
+def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ssl.SSLContext:
+    """That context with OpenSSL's own choice of curves."""
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = made.verify_mode
+    context.sslobject_class = made.sslobject_class
+    _trust(context, identity.bundle_pem)
+    _load_key(context, identity)
+    return context
+
+
+def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
+    """Raises SSLError."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    left = [client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)]
+    for _ in range(4):
+        for side in tuple(left):
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+                left.remove(side)
+    assert not left
+
+
+def test_nodes_agree_on_a_curve_with_those_that_prefer_another(town: Town) -> None:
+    one, two = town.identity("m1"), town.identity("m2")
+    client, server = client_context(one), server_context(two)
+    older_client = as_before(client, one, ssl.PROTOCOL_TLS_CLIENT)
+    older_server = as_before(server, two, ssl.PROTOCOL_TLS_SERVER)
+    for pair in ((client, server), (older_client, server), (client, older_server)):
+        shake_hands(*pair)
+    older_client.set_ecdh_curve("secp384r1")  # alone, which no node ever did
+    with pytest.raises(ssl.SSLError):
+        shake_hands(older_client, server)
+
+
+SIZES = (0, 1, 100, 125, 126, 65_000, 70_000, 3_000_000)
+
+
+def older(town: Town, node_id: str) -> ssl.SSLContext:
+    return Identity(town.identity(node_id)).client_context()
+
+
+async def heard(socket: aiohttp.ClientWebSocketResponse) -> bytes:
+    """The next frame that is not about credit."""
+    while codec.unpack_frame(said := await socket.receive_bytes())[0] == codec.CREDIT:
+        continue
+    return said
+
+
+async def test_an_older_client(town: Town) -> None:
+    server = await town.server(settings=WireSettings(heartbeat=0.5))
+
+    async def echo(channel, hello):
+        await channel.send({"hello": hello})
+        while True:
+            await channel.send(await channel.recv())
+
+    server.on_channel("raft", echo)
+    async with (
+        dialer.new_session(WireSettings()) as session,
+        session.ws_connect(
+            f"https://{at(server)}/channel/raft", ssl=older(town, "m2"), heartbeat=0.5
+        ) as socket,
+    ):
+        await socket.send_bytes(codec.pack([codec.HELLO, {"from": "m2"}, 1 << 24]))
+        assert codec.unpack_frame(await socket.receive_bytes())[0] == codec.ACCEPT
+        assert codec.unpack_frame(await socket.receive_bytes()) == (codec.DATA, [{"hello": {"from": "m2"}}])
+        for size in SIZES:
+            frame = codec.pack([codec.DATA, {"x": bytes(range(256)) * (size // 256) + b"y" * (size % 256)}])
+            await socket.send_bytes(frame)
+            assert await heard(socket) == frame
+        hearing = asyncio.create_task(heard(socket))
+        await asyncio.sleep(1.0)  # longer than either would wait for a dead one
+        await socket.send_bytes(frame)
+        assert await hearing == frame
+
+
+@pytest.fixture
+async def older_server(town: Town) -> AsyncIterator[str]:
+    """Refuses workers before it has heard anything, and echoes what managers say."""
+
+    async def serve(request: web.BaseRequest) -> web.StreamResponse:
+        socket = web.WebSocketResponse(heartbeat=0.5, max_msg_size=1 << 24)
+        await socket.prepare(request)
+        if request.path.endswith("session"):
+            refusal = codec.refusal_body(codec.refuse(authorization.REVOKED, "node w1 was removed"))
+            await socket.send_bytes(codec.pack([codec.REFUSE, refusal]))
+            await socket.close()
+            return socket
+        await socket.receive_bytes()
+        await socket.send_bytes(codec.pack([codec.ACCEPT, 1 << 24]))
+        async for message in socket:
+            await socket.send_bytes(message.data)
+        return socket
+
+    loop = asyncio.get_running_loop()
+    server = await loop.create_server(
+        web.Server(serve), "127.0.0.1", 0, ssl=Identity(town.identity("m1")).server_context()
+    )
+    yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    server.close()
+
+
+async def test_an_older_server(town: Town, older_server: str) -> None:
+    client = town.wire("m2", settings=WireSettings(heartbeat=0.5))
+    channel = await client.open(older_server, "raft", {})
+    for size in SIZES:
+        body = {"x": bytes(range(256)) * (size // 256)}
+        await channel.send(body)
+        assert await channel.recv() == body
+    await asyncio.sleep(1.0)  # longer than either would wait for a dead one
+    await channel.send({"n": 1})
+    assert await channel.recv() == {"n": 1}
+    await channel.close()
+    with pytest.raises(WireError):
+        await channel.recv()
+
+
+async def test_a_refusal_that_comes_with_the_handshake(town: Town, older_server: str) -> None:
+    for _ in range(20):
+        with pytest.raises(RefusedError, match="was removed") as refused:
+            await town.wire("w1", "worker").open(older_server, "session", {})
+        assert refused.value.data == {"reason": authorization.REVOKED}

@@ -1,0 +1,134 @@
+"""The Engine's networks: made for containers, removed with the cluster's networks, never in the way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import pytest
+
+from swarmpy.agent.network.engine_networks import EngineNetworks, remove_all
+from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
+from swarmpy.ports import EngineError, EngineGoneError
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.engine import SimEngine
+from swarmpy.sim.runtime.clock import SimClock
+from swarmpy.sim.runtime.loop import SimLoop
+from swarmpy.sim.runtime.trace import Trace
+
+Scenario = Callable[[Dockerd, SimEngine, EngineNetworks, dict[str, LocalNetwork]], Coroutine[Any, Any, Any]]
+
+
+def play(scenario: Scenario) -> Any:
+    loop = SimLoop()
+    daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
+    daemon.images.add("web:1")
+    engine, local_networks = SimEngine(daemon), {"new": LocalNetwork("red"), "other": LocalNetwork("blue")}
+    networks = EngineNetworks(engine, lambda: local_networks)
+    networks.seen(())
+    return loop.run(scenario(daemon, engine, networks, local_networks))
+
+
+def config(network: str) -> dict[str, Any]:
+    return {"Image": "web:1", "NetworkingConfig": {"EndpointsConfig": {network: {"DriverOpts": {}}}}}
+
+
+def test_a_name_is_free_again_once_its_network_is_gone() -> None:
+    """The Engine's network outlived the cluster's: no container could be made for the next one of that name."""
+
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        await engine.ensure_network("red", "old")
+        await networks.ensure(Connection("red", "new", {}))
+        assert daemon.networks == {"red": "new"}
+
+    play(scenario)
+
+
+def test_while_the_old_network_is_in_use_the_new_one_waits() -> None:
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        await engine.ensure_network("red", "old")
+        old = await engine.create("c", config("red"))
+        await engine.start(old)
+        with pytest.raises(EngineGoneError, match="active endpoints"):
+            await networks.ensure(Connection("red", "new", {}))
+        await engine.stop(old, 1.0)
+        await networks.ensure(Connection("red", "new", {}))
+        assert daemon.networks == {"red": "new"}
+
+    play(scenario)
+
+
+def test_a_container_waits_while_a_removed_network_of_the_same_name_is_in_use() -> None:
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        await engine.ensure_network("red", "other")
+        await engine.start(await engine.create("c", config("red")))
+        with pytest.raises(EngineError) as refused:
+            await networks.ensure(Connection("red", "new", {}))
+        assert isinstance(refused.value, EngineGoneError)
+        assert daemon.networks == {"red": "other"}
+
+    play(scenario)
+
+
+def test_what_is_carried_no_more_goes_and_what_is_needed_stays() -> None:
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        for name, key in (("red", "new"), ("green", "gone"), ("grey", "coming")):
+            await engine.ensure_network(name, key)
+        used = await engine.create("c", config("green"))
+        await engine.start(used)
+        networks.stale = True
+        await networks.tidy({"coming"})
+        assert networks.stale
+        assert sorted(daemon.networks) == ["green", "grey", "red"]
+        await engine.stop(used, 1.0)
+        await networks.tidy(())
+        assert not networks.stale
+        assert daemon.networks == {"red": "new"}
+
+    play(scenario)
+
+
+def test_a_network_that_is_in_use_keeps_no_other() -> None:
+    """The first one that could not be removed ended the work: all later ones stayed for as long."""
+
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        for name in ("a", "b", "c"):
+            await engine.ensure_network(name, f"old {name}")
+        await engine.start(await engine.create("c", config("b")))
+        await networks.tidy(())
+        assert networks.stale
+        assert list(daemon.networks) == ["b"]
+        await engine.ensure_network("c", "old c")
+        await remove_all(engine)
+        assert list(daemon.networks) == ["b"]
+
+    play(scenario)
+
+
+def test_networks_of_users_containers_stay_whether_these_run_or_not() -> None:
+    """The Engine removes a network under a container that does not run, and then never starts it again."""
+
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        await engine.ensure_network("a", "old a")
+        await engine.ensure_network("b", "old b")
+        networks.stale, networks.used = True, None
+        await networks.tidy(())
+        assert sorted(daemon.networks) == ["a", "b"], "nobody knows yet who is there"
+        assert networks.stale
+        networks.used = {"a"}
+        await networks.tidy(())
+        assert list(daemon.networks) == ["a"]
+
+    play(scenario)

@@ -1,0 +1,255 @@
+"""Networks' links as they come and go, on a simulated kernel: what is wanted again stays, what changes is looked
+at alone, and what cannot be removed stays guarded."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+from msgspec.structs import replace as with_
+
+from swarmpy.agent.network import firewall
+from swarmpy.agent.network.endpoints import AgentPlumber
+from swarmpy.agent.network.links import forwarded
+from swarmpy.model.dataplane import CipherTable, GuardTable, LinkSeen, Neighbour, Plug
+from swarmpy.model.network_tables import NetworkTable
+from swarmpy.plan.agent.network.reconcile import Forward
+from swarmpy.ports import FabricError, FabricPorts, Plugged
+from swarmpy.sim.fakes.overlay import SimOverlay
+from tests.agent.network.rig import Place, table, until
+from tests.agent.rig import Rig
+
+GOING, KEPT = table("going", "10.0.1"), table("kept", "10.0.2")
+PLUG = Plug("end", "kept", "02:00:00:00:00:07", 1450, "t1")
+
+
+def many(count: int) -> tuple[NetworkTable, ...]:
+    return tuple(with_(table(f"net{one:02}", f"10.1.{one}"), vni=6000 + one) for one in range(count))
+
+
+def counted(overlay: Any, name: str) -> list[Any]:
+    """What the call is asked for from now on."""
+    right, calls = getattr(overlay, name), []
+
+    async def asked(*arguments: Any) -> Any:
+        calls.append(arguments)
+        return await right(*arguments)
+
+    setattr(overlay, name, asked)
+    return calls
+
+
+def before_removal(overlay: Any, network_id: str, work: Callable[[], Awaitable[None]]) -> None:
+    """Something happens once as this network is about to be removed."""
+    right = overlay.remove
+
+    async def remove(one: str) -> None:
+        if one == network_id:
+            overlay.remove = right
+            await work()
+        await right(one)
+
+    overlay.remove = remove
+
+
+def test_what_was_carried_out_is_known_without_another_look() -> None:
+    old, new = (Neighbour(f"02:00:00:00:00:0{one}", "192.0.2.2", ("10.0.1.3",)) for one in (3, 9))
+    seen = LinkSeen("n1", None, {old.mac: old})
+    assert forwarded(seen, Forward("n1", add=(new,), remove=(old,))).neighbours == {new.mac: new}
+
+
+def test_a_network_that_is_gone_leaves_no_lock_behind() -> None:
+    async def scenario(place: Place) -> None:
+        place.take(1, GOING, KEPT)
+        await until(lambda: 1 in place.applied)
+        place.take(2)
+        await until(lambda: 2 in place.applied)
+        assert not place.worker.links._locks
+
+    Place().run(scenario)
+
+
+def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> None:
+    """The plan was older than the container that had just joined: its interface was deleted."""
+
+    async def scenario(place: Place) -> None:
+        overlay = place.worker.ports.overlay
+
+        async def wanted_again() -> None:
+            place.take(3, KEPT)
+            await place.worker.prepare("kept")
+            await overlay.plug(PLUG)
+
+        place.state.tasks_complete = False  # so nobody's links are swept
+        place.take(1, GOING, KEPT)
+        await until(lambda: 1 in place.applied)
+        before_removal(overlay, "going", wanted_again)
+        place.take(2)
+        await until(lambda: 3 in place.applied)
+        assert (await overlay.observe()).keys() == {"kept"}
+        assert (await overlay.observe())["kept"].plugs.keys() == {"end"}
+
+    Place().run(scenario)
+
+
+def test_whoever_joins_while_the_network_goes_gets_a_new_one() -> None:
+    """He was told that its links were there, and then that its namespace was not."""
+
+    async def scenario(place: Place) -> None:
+        overlay, joining = place.worker.ports.overlay, list[asyncio.Task[None]]()
+
+        async def join() -> None:
+            await place.worker.prepare("kept")
+            await overlay.plug(PLUG)
+
+        async def wanted_again() -> None:
+            place.take(3, KEPT)
+            joining.append(asyncio.create_task(join()))
+            await asyncio.sleep(0.1)
+
+        place.state.tasks_complete = False
+        place.take(1, KEPT)
+        await until(lambda: 1 in place.applied)
+        before_removal(overlay, "kept", wanted_again)
+        place.take(2)
+        await until(lambda: 3 in place.applied)
+        await joining[0]
+        assert (await overlay.observe())["kept"].plugs.keys() == {"end"}
+
+    Place().run(scenario)
+
+
+def test_a_network_that_comes_or_goes_has_no_others_looked_at() -> None:
+    """Each one had all looked at: a node with hundreds took minutes after it was switched on."""
+
+    async def scenario(place: Place) -> None:
+        await place.worker.looked()
+        looks = counted(place.worker.ports.overlay, "observe")
+        tables = many(40)
+        place.take(1, *tables[:20])
+        await until(lambda: 1 in place.applied)
+        place.take(2, *tables)
+        for one in tables[20:]:  # before the worker gets there
+            await place.worker.prepare(one.id)
+        await until(lambda: 2 in place.applied)
+        place.take(3, *tables[:3])
+        await until(lambda: 3 in place.applied)
+        assert len(looks) < 5
+        assert (await place.worker.ports.overlay.observe()).keys() == {one.id for one in tables[:3]}
+
+    Place().run(scenario)
+
+
+def test_networks_that_change_are_looked_at_together() -> None:
+    async def scenario(place: Place) -> None:
+        tables = many(20)
+        place.take(1, *tables)
+        await until(lambda: 1 in place.applied)
+        looks = counted(place.worker.ports.overlay, "observe")
+        place.take(2, *(with_(one, mtu=1400) for one in tables))
+        await until(lambda: 2 in place.applied)
+        assert 0 < len(looks) < 5
+        seen = await place.worker.ports.overlay.observe()
+        assert {one.link.mtu for one in seen.values() if one.link} == {1400}
+
+    Place().run(scenario)
+
+
+def test_links_that_cannot_be_removed_keep_the_guard_and_are_tried_again() -> None:
+    """They would send in the clear what is to be encrypted."""
+
+    async def scenario(place: Place) -> None:
+        overlay, rules = place.worker.ports.overlay, place.kernel.filter
+        right = overlay.remove
+
+        async def refuse(network_id: str) -> None:
+            raise FabricError("busy")
+
+        place.take(1, with_(KEPT, encrypted=True))
+        await until(lambda: 1 in place.applied)
+        overlay.remove = refuse  # type: ignore[method-assign]
+        place.take(2)
+        await asyncio.sleep(5)
+        assert rules.guard is not None
+        assert rules.cipher is not None
+        assert 2 not in place.applied
+        overlay.remove = right  # type: ignore[method-assign]
+        await until(lambda: 2 in place.applied)
+        assert (rules.guard or rules.cipher) is None
+        assert not place.kernel.stack.rooms
+
+    Place().run(scenario)
+
+
+@pytest.mark.parametrize("refusals", [1, 99])
+def test_who_leaves_stays_guarded_as_long_as_links_are_left(
+    refusals: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(place: Place) -> None:
+        ports: FabricPorts = place.worker.ports
+        right, left = ports.overlay.clear, refusals
+
+        async def clear() -> None:
+            nonlocal left
+            left -= 1
+            if left >= 0:
+                raise FabricError("busy")
+            await right()
+
+        await ports.guard.apply(GuardTable("192.0.2.1", 4789, 4790, ()))
+        await ports.cipher.apply(CipherTable("192.0.2.1", 4790, (), 0, ()))
+        ports.overlay.clear = clear  # type: ignore[method-assign]
+        await firewall.cleared(ports)
+        kept = refusals > firewall.TRIES
+        assert (place.kernel.filter.guard is not None, place.kernel.filter.cipher is not None) == (kept, kept)
+        assert ("stay" in caplog.text) == kept
+
+    Place().run(scenario)
+
+
+def test_an_endpoint_that_left_is_not_searched_for_when_it_is_deleted() -> None:
+    """The Engine's second call went through all networks of the node, for each container that ended."""
+
+    async def scenario(place: Place) -> None:
+        tables = many(10)
+        place.take(1, *tables)
+        await until(lambda: 1 in place.applied)
+        unplugged = counted(place.worker.ports.overlay, "unplug")
+        plumber = AgentPlumber(place.worker)
+        words = {"network": "net03", "mac": PLUG.mac, "addresses": "10.1.3.7/24"}
+        endpoint = Plugged("end", {f"io.swarmpy.{key}": value for key, value in words.items()}, "/ns/t1")
+        for _ in range(2):
+            await plumber.join(endpoint)
+            await plumber.leave("end")
+            await plumber.leave("end")
+            assert unplugged == [("net03", "end")]
+            assert not (place.worker.links.known or {})["net03"].plugs, "known without another look"
+            unplugged.clear()
+        await plumber.leave("older than this agent")
+        assert len(unplugged) == 10
+        await plumber.leave("older than this agent")
+        assert len(unplugged) == 10
+
+    Place().run(scenario)
+
+
+def test_the_event_loop_does_not_wait_for_the_kernels_list_of_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel gives none while it removes many links: for seconds the daemon did nothing at all."""
+    rig, askers = Rig(woven=True), list[object]()
+
+    def asked(self: SimOverlay, address: str) -> int:
+        askers.append(
+            asyncio.current_task()
+        )  # none in another thread, which the simulated loop stands in for
+        return 1400
+
+    async def scenario() -> None:
+        monkeypatch.setattr(SimOverlay, "underlay_mtu", asked)
+        await rig.boot({})
+        assert rig.agent.description.mtu == 1400
+        await rig.until(lambda: rig.leader.hellos)
+
+    rig.run(scenario)
+    assert set(askers) == {None}

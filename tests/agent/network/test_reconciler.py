@@ -1,0 +1,455 @@
+"""The agent's network on simulated kernels: it follows its tables, and what the kernel refuses stops nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from swarmpy.agent.network.reconciler import VERIFY
+from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.model.dataplane import Answer, Link, Plug, Question, SandboxTable
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.messages import Assigned, Networks
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, difference
+from swarmpy.model.objects import TaskStatus
+from swarmpy.plan.agent.network.reconcile import World
+from swarmpy.plan.agent.tasks.reconcile import adopt
+from swarmpy.ports import FabricError, FabricPorts
+from swarmpy.sim.fakes.firewall import SimCipher, SimGuard
+from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
+from swarmpy.sim.fakes.netstack import Netstack
+from swarmpy.sim.fakes.overlay import SimOverlay
+from swarmpy.sim.runtime.loop import SimLoop
+from swarmpy.sim.runtime.trace import Trace
+from tests.agent.stubs import StubState, fabric_worker
+
+PATHS = {"t1": "/ns/t1", "t2": "/ns/t2"}
+
+
+class Picky(SimBalancer):
+    """A kernel that refuses one sandbox."""
+
+    refused = ""
+    broken = False
+    seconds = 0.0
+    """What each change takes."""
+    changes = 0
+
+    async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
+        self.changes += 1
+        await asyncio.sleep(self.seconds)
+        if self.broken:
+            raise OSError("nobody has a sentence for this")
+        if sandbox == self.refused:
+            raise FabricError("no link has the ingress address (yet)")
+        return await super().apply(sandbox, table, before)
+
+
+class Deaf:
+    """Nobody asks for names, and the Engine asks for nothing."""
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        async def nothing(*_: Any, **__: Any) -> None:
+            return None
+
+        return (lambda *_: None) if name in {"begin", "changed"} else nothing
+
+
+class Scene:
+    """A worker on one machine with two running containers."""
+
+    def __init__(self, loop: SimLoop) -> None:
+        trace = Trace(loop.time)
+        self.kernel = Netfilter(loop, "n1", "seed", trace, lambda _: True)
+        self.balancer = Picky(self.kernel)
+        stack = Netstack(loop, "n1", "seed", trace, {"192.0.2.1": 1500})
+        self.ports = FabricPorts(
+            overlay=SimOverlay(stack), sandboxes=Deaf(), balancer=self.balancer, mesh=SimMesh(self.kernel),
+            guard=SimGuard(self.kernel), cipher=SimCipher(self.kernel), names=Deaf(), driver=Deaf(),
+            prober=Deaf(), trials=Deaf(),
+        )  # fmt: skip
+        self.applied: list[int] = []
+        self.unknown = False
+        """Whether the Engine has not said yet what runs."""
+        self.state = StubState(
+            lambda: None if self.unknown else {key: Sandbox(path, ()) for key, path in PATHS.items()}
+        )
+        self.worker = fabric_worker("n1", "192.0.2.1", self.ports, _Memory(), self.state, self.applied.append)
+
+
+class _Memory:
+    """A disk that keeps nothing."""
+
+    async def work(self, _job: Callable[[], Any]) -> None:
+        return None
+
+
+def table(*serving: str) -> NetworkTable:
+    ends = tuple(
+        Endpoint(id=key, name=f"web.{key}", service_id="s", slot=key[1:], node_id="n1", vtep="192.0.2.1",
+                 mac=f"02:00:00:00:00:0{key[1:]}", addresses=(f"10.0.1.{key[1:]}",), serving=key in serving)
+        for key in ("t1", "t2")
+    )  # fmt: skip
+    return NetworkTable(
+        id="n" * 25, name="front", vni=4097, mtu=1450, subnets=("10.0.1.0/24",), gateways=("10.0.1.100/24",),
+        endpoints=ends, services=(ServiceEntry(id="s", name="web", vips=("10.0.1.50",)),),
+    )  # fmt: skip
+
+
+def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
+    loop = SimLoop()
+
+    async def run() -> None:
+        scene = Scene(loop)
+        working = asyncio.ensure_future(scene.worker.run())
+        playing = asyncio.ensure_future(scenario(scene))
+        await asyncio.wait({working, playing}, return_when=asyncio.FIRST_COMPLETED)
+        if not playing.done():
+            playing.cancel()
+            working.result()  # it ended by itself: why?
+        working.cancel()
+        await asyncio.gather(working, return_exceptions=True)
+        playing.result()
+
+    loop.run(run())
+
+
+def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_begins_anew() -> None:
+    """Found by simulation, seed 37: the link went, and the container ran without."""
+
+    async def scenario(scene: Scene) -> None:
+        network, overlay = "n" * 25, scene.ports.overlay
+        starting = Assigned(
+            id="t3", service_id="s", service_name="web", slot=3, node_id="n1", template="{}", endpoint="{}",
+            desired=TaskState.RUNNING,
+        )  # fmt: skip
+        scene.state.tasks["t3"] = adopt(starting, None)
+        await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
+        await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
+        await overlay.plug(Plug("left", network, "02:00:00:00:00:04", 1450, "t4"))
+        scene.worker.take(told(1, "t1", "t2"))
+        await scene.worker.looked()
+        assert set((await overlay.observe())[network].plugs) == {"begun"}
+        failed = TaskStatus(state=TaskState.FAILED)
+        scene.state.tasks["t3"] = msgspec.structs.replace(scene.state.tasks["t3"], status=failed)
+        await scene.worker.looked()
+        assert not (await overlay.observe())[network].plugs
+
+    play(scenario)
+
+
+def test_a_task_that_is_not_known_yet_keeps_its_link_until_all_are() -> None:
+    """Found by simulation, seed 385: the agent had forgotten the task whose container was being started."""
+
+    async def scenario(scene: Scene) -> None:
+        network, overlay = "n" * 25, scene.ports.overlay
+        scene.state.tasks_complete = False
+        await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
+        await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
+        scene.worker.take(told(1, "t1", "t2"))
+        await scene.worker.looked()
+        assert set((await overlay.observe())[network].plugs) == {"begun"}
+        scene.state.tasks_complete = True
+        await scene.worker.looked()
+        assert not (await overlay.observe())[network].plugs
+
+    play(scenario)
+
+
+def test_many_links_that_are_left_over_are_not_looked_at_again_for_each_of_them() -> None:
+    """With hundreds of containers that end at once, each look takes as long as starting twenty."""
+
+    async def scenario(scene: Scene) -> None:
+        network, overlay, looks = "n" * 25, scene.ports.overlay, []
+        await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
+        for number in range(50):
+            await overlay.plug(Plug(f"end{number}", network, f"02:00:00:00:01:{number:02x}", 1450, "t4"))
+        look = overlay.observe
+
+        async def counted() -> Any:
+            looks.append(0)
+            return await look()
+
+        overlay.observe = counted
+        scene.worker.take(told(1, "t1", "t2"))
+        await scene.worker.looked()
+        assert not (await look())[network].plugs
+        assert len(looks) < 5
+
+    play(scenario)
+
+
+def told(seq: int, *serving: str) -> Networks:
+    return Networks(seq=seq, full=True, deltas=(difference(None, table(*serving)),))
+
+
+def test_a_sandbox_that_the_kernel_refuses_stops_neither_the_others_nor_the_agent():
+    async def scenario(scene: Scene) -> None:
+        scene.balancer.refused = "/ns/t1"
+        scene.worker.take(told(1, "t1", "t2"))
+        await asyncio.sleep(5)
+        assert {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(2)} == {"10.0.1.1", "10.0.1.2"}
+        assert scene.kernel.pick("/ns/t1", "10.0.1.50") is None
+        assert (scene.worker.is_wired("t1"), scene.worker.is_wired("t2")) == (False, True)
+        assert scene.applied == [], "what is not carried out is not acknowledged"
+        scene.balancer.refused = ""
+        await asyncio.sleep(4 * VERIFY)
+        assert scene.worker.is_wired("t1")
+        assert set(scene.applied) == {1}
+
+    play(scenario)
+
+
+def test_what_a_turn_that_was_cut_short_left_behind_is_mended():
+    """It had changed the very world that was remembered as the one in which nothing is left to do."""
+    loop = SimLoop()
+
+    async def scenario() -> None:
+        scene, here = Scene(loop), table("t1")
+        away = msgspec.structs.replace(
+            here.endpoints[0],
+            id="t6",
+            node_id="n2",
+            vtep="192.0.2.2",
+            mac="02:00:00:00:00:06",
+            addresses=("10.0.1.6",),
+        )
+        more = msgspec.structs.replace(table("t1", "t2"), endpoints=(*table("t1", "t2").endpoints, away))
+        working = asyncio.ensure_future(scene.worker.run())
+        scene.worker.take(told(1, "t1"))
+        await asyncio.sleep(1)
+        scene.balancer.broken = True
+        scene.worker.take(Networks(seq=2, full=True, deltas=(difference(None, more),)))
+        await asyncio.wait({working}, timeout=5)
+        assert working.exception() is not None
+        scene.balancer.broken = False
+        scene.worker.take(told(3, "t1"))
+        working = asyncio.ensure_future(scene.worker.run())
+        await asyncio.sleep(30)
+        assert (await scene.ports.overlay.observe())[here.id].neighbours == {}
+        working.cancel()
+
+    loop.run(scenario())
+
+
+def test_containers_are_programmed_at_the_same_time():
+    async def scenario(scene: Scene) -> None:
+        scene.worker.take(told(1, "t1"))
+        await asyncio.sleep(2)
+        scene.kernel.latency = (1.0, 1.0)
+        scene.worker.take(told(2, "t1", "t2"))
+        await asyncio.sleep(3)  # one takes two seconds
+        assert {scene.kernel.pick(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.1"}
+        assert {scene.kernel.pick(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.2"}
+        assert scene.applied[-1] == 2
+
+    play(scenario)
+
+
+def test_flushed_rules_are_mended_and_an_old_sessions_numbers_are_not_acknowledged():
+    async def scenario(scene: Scene) -> None:
+        scene.worker.take(told(7, "t1"))
+        await asyncio.sleep(2)
+        assert scene.applied[-1] == 7
+        scene.kernel.flush("/ns/t1")
+        assert scene.kernel.pick("/ns/t1", "10.0.1.50") is None
+        await asyncio.sleep(2)
+        assert scene.kernel.pick("/ns/t1", "10.0.1.50") == "10.0.1.1"
+        scene.worker.begin_session(b"key")
+        scene.applied.clear()
+        await asyncio.sleep(3)
+        assert scene.applied == []
+
+    play(scenario)
+
+
+def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
+    async def scenario(scene: Scene) -> None:
+        scene.worker.take(told(1, "t1", "t2"))
+        await asyncio.sleep(2)
+        assert scene.worker.drift.recent() == ()
+        scene.kernel.flush("/ns/t1")
+        began = asyncio.get_running_loop().time()
+        await scene.worker.looked()
+        assert asyncio.get_running_loop().time() - began < 0.5
+        assert [one.what for one in scene.worker.drift.recent()] == [
+            "the balancer of /ns/t1 was changed by others"
+        ]
+        assert scene.worker.is_wired("t1")
+        await asyncio.sleep(700)
+        assert scene.worker.drift.recent() == ()
+
+    play(scenario)
+
+
+def test_a_container_that_is_going_away_is_nobodys_change():
+    async def scenario(scene: Scene) -> None:
+        scene.worker.take(told(1, "t1", "t2"))
+        await asyncio.sleep(2)
+        scene.kernel.flush("/ns/t1")
+        scene.balancer.refused = "/ns/t1"
+        await asyncio.sleep(2)
+        assert scene.worker.problems
+        assert scene.worker.drift.recent() == ()
+
+    play(scenario)
+
+
+def test_tasks_on_nodes_that_do_not_answer_leave_the_balancers_and_come_back():
+    async def scenario(scene: Scene) -> None:
+        whole = table("t1", "t2")
+        away = msgspec.structs.replace(whole.endpoints[1], node_id="n2", vtep="192.0.2.2")
+        whole = msgspec.structs.replace(whole, endpoints=(whole.endpoints[0], away))
+        scene.worker.take(Networks(seq=1, full=True, deltas=(difference(None, whole),)))
+        await asyncio.sleep(2)
+
+        def backends() -> tuple[str, ...]:
+            return tuple(sorted(scene.worker.world().programmed["/ns/t1"].services[0].backends))
+
+        assert backends() == ("10.0.1.1", "10.0.1.2")
+        scene.worker.without(frozenset({"192.0.2.2"}))
+        await asyncio.sleep(0.5)
+        assert backends() == ("10.0.1.1",)
+        # What is told to the leader, and kept, is the leader's table all the same.
+        assert scene.worker.tables[whole.id] == whole
+        scene.worker.without(frozenset())
+        await asyncio.sleep(0.5)
+        assert backends() == ("10.0.1.1", "10.0.1.2")
+
+    play(scenario)
+
+
+def far(number: int) -> Endpoint:
+    """A task of the service on another node."""
+    return Endpoint(
+        id=f"far{number}", name=f"web.{number}", service_id="s", slot=str(number), node_id="n2", vtep="192.0.2.2",
+        mac=f"02:00:00:00:01:{number:02x}", addresses=(f"10.0.1.{number}",), serving=True,
+    )  # fmt: skip
+
+
+def test_a_rush_of_new_tasks_elsewhere_keeps_a_node_busy_for_a_part_of_its_time_only():
+    """Each one had the balancers of all containers programmed anew: a hundred at once took minutes."""
+
+    async def scenario(scene: Scene) -> None:
+        scene.worker.take(told(1, "t1", "t2"))
+        await scene.worker.looked()
+        scene.balancer.seconds, scene.balancer.changes = 0.4, 0
+        here, ends = table("t1", "t2"), [far(number) for number in range(101, 181)]
+
+        def now(count: int, *serving: str) -> None:
+            more = msgspec.structs.replace(here, endpoints=(*table(*serving).endpoints, *ends[:count]))
+            scene.worker.take(Networks(seq=1 + count, full=True, deltas=(difference(None, more),)))
+
+        for count in range(1, 81):
+            now(count, "t1", "t2")
+            await asyncio.sleep(0.5)
+            assert scene.worker.is_wired("t1"), "it reaches the service all the time"
+        assert scene.balancer.changes <= 2 * 40 * 0.25 / 0.4 + 2
+        assert scene.applied[-1] >= 79, "nobody waits for what may wait"
+        await asyncio.sleep(6)
+        assert {scene.kernel.pick("/ns/t1", "10.0.1.50") for _ in range(82)} >= {"10.0.1.101", "10.0.1.180"}
+        now(79, "t1", "t2")
+        now(80, "t1", "t2")
+        now(80, "t2")
+        await asyncio.sleep(1)
+        assert "10.0.1.1" not in {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(82)}
+
+    play(scenario)
+
+
+def test_a_node_with_nothing_to_do_rests():
+    """It took the rest after each look, three times its length, for the time until the next: it never slept."""
+
+    async def scenario(scene: Scene) -> None:
+        loop, world, turns = asyncio.get_running_loop(), scene.worker.world, 0
+        assert isinstance(loop, SimLoop)
+
+        def slow() -> World:
+            nonlocal turns
+            turns += 1
+            loop.instant += 0.001  # thinking takes time, too
+            return world()
+
+        scene.worker.world = slow
+        scene.worker.take(told(1, "t1", "t2"))
+        await scene.worker.looked()
+        turns = 0
+        await asyncio.sleep(10)
+        assert turns <= 2 * 10 / VERIFY
+        scene.balancer.refused, scene.balancer.changes = "/ns/t1", 0
+        scene.worker.take(told(2, "t1"))
+        await asyncio.sleep(10)
+        assert scene.balancer.changes <= 10 / VERIFY + 2, "what the kernel refuses is tried now and then"
+
+    play(scenario)
+
+
+def test_news_that_never_end_keep_nobody_from_hearing_of_others():
+    """Each took longer to carry out than the next to come: the turn went on for ever, and whatever could wait
+    for the next one did, answers to the leader and calls for a look among it."""
+
+    async def scenario(scene: Scene) -> None:
+        calm = msgspec.structs.replace(table("t2"), endpoints=table("t2").endpoints[1:])
+        ends = (table("t1").endpoints[0], *(far(number) for number in range(101, 200)))
+        busy = msgspec.structs.replace(calm, id="b" * 25, name="busy", vni=4098, endpoints=ends[:1])
+        calm_more = msgspec.structs.replace(calm, endpoints=(*calm.endpoints, far(100)))
+
+        def tell(seq: int, *tables: NetworkTable) -> None:
+            scene.worker.take(
+                Networks(seq=seq, full=True, deltas=tuple(difference(None, one) for one in tables))
+            )
+
+        def replaced(number: int) -> NetworkTable:
+            return msgspec.structs.replace(busy, endpoints=(ends[0], ends[number]))
+
+        tell(1, calm, replaced(1))
+        await scene.worker.looked()
+        scene.balancer.seconds = 0.15
+        for seq in range(2, 92):
+            tell(seq, calm if seq < 10 else calm_more, replaced(seq))
+            await asyncio.sleep(0.1)
+            if seq == 50:
+                await asyncio.wait_for(scene.worker.looked(), 2)
+        assert {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(2)} == {"10.0.1.2", "10.0.1.100"}
+        assert scene.applied[-1] > 80
+
+    play(scenario)
+
+
+def test_nothing_is_told_to_be_carried_out_before_the_engine_said_what_runs():
+    """After a restart the leader heard at once that a task had left the balancers, which had not been looked at:
+    the task was stopped while requests were sent to it."""
+
+    async def scenario(scene: Scene) -> None:
+        scene.unknown = True
+        scene.worker.take(told(1, "t1"))
+        await asyncio.sleep(5)
+        assert scene.applied == []
+        scene.unknown = False
+        scene.worker.changed()
+        await asyncio.sleep(1)
+        assert set(scene.applied) == {1}
+        assert scene.kernel.pick("/ns/t1", "10.0.1.50") == "10.0.1.1"
+
+    play(scenario)
+
+
+def test_a_question_between_tables_and_tasks_hides_no_tasks_own_name_servers():
+    async def scenario(scene: Scene) -> None:
+        def asked(who: str) -> Answer:
+            return scene.worker.resolve(Question("n" * 25, who, "db.example", "A"))
+
+        scene.worker.take(told(1, "t1", "t2"))
+        asked("10.0.1.1")
+        new = Assigned(
+            id="t2", service_id="s", service_name="web", slot=2, node_id="n1", endpoint="{}", desired=TaskState.RUNNING,
+            template='{"ContainerSpec": {"Image": "x", "DNSConfig": {"Nameservers": ["10.9.9.9"]}}}',
+        )  # fmt: skip
+        scene.state.tasks["t2"] = adopt(new, None)
+        scene.worker.tasks_changed()
+        assert asked("10.0.1.2").upstream == ("10.9.9.9",)
+
+    play(scenario)

@@ -1,0 +1,197 @@
+"""Few at a time, and none of them holds up the others for long."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, cast
+
+import pytest
+
+from swarmpy.agent.limiter import PATIENCE, Turns
+from swarmpy.agent.tasks.executor import HANGS, YIELDS, Hands
+from swarmpy.agent.tasks.images import PULLS
+from swarmpy.plan.agent.tasks.model import Create, Pull, Start
+from swarmpy.sim.runtime.loop import SimLoop
+
+
+async def take(turns: Turns, began: dict[int, float], number: int, seconds: float) -> None:
+    async with turns.turn():
+        began[number] = asyncio.get_running_loop().time()
+        await asyncio.sleep(seconds)
+
+
+def in_virtual_time(scene: Coroutine[Any, Any, None]) -> None:
+    loop = SimLoop(max_steps=10_000)
+    try:
+        loop.run_until_complete(scene)
+    finally:
+        loop.close()
+
+
+def test_what_hangs_makes_room() -> None:
+    """Two volumes that are not mounted keep no other container of the node from starting."""
+
+    async def scene() -> None:
+        turns, began = Turns(2), dict[int, float]()
+        hanging = [asyncio.create_task(take(turns, began, number, 1e9)) for number in range(2)]
+        await asyncio.gather(*(take(turns, began, number, 1) for number in range(2, 8)))
+        # One goes on; that it ends shows that it is not the machine that is slow.
+        expected = [0, 0, PATIENCE, *(PATIENCE + 1 + number // 2 for number in range(5))]
+        assert [began[number] for number in range(8)] == pytest.approx(expected)
+        for task in hanging:
+            task.cancel()
+        await asyncio.gather(*hanging, return_exceptions=True)
+        freed = asyncio.get_running_loop().time()
+        await asyncio.gather(*(take(turns, began, number, 1) for number in range(10, 14)))
+        since = [began[number] - freed for number in range(10, 14)]
+        assert since == pytest.approx([0, 0, 1, 1]), "turns were lost or made"
+
+    in_virtual_time(scene())
+
+
+def test_looking_whether_anything_moves_takes_no_time() -> None:
+    """The sum of two times was compared with their difference, which is not always as much, and in a loop that does
+    nothing else time stands still."""
+
+    async def scene() -> None:
+        turns, began = Turns(1), dict[int, float]()
+        await asyncio.sleep(2.3)  # (2.3 + 30) - 2.3 < 30
+        hanging = asyncio.create_task(take(turns, began, 0, 1e9))
+        await asyncio.sleep(0)
+        await take(turns, began, 1, 1)
+        assert began == pytest.approx({0: 2.3, 1: 2.3 + PATIENCE})
+        hanging.cancel()
+        await asyncio.gather(hanging, return_exceptions=True)
+
+    in_virtual_time(scene())
+
+
+def test_a_slow_machine_is_not_made_slower() -> None:
+    """Where every start took more than half a minute, each made room for another, and soon sixty were under way."""
+
+    async def scene() -> None:
+        turns, began = Turns(2), dict[int, float]()
+        slow = 2 * PATIENCE + 1
+        await asyncio.gather(*(take(turns, began, number, slow) for number in range(20)))
+        most = max(sum(at <= now < at + slow for at in began.values()) for now in began.values())
+        assert most <= 4
+
+    in_virtual_time(scene())
+
+
+def test_what_is_made_starts_before_more_is_made() -> None:
+    """40 containers were made first, and the first of them was long in starting, since all had to share a processor."""
+
+    class Slow:
+        def __init__(self) -> None:
+            self.done: list[str] = []
+
+        async def create(self, name: str, _config: object) -> str:
+            await asyncio.sleep(1)
+            self.done.append(f"{name} made")
+            return name
+
+        async def start(self, name: str) -> None:
+            await asyncio.sleep(3)
+            self.done.append(f"{name} started")
+
+    async def scene() -> None:
+        engine = Slow()
+        hands = Hands(cast(Any, engine), cast(Any, None), cast(Any, None), cast(Any, None))
+
+        async def both(name: str) -> None:
+            await hands.act(Start(name, await hands.act(Create(name, name, {}, ()))))
+
+        await asyncio.gather(*(both(name) for name in "abcdefgh"))
+        assert engine.done.index("a started") < engine.done.index("c made")
+
+    in_virtual_time(scene())
+
+
+def test_what_hangs_while_it_is_made_holds_up_no_start() -> None:
+    """A volume whose server is gone: a task that waits for its turn to take over was down for half a minute."""
+
+    class Hanging:
+        async def create(self, name: str, _config: object) -> str:
+            if name in "abcd":
+                await asyncio.get_running_loop().create_future()
+            return name
+
+        async def start(self, _name: str) -> None:
+            await asyncio.sleep(1)
+
+    async def scene() -> None:
+        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+        making = [asyncio.ensure_future(hands.act(Create(name, name, {}, ()))) for name in "abcd"]
+        await asyncio.sleep(1)
+        await hands.act(Start("ready", "ready"))
+        assert asyncio.get_running_loop().time() == pytest.approx(2)
+        await hands.act(Create("e", "e", {}, ()))
+        assert asyncio.get_running_loop().time() <= 5 * HANGS
+        for one in making:
+            one.cancel()
+
+    in_virtual_time(scene())
+
+
+def test_starts_that_hang_keep_nothing_from_being_made() -> None:
+    """A volume that is mounted when its container starts: whoever gives up asks again, and there is always one."""
+
+    class Hanging:
+        async def create(self, name: str, _config: object) -> str:
+            return name
+
+        async def start(self, _name: str) -> None:
+            await asyncio.sleep(120)
+
+    async def scene() -> None:
+        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+
+        async def again(name: str) -> None:
+            while True:
+                await hands.act(Start(name, name))
+
+        starting = [asyncio.ensure_future(again(str(number))) for number in range(20)]
+        await asyncio.sleep(300)
+        for name in "abc":
+            await hands.act(Create(name, name, {}, ()))
+        assert asyncio.get_running_loop().time() <= 300 + 3 * YIELDS
+        for one in starting:
+            one.cancel()
+
+    in_virtual_time(scene())
+
+
+def test_who_gives_up_waiting_takes_no_turn_along() -> None:
+    async def scene() -> None:
+        turns, began = Turns(1), dict[int, float]()
+        first = asyncio.create_task(take(turns, began, 0, 2))
+        await asyncio.sleep(1)
+        second = asyncio.create_task(take(turns, began, 1, 2))
+        await asyncio.sleep(0.5)
+        second.cancel()
+        await asyncio.gather(first, take(turns, began, 2, 2))
+        assert began == pytest.approx({0: 0, 2: 2})
+
+    in_virtual_time(scene())
+
+
+def test_images_that_take_long_keep_no_other_from_being_pulled() -> None:
+    """Three of many gigabytes, or of a registry that does not answer."""
+
+    class Registry:
+        async def pull(self, image: str, _auth: str) -> None:
+            await asyncio.sleep(1e9 if image == "huge" else 1)
+
+    async def scene() -> None:
+        hands = Hands(cast(Any, Registry()), cast(Any, None), cast(Any, None), cast(Any, None))
+        slow = [asyncio.create_task(hands.act(Pull(str(number), "huge"))) for number in range(PULLS)]
+        await asyncio.sleep(0)
+        async with asyncio.timeout(PATIENCE + 2):
+            await hands.act(Pull("t", "small"))
+        for one in slow:
+            one.cancel()
+        await asyncio.gather(*slow, return_exceptions=True)
+
+    in_virtual_time(scene())

@@ -1,0 +1,39 @@
+"""The cluster's events: what following them says when it cannot."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+import pytest
+
+from swarmpy.api.resources import events
+from swarmpy.model.errors import Unavailable
+from swarmpy.ports import Control
+
+
+class Leaderless:
+    """A manager that knows of nobody who leads."""
+
+    def __init__(self) -> None:
+        self.asked, self.enough = 0, asyncio.Event()
+
+    async def world(self) -> None:
+        self.asked += 1
+        if self.asked == 20:
+            self.enough.set()
+        raise Unavailable("nobody leads" if self.asked < 10 else "the disk is full")
+
+
+async def test_a_reason_to_wait_is_said_once(caplog: pytest.LogCaptureFixture, monkeypatch) -> None:
+    """A manager without room for its log wrote it there each second."""
+    monkeypatch.setattr(events, "RETRY_SECONDS", 0)
+    caplog.set_level("INFO", "swarmpy.api")
+    hub, control = events.SwarmEvents(), Leaderless()
+    hub.watch(cast("Control", control))
+    await control.enough.wait()
+    await hub.close()
+    assert [one.message for one in caplog.records] == [
+        "cluster events wait: nobody leads",
+        "cluster events wait: the disk is full",
+    ]

@@ -1,0 +1,65 @@
+"""When waiting for a stack's service ends, and how."""
+
+import pytest
+
+from swarmpy.cli.commands.stack.progress import Rollout
+from swarmpy.cli.parser.structured_values import file_reference
+
+STARTING = {
+    "job": False, "total": 1, "running": 0, "completed": 0, "finished": 0, "converged": False, "gave_up": False,
+    "monitor": 5 * 10**9, "update": None, "pending": "", "failures": [],
+}  # fmt: skip
+UP = {"running": 1, "converged": True}
+
+
+def crash(number):
+    return {"failures": [{"task": str(number), "slot": "1", "error": "exit 3"}]}
+
+
+@pytest.mark.parametrize(
+    ("timeline", "text"),
+    [
+        ({1: UP, 5: UP, 6: UP}, "1/1 running"),
+        ({1: UP, 2: crash(1), 7: UP, 11: UP, 12: UP}, "1/1 running"),
+        ({1: {"finished": 1}}, "1/1 running"),
+        ({1: crash(1), 7: crash(2), 13: crash(3), 30: crash(4), 31: crash(4), 36: crash(5)}, "failed: its tasks keep failing: exit 3"),
+        ({1: {"pending": "no suitable node"}, 60: {"pending": "x"}, 61: {"pending": "no room"}}, "failed: no room"),
+        ({1: {"update": {"state": "rollback_started", "message": "back"}}, 9: UP | {"update": {"state": "rollback_completed", "message": "back", "error": "no image"}}}, "failed: back; last failure: no image"),
+        ({1: {"update": {"state": "paused", "message": "paused"}} | crash(1)}, "failed: paused; last failure: exit 3"),
+    ],
+)  # fmt: skip
+def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):
+    rollout = Rollout()
+    for now, status in timeline.items():
+        assert not rollout.done
+        rollout.observe(STARTING | status, now)
+    assert (rollout.done, rollout.text, rollout.failed) == (True, text, text.startswith("failed"))
+
+
+def test_an_unchanged_service_is_not_watched_or_blamed_for_an_old_rollback():
+    rollout = Rollout(settled=True)
+    rollout.observe(STARTING | UP | {"update": {"state": "rollback_completed", "message": ""}}, 1)
+    assert (rollout.done, rollout.failed) == (True, False)
+
+
+def test_an_unchanged_service_that_is_restarting_is_waited_for():
+    rollout, old = Rollout(settled=True), {"update": {"state": "rollback_completed", "message": ""}}
+    for now, status in enumerate((old, old, old | UP)):
+        rollout.observe(STARTING | status, now)
+    assert (rollout.done, rollout.text) == (False, "1/1 running, verifying")
+
+
+def test_the_secret_flag():
+    assert file_reference("pw") == {
+        "Name": "pw",
+        "File": {"Name": "pw", "UID": "0", "GID": "0", "Mode": 0o444},
+    }
+    assert file_reference("src=a,target=/b,uid=1,gid=2,mode=0400")["File"] == {
+        "Name": "/b",
+        "UID": "1",
+        "GID": "2",
+        "Mode": 0o400,
+    }
+    for text in ("", "target=x", "src=a,mode=9", "src=a,owner=1", "a,b"):
+        with pytest.raises(ValueError, match=r"required|invalid"):
+            file_reference(text)

@@ -1,0 +1,175 @@
+"""What the kernel tells of changes: all that balancers depend on, in every namespace, and when too much came."""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux.netlink import Message, Netlink, attribute
+from swarmpy.adapters.linux.netns import OWN, inside
+from swarmpy.adapters.nftables import NftBalancer, libnftables, monitor
+from swarmpy.adapters.nftables.monitor import News
+from swarmpy.ports import SandboxTable, VirtualService
+from tests.contracts.netlab import Lab, ip
+
+pytestmark = pytest.mark.root
+
+TABLE = SandboxTable((VirtualService("10.50.0.2", ("10.50.0.11",)),))
+CHANGES = {
+    "rules": lambda _: libnftables.run("add table inet other\n"),
+    "a link": lambda name: ip(f"-n {name} link set lo down"),
+    "an address": lambda name: ip(f"-n {name} address add 10.1.2.3/32 dev lo"),
+    "an IPv6 address": lambda name: ip(f"-n {name} address add fd00::7/128 dev lo"),
+    "a route": lambda name: ip(f"-n {name} route add 10.9.0.0/16 dev lo"),
+    "an IPv6 route": lambda name: ip(f"-n {name} route add fd09::/64 dev lo"),
+    "a routing rule": lambda name: ip(f"-n {name} rule add fwmark 5 lookup 5"),
+    "an IPv6 routing rule": lambda name: ip(f"-n {name} -6 rule add fwmark 5 lookup 5"),
+    "rp_filter": lambda _: routes.set_switch("ipv4/conf/lo/rp_filter", "2"),
+    "forwarding": lambda _: routes.set_switch("ipv4/ip_forward", "1"),
+}
+
+
+@pytest.fixture
+def lab() -> Iterator[Lab]:
+    made = Lab()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def heard() -> Iterator[News]:
+    made = News()
+    yield made
+    made.close()
+
+
+@pytest.mark.parametrize("what", CHANGES)
+def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: News, what: str) -> None:
+    one, other = lab.space("one"), lab.space("other")
+    before, elsewhere, home = heard.since(one), heard.since(other), heard.since(OWN)
+    assert before is not None
+    assert elsewhere is not None
+    assert home is not None
+    assert heard.quiet(before)
+    inside(one, CHANGES[what], lab.name(one))
+    assert not heard.quiet(before)
+    assert heard.quiet(elsewhere)
+    now = heard.since(one)
+    assert now is not None
+    assert heard.quiet(now)
+
+
+def test_changes_of_the_own_namespace_are_heard_too() -> None:
+    """By a process in a new one: the machine's own is left alone."""
+    work = """
+from swarmpy.adapters.linux.netns import OWN, inside
+from swarmpy.adapters.nftables import library
+from swarmpy.adapters.nftables.monitor import News
+news = News()
+before = news.since(OWN)
+assert news.quiet(before)
+inside(OWN, library.run, "add table inet other\\n")
+assert not news.quiet(before)
+assert news.quiet(news.since(OWN))
+news.close()
+"""
+    subprocess.run(["unshare", "--net", sys.executable, "-c", work], check=True)
+
+
+def test_another_namespace_at_the_same_path_is_not_the_one_that_was_quiet(lab: Lab, heard: News) -> None:
+    one = lab.space("one")
+    before = heard.since(one)
+    assert before is not None
+    ip(f"netns del {lab.name(one)}")
+    assert not heard.quiet(before)
+    ip(f"netns add {lab.name(one)}")
+    assert not heard.quiet(before)
+
+
+def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(lab: Lab, heard: News) -> None:
+    one, other = lab.space("one"), lab.space("other")
+    before = heard.since(other)
+    assert before is not None
+    assert heard.since(one) is not None  # of others nothing is told
+
+    def many() -> None:
+        head = struct.pack("=BBBBI", 2, 32, 0, 0, 1)
+        added = [Message(20, netlink.CREATE, head + attribute(2, struct.pack("!I", 0x0A000000 + number)))
+                 for number in range(5000)]  # fmt: skip
+        with Netlink(netlink.ROUTE) as kernel:
+            kernel.execute(added, "addresses")
+
+    inside(one, many)
+    assert not heard.quiet(before)
+    now = heard.since(other)
+    assert now is not None
+    assert heard.quiet(now)
+
+
+def test_news_that_cannot_be_read_leave_nothing_quiet(lab: Lab, heard: News) -> None:
+    """And raise nothing: who asks looks for himself, and the next is told again."""
+    before = heard.since(lab.space("one"))
+    assert before is not None
+    assert heard._ears
+    for ear in heard._ears:
+        os.dup2(os.open("/proc/self/mem", os.O_RDONLY), ear.fileno())  # fails with ENOTSOCK from now on
+    assert not heard.quiet(before)
+    now = heard.since(before.path)
+    assert now is not None
+    assert heard.quiet(now)
+    assert not heard.quiet(before)
+    inside(before.path, CHANGES["a link"], lab.name(before.path))
+    assert not heard.quiet(now)
+
+
+@pytest.mark.parametrize("lasts", [False, True])
+def test_what_is_short_for_a_moment_makes_nobody_deaf(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, lasts: bool
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOPROTOOPT if lasts else errno.EMFILE, "refused")
+
+    one, made = lab.space("one"), News()
+    with monkeypatch.context() as patched:
+        patched.setattr(monitor, "_ear", refuse)
+        assert made.since(one) is None
+    now = made.since(one)
+    assert (now is None) == lasts
+    made.close()
+
+
+async def test_a_sandbox_in_which_nothing_changed_is_not_entered(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, balancer = lab.space("one"), NftBalancer()
+    held = await balancer.apply(one, TABLE, None)
+    assert await balancer.observe(one) == held
+    monkeypatch.setattr(balancer, "_seen", lambda _: "entered")
+    assert await balancer.observe(one) == held
+    inside(one, libnftables.run, "flush table inet swarmpy\n")
+    assert await balancer.observe(one) == "entered"
+
+
+async def test_where_nothing_is_told_everything_is_looked_at(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError("no such option")
+
+    monkeypatch.setattr(monitor, "_ear", refuse)
+    deaf = News()
+    monkeypatch.setattr(monitor, "shared", lambda: deaf)
+    one, balancer = lab.space("one"), NftBalancer()
+    held = await balancer.apply(one, TABLE, None)
+    for _ in range(2):
+        assert await balancer.observe(one) == held
+    assert deaf.since(one) is None
+    inside(one, libnftables.run, "flush table inet swarmpy\n")
+    assert await balancer.observe(one) == ""

@@ -1,0 +1,57 @@
+"""Asking the machines of silent nodes, in virtual time, where very many are silent at once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.dispatcher.tcp_probes import Machines
+from swarmpy.model.commands import ObserveMachine, Result
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.plan.liveness import down_at
+from tests.manager.test_unresponsive_nodes import in_virtual_time, over
+from tests.plan.harness import SECOND, START, Stage, node
+
+ALIVE = "192.0.2.2"
+
+
+class Site:
+    """A wire on which one address answers, after so many seconds."""
+
+    def __init__(self, delay: float) -> None:
+        self.delay, self.open, self.most = delay, 0, 0
+
+    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+        answers = host == ALIVE and self.delay < timeout
+        self.open += 1
+        self.most = max(self.most, self.open)
+        await asyncio.sleep(self.delay if answers else timeout)
+        self.open -= 1
+        return answers
+
+
+@pytest.mark.parametrize(("dead", "slow", "delay"), [(10, 1, 1.1), (5000, 1, 0.5), (0, 5000, 0.2)])
+def test_slow_nodes_are_asked_in_time_however_many_are_silent(dead: int, slow: int, delay: float) -> None:
+    silent = [node(f"n{n:05}", state=NodeState.DISCONNECTED) for n in range(dead + slow)]
+    living = [replace(one, status=replace(one.status, address=ALIVE)) for one in silent[dead:]]
+    world = Stage(*silent[:dead], *living).world
+    site, answered = Site(delay), set()
+
+    async def work() -> None:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+
+        async def submit(command: ObserveMachine) -> Result:
+            answered.add(command.node)
+            return Result(id=command.node)
+
+        machines = Machines(site, submit, lambda: world, lambda: START + int((clock() - began) * SECOND))
+        watching = asyncio.create_task(machines.watch(lambda: 0.5))
+        await asyncio.sleep((down_at(world, living[0]) - START) / SECOND)
+        await over([watching])
+
+    in_virtual_time(work)
+    assert answered == {one.id for one in living}
+    assert site.most <= 4096

@@ -1,0 +1,273 @@
+"""Machines that answer nothing, in virtual time: every call ends in time, and logs name who is missing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+import pytest
+
+from swarmpy.manager import control as manager_control
+from swarmpy.manager import logs as manager_logs
+from swarmpy.manager.control import ManagerControl
+from swarmpy.manager.dispatcher.notifier import TELL, Messenger
+from swarmpy.manager.dispatcher.session import Session
+from swarmpy.manager.logs import LogBroker
+from swarmpy.manager.store import Store
+from swarmpy.model.errors import Ambiguous, Unavailable
+from swarmpy.model.objects import Task
+from swarmpy.ports import Body, Latest, LogQuery, NoQuorumError, Peer, RefusedError, TaskLogFrame, WireError
+from swarmpy.sim.runtime.loop import SimLoop
+from swarmpy.state.changes import Put
+from tests.manager.fakes import Pipe, pipe
+from tests.manager.test_control import COMMAND, DONE, Dice, FollowerLog, control_over
+
+READER = Peer("m1", "manager", "c", "1")
+EVER = 10_000.0
+
+
+def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
+    """Run it; how many virtual seconds it took."""
+    loop = SimLoop()
+    try:
+        began = loop.time()
+        loop.run_until_complete(work())
+        return loop.time() - began
+    finally:
+        loop.close()
+
+
+async def over(jobs: Iterable[asyncio.Future[Any]]) -> None:
+    """End what goes on in the background."""
+    jobs = list(jobs)
+    for job in jobs:
+        job.cancel()
+    await asyncio.gather(*jobs, return_exceptions=True)
+
+
+class BlackHole:
+    """The wire to a machine whose power is gone: nothing comes back, not even a reset."""
+
+    async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
+        try:
+            async with asyncio.timeout(timeout):
+                await asyncio.sleep(EVER)
+        except TimeoutError:
+            raise WireError(f"{address} did not answer within {timeout:g} s") from None
+        raise AssertionError("unreachable")
+
+
+class DeafLog(FollowerLog):
+    """Believes in its leader for ever."""
+
+    answers = applies = True
+
+    async def latest(self, *, timeout: float = 5.0) -> Latest:
+        if not self.answers:
+            await asyncio.sleep(timeout)
+            raise NoQuorumError("no answer")
+        return await super().latest()
+
+    async def wait_status(self, seen):  # type: ignore[no-untyped-def]
+        await asyncio.sleep(EVER)
+
+    async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
+        if not self.applies:
+            await asyncio.sleep(timeout)
+            raise NoQuorumError("cut off")
+
+
+def deaf(wire: object, *, answers: bool = True, applies: bool = True) -> ManagerControl:
+    store = Store()
+    log = DeafLog(store)
+    log.answers, log.applies = answers, applies
+    return control_over(log, store, wire)
+
+
+@pytest.mark.parametrize("call", ["world", "managers"])
+def test_reads_through_a_silent_leader_end(call: str) -> None:
+    async def read() -> None:
+        with pytest.raises(Unavailable, match="does not have a leader"):
+            await getattr(deaf(BlackHole(), answers=False), call)()
+
+    assert in_virtual_time(read) <= manager_control.DEADLINE
+
+
+def test_a_write_through_a_silent_leader_ends_as_unknown() -> None:
+    async def write() -> None:
+        with pytest.raises(Ambiguous, match="outcome is unknown"):
+            await deaf(BlackHole()).submit(COMMAND)
+
+    assert in_virtual_time(write) <= manager_control.DEADLINE
+
+
+def test_a_read_that_never_arrives_here_ends() -> None:
+    async def read() -> None:
+        with pytest.raises(Unavailable, match="lags behind"):
+            await deaf(BlackHole(), applies=False).world()
+
+    assert in_virtual_time(read) <= manager_control.DEADLINE
+
+
+def test_a_write_that_is_carried_out_is_no_failure_though_this_manager_is_cut_off() -> None:
+    class Wire:
+        async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
+            return DONE
+
+    async def write() -> None:
+        assert (await deaf(Wire(), applies=False).submit(COMMAND)).id == "s"
+
+    assert in_virtual_time(write) <= manager_control.DEADLINE
+
+
+# ------------------------------------------------------------ logs
+
+
+def placed(*nodes: str) -> Store:
+    """A world with a task per node, named after it."""
+    store = Store()
+    tasks = [Put(Task(id=f"t-{node}", service_id="s", service_name="web", node_id=node)) for node in nodes]
+    store.world = store.world.evolve(tasks, 1, 1)
+    return store
+
+
+async def gathered(broker: LogBroker, *nodes: str) -> list[TaskLogFrame]:
+    tasks = tuple(f"t-{node}" for node in nodes)
+    return [frame async for frame in broker.read(tasks, LogQuery(stdout=True, stderr=True))]
+
+
+def problems(frames: list[TaskLogFrame]) -> list[str]:
+    return sorted(frame.problem for frame in frames if frame.problem)
+
+
+def test_logs_through_a_silent_leader_end_and_name_every_node() -> None:
+    async def read() -> None:
+        hole = BlackHole()
+        broker = LogBroker(
+            placed("a", "b"),
+            Dice(),
+            lambda: "m1:2377",
+            lambda how, body: hole.call("m2", how, body),
+            Messenger(dict),
+        )
+        frames = await gathered(broker, "a", "b")
+        assert problems(frames) == ["node a is not available", "node b is not available"]
+
+    assert in_virtual_time(read) <= 2 * manager_logs.ANSWER
+
+
+def test_logs_wait_for_the_next_leader() -> None:
+    async def read() -> None:
+        answers: list[Body | Exception] = [
+            WireError("gone"),
+            RefusedError("NotLeader", "no"),
+            {"missing": ["a"]},
+            {},
+        ]
+
+        async def call(method: str, body: Body) -> Body:
+            answer = answers.pop(0)
+            if isinstance(answer, Exception):
+                raise answer
+            return answer
+
+        frames = await gathered(LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, Messenger(dict)), "a")
+        assert problems(frames) == ["node a is not available"]
+        assert len(answers) <= 1
+
+    assert in_virtual_time(read) < 2
+
+
+class Stuck(Pipe):
+    """A session to a machine that takes nothing any more, and whose end nobody has noticed yet."""
+
+    async def send(self, body: Body) -> None:
+        await asyncio.sleep(EVER)
+
+
+def test_silent_nodes_do_not_hold_the_others_logs_up() -> None:
+    async def read() -> None:
+        store = placed("a", "b", "c", "d")
+        held: dict[str, Session] = {}
+        messenger = Messenger(lambda: held)
+        broker = LogBroker(
+            store,
+            Dice(),
+            lambda: "m1:2377",
+            lambda how, body: broker.serve_subscribe(READER, body),
+            messenger,
+        )
+        far = {node: Peer(node, "worker", "c", "2") for node in "abcd"}
+        near_end, leaders_end = pipe(far["d"], READER)
+        held |= {node: Session(node, Stuck(far[node]), 0.0) for node in "abc"}  # type: ignore[arg-type]
+        held["d"] = Session("d", leaders_end, 0.0)  # type: ignore[arg-type]
+
+        async def agent() -> None:
+            asked = await near_end.recv()
+            mine, readers = pipe(far["d"], READER)
+            serving = asyncio.ensure_future(
+                broker.serve_publish(readers, {"subscription": asked["subscription"]})
+            )
+            await mine.send({"task": "t-d", "stream": "stdout", "time": "", "data": b"hello\n"})
+            await mine.send({"end": True})
+            await mine.close()
+            await serving
+
+        working = asyncio.ensure_future(agent())
+        frames = await gathered(broker, "a", "b", "c", "d")
+        await working
+        assert problems(frames) == [f"node {node} is not available" for node in "abc"]
+        assert [frame.data for frame in frames if frame.data] == [b"hello\n"]
+        await over(broker._background)  # it unsubscribes
+        await over(messenger._sending)
+
+    assert in_virtual_time(read) <= TELL + 1
+
+
+@pytest.mark.parametrize("says_end", [True, False])
+def test_a_node_that_breaks_off_is_named(says_end: bool) -> None:
+    async def read() -> None:
+        asked: asyncio.Queue[Body] = asyncio.Queue()
+
+        async def call(method: str, body: Body) -> Body:
+            if "subscription" in body:
+                asked.put_nowait(body)
+            return {"missing": []}
+
+        broker = LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, Messenger(dict))
+        reading = asyncio.ensure_future(gathered(broker, "a"))
+        body = await asked.get()
+        mine, readers = pipe(Peer("a", "worker", "c", "2"), READER)
+        serving = asyncio.ensure_future(broker.serve_publish(readers, {"subscription": body["subscription"]}))
+        await mine.send({"task": "t-a", "stream": "stdout", "time": "", "data": b"half"})
+        if says_end:
+            await mine.send({"end": True})
+        await mine.close()
+        frames = await reading
+        await serving
+        assert frames[0].data == b"half"
+        assert problems(frames) == ([] if says_end else ["node a is not available"])
+
+    assert in_virtual_time(read) < 2
+
+
+def test_a_reader_that_leaves_holds_up_none_of_many_nodes() -> None:
+    """Each node's frame in waiting took a place that became free, and nobody made room again."""
+
+    async def read() -> None:
+        subscription = manager_logs._Subscription({}, asyncio.Queue(manager_logs.BUFFER))
+        frame = TaskLogFrame("t", "n", "s", "stdout", b"x")
+
+        async def publish() -> None:
+            while not subscription.over:
+                await subscription.put(frame)
+
+        nodes = [asyncio.ensure_future(publish()) for _ in range(3 * manager_logs.BUFFER)]
+        await asyncio.sleep(1)
+        subscription.end()
+        _, left = await asyncio.wait(nodes, timeout=1)
+        await over(left)
+        assert not left
+
+    in_virtual_time(read)

@@ -1,0 +1,180 @@
+"""Names as Docker answers them, and those that it has not."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.messages import Assigned
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.objects import Attachment
+from swarmpy.plan.agent.network.dns import TTL, Resolver, upstreams
+
+
+def endpoint(
+    key: str, slot: int, address: str, service: str = "s", *, serving: bool = True, **rest
+) -> Endpoint:
+    return Endpoint(
+        id=key, name=f"web.{slot}.{key}", service_id=service, slot=str(slot), node_id="n", vtep="192.0.2.1",
+        mac="02:00:00:00:00:01", addresses=(address, f"fd00::{slot}"), serving=serving, **rest,
+    )  # fmt: skip
+
+
+FRONT = NetworkTable(
+    id="front", name="Front", vni=4097, mtu=1450, subnets=("10.0.1.0/24",), gateways=("10.0.1.1/24",),
+    endpoints=(endpoint("t1", 1, "10.0.1.3", hostname="One"), endpoint("t2", 2, "10.0.1.4"),
+               endpoint("t3", 3, "10.0.1.5", serving=False), endpoint("c1", 1, "10.0.1.9", "d")),
+    services=(ServiceEntry(id="d", name="db"),
+              ServiceEntry(id="s", name="web", aliases=("www",), vips=("10.0.1.2",))),
+)  # fmt: skip
+BACK = replace(
+    FRONT, id="back", name="back", internal=True, endpoints=(endpoint("t1", 1, "10.0.2.3"),),
+    services=(ServiceEntry(id="s", name="web", vips=("10.0.2.2",)), ServiceEntry(id="x", name="only", vips=())),
+)  # fmt: skip
+RESOLVER = Resolver({"front": FRONT, "back": BACK}, {"t2": ("9.9.9.9",)})
+
+
+def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "front") -> Answer:
+    return RESOLVER.answer(Question(network, client, name, kind))
+
+
+@pytest.mark.parametrize(
+    ("name", "addresses"),
+    [
+        ("web", ("10.0.1.2",)),
+        ("www", ("10.0.1.2",)),
+        ("tasks.web", ("10.0.1.3", "10.0.1.4")),
+        ("tasks.www", ("10.0.1.3", "10.0.1.4")),
+        ("db", ("10.0.1.9",)),
+        ("web.3.t3", ("10.0.1.5",)),
+        ("one", ("10.0.1.3",)),
+        ("1.web", ("10.0.1.3",)),
+        ("web.front", ("10.0.1.2",)),
+        ("tasks.web.front", ("10.0.1.3", "10.0.1.4")),
+    ],
+)
+def test_names(name: str, addresses: tuple[str, ...]) -> None:
+    assert ask(name) == Answer(addresses=addresses, ttl=TTL)
+
+
+def test_a_service_is_found_over_each_version_that_its_network_has():
+    entry = ServiceEntry(id="s", name="web", vips=("10.0.1.2", "fd00::99"))
+    both = Resolver({"front": replace(FRONT, services=(entry,))}, {})
+
+    def found(name: str, kind: str) -> Answer:
+        return both.answer(Question("front", "10.0.1.4", name, kind))
+
+    assert found("web", "A").addresses == ("10.0.1.2",)
+    assert found("web", "AAAA").addresses == ("fd00::99",)
+    assert (
+        found("9.9.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.d.f.ip6.arpa", "PTR").name
+        == "web.Front"
+    )
+
+
+def test_a_known_name_without_such_an_address_is_empty_and_an_unknown_one_is_asked_of_others():
+    assert ask("web", "AAAA") == Answer(ttl=TTL)
+    assert ask("tasks.web", "AAAA").addresses == ("fd00::1", "fd00::2")
+    assert ask("web", "TXT") == Answer(ttl=TTL)
+    assert ask("nope") == Answer(forward=True, upstream=("9.9.9.9",))
+    assert ask("only") == Answer(forward=True, upstream=("9.9.9.9",))
+
+
+def test_a_client_sees_the_names_of_all_its_networks_and_no_others():
+    assert ask("only", client="10.0.1.3") == Answer(ttl=TTL)
+    assert ask("web.back", client="10.0.1.3").addresses == ("10.0.2.2",)
+    assert ask("web.back", client="10.0.1.4").forward
+
+
+def test_no_container_hides_a_service_of_another_network() -> None:
+    """Nor does a service that is in the ingress network alone hide a container of the user's own networks."""
+    mine = endpoint("t1", 1, "10.0.1.3", hostname="db")
+    front = replace(
+        FRONT, name="a", endpoints=(mine, endpoint("t2", 2, "10.0.1.4", hostname="mesh")), services=()
+    )
+    back = replace(
+        BACK, name="b", endpoints=(mine,), services=(ServiceEntry(id="d", name="db", vips=("10.0.2.9",)),)
+    )
+    mesh = replace(
+        back, id="ingress", name="ingress", ingress=True,
+        services=(ServiceEntry(id="m", name="mesh", vips=("10.0.0.9",)),),
+    )  # fmt: skip
+    both = Resolver({"front": front, "back": back, "ingress": mesh}, {})
+
+    def found(name: str) -> tuple[str, ...]:
+        return both.answer(Question("front", "10.0.1.3", name, "A")).addresses
+
+    assert found("db") == ("10.0.2.9",)
+    assert found("db.a") == ("10.0.1.3",)
+    assert found("mesh") == ("10.0.1.4",)
+
+
+def test_without_a_way_out_an_unknown_name_does_not_exist():
+    assert ask("nope", client="10.0.2.99", network="back") == Answer(refused=True)
+    assert ask("web", network="gone").refused
+
+
+@pytest.mark.parametrize("client", ["10.0.1.4", "10.0.2.3"], ids=["open", "internal"])
+def test_a_name_server_in_the_client_s_networks_is_left_to_the_engine(client: str) -> None:
+    """It asks from within the container, which reaches that server also where there is no way out."""
+    ingress = replace(
+        FRONT, id="ingress", name="ingress", ingress=True, subnets=("10.0.0.0/24",), services=()
+    )
+    back = replace(BACK, subnets=("10.0.2.0/24",))
+    tables = {"front": replace(FRONT, endpoints=FRONT.endpoints[1:]), "back": back, "ingress": ingress}
+    home, key = ("front", "t2") if client == "10.0.1.4" else ("back", "t1")
+
+    def found(name: str, *servers: str) -> Answer:
+        template = json.dumps({"ContainerSpec": {"Image": "x", "DNSConfig": {"Nameservers": servers}}})
+        asked = Assigned(
+            id=key, service_id="s", service_name="web", slot=1, node_id="n", template=template, endpoint="{}",
+            desired=TaskState.RUNNING, networks=(Attachment(network_id="ingress"), Attachment(network_id=home)),
+        )  # fmt: skip
+        return Resolver(tables, upstreams([asked], tables)).answer(Question(home, client, name, "A"))
+
+    inner = client.rpartition(".")[0] + ".53"
+    assert found("db.corp", "9.9.9.9", inner) == Answer(passed=True)
+    assert found("web", inner).addresses
+    # The ingress network's subnet is 10.0.0.0/24 as a rule, and so is many an office's.
+    for others in (("9.9.9.9",), ("fd00::53",), ("10.0.3.53", "no address"), ("10.0.0.2",)):
+        assert not found("db.corp", *others).passed
+
+
+def test_a_network_that_is_connected_later_takes_no_name_server_away() -> None:
+    """The Engine's resolver is told of servers when a container is made, and only then."""
+    tables = {
+        "front": replace(FRONT, endpoints=FRONT.endpoints[:1]),
+        "back": replace(BACK, subnets=("10.0.2.0/24",)),
+    }
+    servers = ("10.0.2.53", "9.9.9.9")
+    found = Resolver(tables, {"t1": servers}).answer(Question("front", "10.0.1.3", "db.corp", "A"))
+    assert found == Answer(forward=True, upstream=servers)
+
+
+def test_of_a_slot_s_tasks_the_one_in_traffic_is_found():
+    """In an update a slot has two for a while: one has no container yet, or none any more."""
+    named = {"hostname": "db-1", "service": "s"}
+    old, new = endpoint("old", 1, "10.0.1.3", **named), endpoint("new", 1, "10.0.1.7", serving=False, **named)
+
+    def found(name: str, *ends: Endpoint) -> tuple[str, ...]:
+        resolver = Resolver({"front": replace(FRONT, endpoints=ends)}, {})
+        return resolver.answer(Question("front", "10.0.1.3", name, "A")).addresses
+
+    for name in ("1.web", "db-1"):
+        assert found(name, old, new) == ("10.0.1.3",)
+        assert found(name, new) == ("10.0.1.7",)
+        assert found(name, replace(old, serving=False), new) == ("10.0.1.3", "10.0.1.7")
+    assert found("web.1.new", old, new) == ("10.0.1.7",)
+
+
+def test_reverse():
+    assert ask("3.1.0.10.in-addr.arpa", "PTR") == Answer(name="web.1.t1.Front", ttl=TTL)
+    assert ask("2.1.0.10.in-addr.arpa", "PTR") == Answer(name="web.Front", ttl=TTL)
+    assert ask("8.8.8.8.in-addr.arpa", "PTR").forward
+    assert ask("x.8.8.8.in-addr.arpa", "PTR").forward
+    digits = ".".join("2" + "0" * 27 + "00df")
+    assert ask(f"{digits}.ip6.arpa", "PTR") == Answer(name="web.2.t2.Front", ttl=TTL)

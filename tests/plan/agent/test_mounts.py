@@ -1,0 +1,68 @@
+"""The files and the API socket that the agent gives a task."""
+
+import pytest
+
+from swarmpy.model.messages import Payload
+from swarmpy.model.specs import ContainerSpec, typed
+from swarmpy.plan.agent.tasks.mounts import Sources, TaskFile, mounts_of, with_mounts
+from swarmpy.plan.template import Context, NodeFacts
+
+CONTEXT = Context("id", "web", "task", "web.1.task", "1", NodeFacts("n", "host"))
+FILES = {
+    "Env": ["A=b"],
+    "Secrets": [{"SecretID": "s", "SecretName": "key", "File": {"Name": "pw", "UID": "7", "Mode": 0o400}}],
+    "Configs": [{"ConfigID": "c", "ConfigName": "conf", "File": {"Name": "etc/app"}}],
+}
+
+
+def files(secret=b"hunter2\xff", config=b"plain", templated="c"):
+    payloads = {
+        key: Payload(id=key, data=data, templated=key == templated)
+        for key, data in (("s", secret), ("c", config))
+    }
+    return mounts_of(typed(ContainerSpec, FILES), CONTEXT, payloads).files
+
+
+def test_templates_read_the_task_its_variables_and_its_other_files():
+    assert files(config=b'{{.Node.Hostname}} {{env "A"}} {{secret "pw"}}') == (
+        TaskFile("/run/secrets/pw", b"hunter2\xff", 7, 0, 0o400),
+        TaskFile("/etc/app", b"host b hunter2\xff", 0, 0, 0o444),
+    )
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        (
+            {"config": b'\n{{secret "key"}}'},
+            "config conf, line 2: the service has no secret with the target 'key'",
+        ),
+        ({"secret": b"hunter2 {{hunter2}}", "templated": "s"}, "secret key, line 1: it is not valid"),
+        ({"secret": b"hunter2 {{", "templated": "s"}, "secret key, line 1: it is not valid"),
+        ({"secret": b"x" * 500_000, "config": b'{{secret "pw"}}' * 50}, "larger than"),
+        ({"config": b'{{secret (secret "pw")}}'}, "no secret with that target"),
+        ({"config": b'{{(secret "pw").A}}'}, "field A in type string"),
+        ({"config": b'{{range secret "pw"}}{{end}}'}, "iterate over type string"),
+        ({"config": b'{{eq (secret "pw") 1}}'}, "string and number"),
+        ({"config": b'{{printf (secret "pw") 1}}'}, "fewer verbs"),
+        ({"config": b'{{slice (secret "pw") 99}}'}, "out of range"),
+        ({"secret": None}, "secret key was removed"),
+    ],
+)
+def test_an_error_names_the_file_and_never_shows_a_secret(given, message):
+    with pytest.raises(ValueError, match=message) as raised:
+        files(**given)
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("source", ["/var/run/docker.sock", "/run/docker.sock", "//run/./docker.sock"])
+def test_a_bind_of_the_docker_socket_is_redirected_unless_the_label_opts_out(source):
+    binds = [
+        {"Type": "bind", "Source": source, "Target": "/s"},
+        {"Type": "bind", "Source": "/data", "Target": "/d"},
+    ]
+    mounts = mounts_of(typed(ContainerSpec, {"Mounts": binds}), CONTEXT, {})
+    created = with_mounts({"HostConfig": {"Mounts": binds}}, mounts, Sources(api="/ours"))
+    assert [one["Source"] for one in created["HostConfig"]["Mounts"]] == ["/ours", "/data"]
+    opted_out = {"Mounts": binds, "Labels": {"io.swarmpy.docker-socket": "engine"}}
+    assert mounts_of(typed(ContainerSpec, opted_out), CONTEXT, {}) is None

@@ -1,0 +1,39 @@
+"""Host names of tasks, as the tables of their networks tell them: what `hostname` says in the container is found."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.plan.network import tables
+from swarmpy.state.changes import Put
+from tests.plan.harness import Stage, node, spec
+
+
+def told(found: Stage) -> dict[str, str]:
+    """Host names by node."""
+    table = tables.table(found.world, found.world.networks["network-front"])
+    return {one.node_id: one.hostname for one in table.endpoints}
+
+
+def stage(container: dict[str, Any]) -> Stage:
+    made = Stage(node("w1"), node("w2"))
+    made.network("front")
+    template = {"ContainerSpec": {"Image": "app:1", **container}, "Networks": [{"Target": "network-front"}]}
+    made.create(spec("web", None, template=template, Labels={"team": "blue"}))
+    return made
+
+
+def test_a_template_is_told_as_the_container_has_it() -> None:
+    made = stage({"Hostname": '{{.Service.Name}}-{{.Node.Hostname}}-{{index .Service.Labels "team"}}'})
+    assert told(made) == {"node-w1": "web-w1-blue", "node-w2": "web-w2-blue"}
+
+
+def test_one_that_was_given_none_has_its_containers_short_id() -> None:
+    made = stage({})
+    assert set(told(made).values()) == {""}
+    made.agents()
+    for task in made.live("service-web"):
+        made.put(Put(replace(task, status=replace(task.status, container_id=task.node_id[-1] * 64))))
+    assert told(made) == {"node-w1": "1" * 12, "node-w2": "2" * 12}

@@ -1,0 +1,107 @@
+"""While an update changes what a published port leads to, each task is reached where its own program listens."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from swarmpy.model import addressing, codec
+from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.objects import Published
+from swarmpy.plan.agent.network import local_tables
+from swarmpy.plan.network import tables
+from swarmpy.plan.network.target_ports import differing
+from tests.plan.harness import Stage, node, spec
+
+
+def raw(published: int, target: int, **more: object) -> dict[str, object]:
+    return {"TargetPort": target, **({"PublishedPort": published} if published else {}), **more}
+
+
+def web(*ports: dict[str, object], tag: str = "1") -> str:
+    slowly = {"UpdateConfig": {"Parallelism": 1, "Order": "stop-first", "Delay": 30 * 10**9}}
+    template = {"ContainerSpec": {"Image": f"web:{tag}"}}
+    return spec("web", 2, template=template, EndpointSpec={"Ports": list(ports)}, **slowly)
+
+
+def reached(cluster: Stage) -> dict[int, dict[str, int]]:
+    """By published port: port by address of who gets its traffic, as node w1 sends it."""
+    table = tables.table(cluster.world, cluster.world.ingress_network())
+    made = local_tables.mesh_of(table, "node-w1")
+    return {one.published: one.places() for one in made.ports}
+
+
+def addresses(cluster: Stage, key: str) -> dict[str, int]:
+    """Version of the spec by ingress address of the tasks in traffic."""
+    ingress = cluster.world.ingress_network().id
+    return {
+        addressing.bare(place.addresses[0]): task.endpoint_view.ports[0].target_port
+        for task in cluster.running(key)
+        for place in task.networks
+        if place.network_id == ingress
+    }
+
+
+def test_an_update_of_the_target_leaves_old_tasks_reachable():
+    cluster = Stage(node("w1"), node("w2"))
+    cluster.ingress()
+    key = cluster.create(web(raw(80, 8080)))
+    cluster.agents()
+    before = addresses(cluster, key)
+    assert reached(cluster) == {80: before}
+    assert set(before.values()) == {8080}
+    cluster.update(key, web(raw(80, 9090), raw(443, 9443)))
+    mixed = 0
+    for _ in range(40):
+        now = addresses(cluster, key)
+        assert now, "one of two is always there"
+        assert reached(cluster) == {
+            80: now,
+            443: {address: 9443 for address, target in now.items() if target == 9090},
+        }
+        mixed += len(set(now.values())) == 2
+        cluster.agents()
+        cluster.pass_time(5)
+    assert mixed
+    assert set(addresses(cluster, key).values()) == {9090}
+    table = tables.table(cluster.world, cluster.world.ingress_network())
+    assert b"targets" not in codec.encode(table), "tables do not grow by it"
+
+
+def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
+    cluster = Stage(node("w1"))
+    cluster.ingress()
+    cluster.create(web(raw(80, 8080)))
+    cluster.agents()
+    table = tables.table(cluster.world, cluster.world.ingress_network())
+    assert codec.decode(NetworkTable, codec.encode(table)) == table
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "wanted"),
+    [
+        ([raw(80, 8080)], [(80, 8080)], {}),
+        ([raw(80, 8080)], [(80, 9090)], {80: 8080}),
+        ([raw(80, 8080)], [(80, 8080), (443, 8443)], {443: 0}),
+        ([raw(80, 8080)], [(81, 8080)], {}),
+        ([raw(80, 8080, Protocol="udp")], [(80, 8080)], {80: 0}),
+        ([raw(80, 8080), raw(81, 8081)], [(80, 8081), (81, 8080)], {80: 8080, 81: 8081}),
+        ([], [(80, 8080)], {80: 0}),
+        # Numbers that were chosen are not in a task's spec.
+        ([raw(0, 8080)], [(30000, 8080)], {}),
+        ([raw(0, 8080)], [(30000, 9090)], {30000: 8080}),
+        ([raw(0, 8080)], [(30000, 9090), (80, 8080)], {30000: 8080}),
+        ([raw(0, 1), raw(0, 2)], [(30001, 2), (30000, 3)], {30000: 1}),
+        ([raw(0, 1)], [(30000, 2), (30001, 3)], {30000: 1, 30001: 0}),
+        ([raw(0, 1, PublishMode="host")], [(30000, 2)], {30000: 0}),
+        ([raw(0, 8080)], [(80, 9090)], {80: 0}),
+    ],
+)
+def test_what_a_port_is_to_an_earlier_task(
+    old: list[dict[str, object]], new: list[tuple[int, int]], wanted: dict[int, int]
+) -> None:
+    ports = [Published(published_port=published, target_port=target) for published, target in new]
+    ports.append(Published(published_port=99, target_port=99, publish_mode="host"))
+    found = differing(json.dumps({"Ports": old}), ports)
+    assert found == tuple(("tcp", published, target) for published, target in wanted.items())

@@ -1,0 +1,690 @@
+"""Rolling updates, step by step."""
+
+from __future__ import annotations
+
+import json
+
+import msgspec
+import pytest
+
+from swarmpy.model.commands import UpdateService
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import UpdateStatus
+from swarmpy.plan.admission import service as admission
+from swarmpy.plan.orchestrator.slots import new_task, retire, with_state
+from swarmpy.state.changes import Put
+from tests.plan.harness import SECOND, START, Stage, node, spec
+
+
+def updating(replicas=4, *, nodes=None, to="app:2", **config):
+    """A running service and the text of its next spec."""
+    stage = Stage(*(nodes or (node("w1"), node("w2"))))
+    key = stage.create(spec("web", replicas, UpdateConfig=config))
+    stage.agents()
+    return stage, key, spec("web", replicas, image=to, UpdateConfig=config)
+
+
+def images(stage, key, state=TaskState.RUNNING):
+    return sorted(
+        task.view.container.image for task in stage.tasks(key)
+        if task.status.state == state and task.desired == TaskState.RUNNING
+    )  # fmt: skip
+
+
+def renewed(stage, key):
+    """Slots that have a task of the present spec."""
+    version = stage.world.services[key].spec_version
+    return {task.slot for task in stage.live(key) if task.spec_version == version}
+
+
+def step(stage, key):
+    """Agents report one round of moves."""
+    for task in stage.tasks(key):
+        state = stage._next(stage.world.tasks[task.id]) if task.id in stage.world.tasks else None
+        if state is not None:
+            stage.report(task, state)
+
+
+@pytest.mark.parametrize(("parallelism", "first"), [(1, 1), (2, 2), (0, 4)])
+def test_parallelism(parallelism, first):
+    stage, key, text = updating(Parallelism=parallelism)
+    stage.update(key, text)
+    assert len(renewed(stage, key)) == first
+    least = 4
+    while images(stage, key) != ["app:2"] * 4:
+        least = min(least, len(stage.running(key)))
+        step(stage, key)
+    assert least == 4 - first
+
+
+def test_stop_first_starts_the_new_task_only_when_the_old_one_stopped():
+    stage, key, text = updating(1, Parallelism=1)
+    [old] = stage.running(key)
+    stage.update(key, text)
+    [new] = stage.live(key)
+    assert (new.desired, new.replaces, new.status.state) == (TaskState.READY, old.id, TaskState.ASSIGNED)
+    assert stage.world.tasks[old.id].desired == TaskState.SHUTDOWN
+    stage.report(new, TaskState.READY)
+    assert stage.world.tasks[new.id].desired == TaskState.READY
+    stage.report(old, TaskState.SHUTDOWN)
+    assert stage.world.tasks[new.id].desired == TaskState.RUNNING
+
+
+def test_start_first_keeps_the_old_task_until_the_new_one_runs():
+    stage, key, text = updating(2, Parallelism=1, Order="start-first")
+    stage.update(key, text)
+    assert images(stage, key) == ["app:1", "app:1"]
+    [new] = [task for task in stage.live(key) if task.replaces]
+    assert new.desired == TaskState.RUNNING
+    stage.report(new, TaskState.RUNNING)
+    assert stage.world.tasks[new.replaces].desired == TaskState.SHUTDOWN
+    assert len(stage.running(key)) == 2
+    stage.agents()
+    assert images(stage, key) == ["app:2", "app:2"]
+
+
+def test_start_first_survives_a_new_task_that_fails():
+    stage, key, text = updating(1, Parallelism=1, Order="start-first", FailureAction="continue")
+    [old] = stage.running(key)
+    stage.update(key, text)
+    [new] = [task for task in stage.live(key) if task.replaces]
+    stage.report(new, TaskState.REJECTED, "No such image: app:2")
+    assert [task.id for task in stage.running(key)] == [old.id]
+    stage.pass_time(5)
+    stage.agents()
+    assert images(stage, key) == ["app:2"]
+
+
+def test_start_first_tries_a_failing_version_again_at_the_restart_policys_pace():
+    """Beside the old task, a new one that failed was followed by the next at once: five pulls a second of an
+    image that does not exist, for ever."""
+    stage, key, text = updating(1, Parallelism=1, Order="start-first", FailureAction="continue")
+    stage.update(key, text)
+    for tries in range(1, 4):
+        [new] = [task for task in stage.live(key) if task.replaces]
+        stage.report(new, TaskState.REJECTED, "No such image: app:2")
+        made = [task for task in stage.tasks(key) if task.replaces]
+        assert len(made) == tries
+        assert images(stage, key) == ["app:1"]
+        assert stage.plan().wake_at == stage.now + 5 * SECOND
+        assert not [task for task in stage.live(key) if task.replaces]
+        stage.pass_time(5)
+        assert len([task for task in stage.tasks(key) if task.replaces]) == tries + 1
+    stage.agents()
+    assert images(stage, key) == ["app:2"]
+    stage.pass_time(5)
+    assert stage.world.services[key].update.state == "completed"
+
+
+def test_start_first_with_a_policy_that_allows_no_restart_leaves_the_old_task_alone():
+    never = {"RestartPolicy": {"Condition": "none"}}
+    config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
+    stage = Stage(node("w1"), node("w2"))
+    key = stage.create(spec("web", 2, template=never, UpdateConfig=config))
+    stage.agents()
+    stage.update(key, spec("web", 2, image="app:2", template=never, UpdateConfig=config))
+    [new] = [task for task in stage.live(key) if task.replaces]
+    stage.report(new, TaskState.REJECTED, "No such image: app:2")
+    stage.pass_time(60)
+    stage.agents()
+    assert [task.id for task in stage.tasks(key) if task.slot == new.slot and task.replaces] == [new.id]
+    assert images(stage, key) == ["app:1", "app:2"]
+    stage.pass_time(60)
+    assert stage.world.services[key].update.state == "completed"
+
+
+def test_the_delay_passes_between_batches():
+    stage, key, text = updating(2, Parallelism=1, Delay=10 * SECOND)
+    stage.update(key, text)
+    stage.agents()
+    assert images(stage, key) == ["app:1", "app:2"]
+    assert stage.plan().wake_at == stage.now + 10 * SECOND
+    stage.pass_time(10)
+    stage.agents()
+    assert images(stage, key) == ["app:2", "app:2"]
+
+
+def test_status_and_its_messages():
+    stage, key, text = updating(1, Parallelism=1)
+    assert stage.world.services[key].update is None
+    stage.update(key, text)
+    status = stage.world.services[key].update
+    assert status == UpdateStatus(state="updating", started_at=stage.now, message="update in progress")
+    stage.agents()
+    stage.pass_time(5)
+    status = stage.world.services[key].update
+    assert (status.state, status.message) == ("completed", "update completed")
+    assert status.completed_at == stage.now
+
+
+@pytest.mark.parametrize(("delay", "watched"), [(0, 7), (3, 7), (7, 8), (20, 21)])
+def test_an_update_is_complete_when_its_last_slot_was_watched(delay, watched):
+    """Whoever waits for it would hear that it is complete while the last tasks are not seen to run."""
+    stage, key, text = updating(2, Parallelism=0, Delay=delay * SECOND, Monitor=7 * SECOND)
+    stage.update(key, text)
+    stage.agents()
+    assert images(stage, key) == ["app:2", "app:2"]
+    assert stage.world.services[key].update.state == "updating"
+    began = stage.now
+    while (wake_at := stage.plan().wake_at) is not None:
+        assert stage.world.services[key].update.state == "updating"
+        stage.now = wake_at
+    assert stage.world.services[key].update.state == "completed"
+    assert stage.now - began == watched * SECOND
+
+
+def test_a_rollback_has_its_own_words_and_pace():
+    stage, key, text = updating(3, Parallelism=0)
+    first = stage.world.services[key]
+    stage.update(key, text)
+    stage.agents()
+    present = stage.world.services[key]
+    stage.put(Put(msgspec.structs.replace(
+        present, spec=first.spec, spec_version=first.spec_version, previous_spec=present.spec,
+        update=UpdateStatus(state="rollback_started", started_at=stage.now, message="manually requested rollback"),
+    )))  # fmt: skip
+    stage.plan()
+    assert len(renewed(stage, key)) == 1
+    stage.agents()
+    assert images(stage, key) == ["app:1"] * 3
+    stage.pass_time(5)
+    status = stage.world.services[key].update
+    assert (status.state, status.message) == ("rollback_completed", "rollback completed")
+
+
+def test_what_follows_a_rollback_goes_by_the_rules_of_updates():
+    """A global service was rolled back while one node was paused: its task was renewed as in a rollback."""
+    stage, key, text = updating(1, Order="start-first")
+    service = stage.world.services[key]
+    done = UpdateStatus(state="rollback_completed", started_at=stage.now, message="rollback completed")
+    stage.put(Put(msgspec.structs.replace(service, spec=text, spec_version=99, update=done)))
+    stage.plan()
+    assert [task.desired for task in stage.live(key)] == 2 * [TaskState.RUNNING]
+
+
+@pytest.mark.parametrize("both", [False, True])
+def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
+    """It was kept there, ended, beside the old one, and the update waited for it for ever."""
+    stage = Stage(node("w1"), node("w2"))
+    config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
+    key = stage.create(spec("web", None, UpdateConfig=config))
+    stage.agents()
+    stage.update(key, spec("web", None, image="app:2", UpdateConfig=config))
+    [new] = [task for task in stage.live(key) if task.replaces]
+    name = new.node_id.removeprefix("node-")
+    stage.set_node(name, availability="pause")
+    here = [task for task in stage.live(key) if task.node_id == new.node_id]
+    ended = here if both else [new]  # as when the Engine restarts: one report tells of both
+    stage.put(*(Put(with_state(task, stage.now, TaskState.FAILED, "ended")) for task in ended))
+    for _ in range(3):
+        stage.pass_time(10)
+        stage.agents()
+    assert images(stage, key) == (["app:2"] if both else ["app:1", "app:2"])
+    assert stage.world.services[key].update.state == "completed"
+    stage.set_node(name, availability="active")
+    stage.pass_time(10)  # the restart policy's delay
+    stage.agents()
+    assert images(stage, key) == ["app:2", "app:2"]
+
+
+def test_a_new_task_that_was_lost_on_a_paused_node_holds_up_nobody():
+    """It went down with its machine before it ran: nothing follows there, and nothing did anywhere."""
+    stage = Stage(node("w1"), node("w2"))
+    config = {"Parallelism": 1}
+    key = stage.create(spec("web", None, UpdateConfig=config))
+    stage.agents()
+    stage.update(key, spec("web", None, image="app:2", UpdateConfig=config))
+    [new] = [task for task in stage.live(key) if task.replaces]
+    name = new.node_id.removeprefix("node-")
+    old = stage.world.tasks[new.replaces]
+    stage.set_node(name, availability="pause")
+    stage.put(*(Put(with_state(task, stage.now, TaskState.SHUTDOWN, "shutdown")) for task in (old, new)))
+    for _ in range(3):
+        stage.pass_time(10)
+        stage.agents()
+    assert images(stage, key) == ["app:2"]
+    assert stage.world.services[key].update.state == "completed"
+    stage.set_node(name, availability="active")
+    stage.pass_time(10)
+    stage.agents()
+    assert images(stage, key) == ["app:2", "app:2"]
+
+
+def test_an_attempt_before_the_present_one_does_not_count():
+    """An update was taken back and changed meanwhile: what had failed of that version before stood for the task
+    that was still on its way, and the next slot was begun beside it."""
+    stage, key, text = updating(2, Parallelism=1)
+    [old] = [task for task in stage.live(key) if task.slot == 1]
+    status = UpdateStatus(state="updating", started_at=stage.now + SECOND, message="update in progress")
+    service = msgspec.structs.replace(stage.world.services[key], spec=text, spec_version=99, update=status)
+    made = [new_task(stage.now, stage.world, service, 1, why=why, replaces=old.id) for why in ("then", "now")]
+    tried, present = (
+        msgspec.structs.replace(task, node_id=old.node_id, created_at=stage.now + count)
+        for count, task in enumerate(made, 1)
+    )
+    tried = retire(with_state(tried, stage.now, TaskState.FAILED, "ended"), stage.now)
+    ended = retire(with_state(old, stage.now, TaskState.SHUTDOWN, "shutdown"), stage.now)
+    present = with_state(present, stage.now, TaskState.STARTING, "starting")
+    stage.put(*map(Put, (service, ended, tried, present)))
+    stage.pass_time(2)
+    assert renewed(stage, key) == {1}
+    stage.agents()
+    assert images(stage, key) == ["app:2"] * 2
+
+
+def test_a_paused_update_goes_no_further():
+    stage, key, text = updating(2, Parallelism=1)
+    stage.update(key, text)
+    present = stage.world.services[key]
+    paused = msgspec.structs.replace(present.update, state="paused", message="update paused")
+    stage.put(Put(msgspec.structs.replace(present, update=paused)))
+    stage.agents()
+    assert images(stage, key) == ["app:1", "app:2"]
+
+
+def fail(stage, key, *others, seconds=0.0):
+    """New tasks of app:2, and of other images, end by themselves, those that run after so many seconds; agents do the rest."""
+    for _ in range(40):
+        moves = [(task, stage._next(task)) for task in stage.tasks(key)]
+        moves = [(task, state) for task, state in moves if state is not None]
+        if not moves:
+            return
+        for task, state in moves:
+            present = stage.world.tasks.get(task.id)
+            if present is None or stage._next(present) != state:
+                continue
+            if state != TaskState.RUNNING or present.view.container.image not in ("app:2", *others):
+                stage.report(task, state)
+                continue
+            if seconds:
+                stage.report(task, TaskState.RUNNING)
+                stage.pass_time(seconds)
+            stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+    raise AssertionError("it never comes to rest")
+
+
+@pytest.mark.parametrize("seconds", [0.0, 1.0])
+def test_an_update_to_what_fails_pauses_at_the_first_failure(seconds):
+    """One wrong tag took down the whole service, slot by slot, and was called complete."""
+    stage, key, text = updating(6, Parallelism=1, Delay=10 * SECOND)
+    stage.update(key, text)
+    fail(stage, key, seconds=seconds)
+    for _ in range(20):
+        stage.pass_time(20)
+        fail(stage, key, seconds=seconds)
+    assert len(stage.running(key)) == 5
+    status = stage.world.services[key].update
+    assert status.state == "paused"
+    assert status.message.startswith("update paused due to failure or early termination of task ")
+    stage.update(key, spec("web", 6, image="app:3", UpdateConfig={"Parallelism": 2}))
+    stage.agents()
+    assert images(stage, key) == ["app:3"] * 6
+
+
+def test_a_paused_update_that_is_asked_for_again_begins_anew():
+    """The failure that had paused it paused it again after each slot."""
+    stage, key, text = updating(6, Parallelism=1)
+    stage.update(key, text)
+    fail(stage, key)
+    assert stage.world.services[key].update.state == "paused"
+    stage.agents()
+    stage.pass_time(10)
+    stage.agents()
+    stage.update(key, text)
+    stage.agents()
+    stage.pass_time(10)
+    assert images(stage, key) == ["app:2"] * 6
+    assert stage.world.services[key].update.state == "completed"
+
+
+@pytest.mark.parametrize("attempts", [0, 1])
+def test_an_update_that_is_asked_for_again_is_judged_anew(attempts):
+    """Beside old tasks that run: what failed before the pause stood for all that failed after it, and an update of
+    which no task ever ran was called complete; where the attempts were used up, it was not even tried."""
+    template = {"RestartPolicy": {"MaxAttempts": attempts}}
+    config = {"Parallelism": 1, "Order": "start-first"}
+    stage = Stage(node("w1"), node("w2"))
+    key = stage.create(spec("web", 2, template=template, UpdateConfig=config))
+    stage.agents()
+    for times in range(1, 5):
+        stage.update(key, spec("web", 2, image="app:2", template=template, UpdateConfig=config))
+        [new] = [task for task in stage.live(key) if task.replaces]
+        stage.pass_time(10)
+        assert [task.id for task in stage.live(key) if task.replaces] == [new.id], "one at a time"
+        stage.report(new, TaskState.REJECTED, "No such image: app:2")
+        stage.pass_time(10)
+        assert images(stage, key) == ["app:1", "app:1"]
+        assert stage.world.services[key].update.state == "paused", times
+
+
+def rolled_back(stage, key):
+    """Somebody takes back the last change."""
+    service = stage.world.services[key]
+    command = UpdateService(service=key, version=service.version, spec=service.spec, rollback="previous")
+    changes, _ = admission.update(stage.now, stage.world, command)
+    stage.put(*changes)
+    stage.now += SECOND // 10
+    stage.plan()
+
+
+def test_a_version_that_comes_back_is_paced_by_its_new_tasks():
+    """Where few tasks are kept, those between were forgotten: what had ended in its first time stood for what was to
+    run now, and the update was all over the service at once."""
+    stage = Stage(node("w1"), node("w2"), history=1)
+    config = {"Parallelism": 1}
+    key = stage.create(spec("web", 3, UpdateConfig=config, RollbackConfig=config))
+    stage.agents()
+    stage.update(key, spec("web", 3, image="app:2", UpdateConfig=config, RollbackConfig=config))
+    [first] = [task for task in stage.live(key) if task.replaces]
+    rolled_back(stage, key)
+    [between] = [task for task in stage.live(key) if task.replaces]
+    rolled_back(stage, key)
+    stage.report(between, TaskState.SHUTDOWN)
+    stage.report(first, TaskState.SHUTDOWN)
+    assert renewed(stage, key) == {first.slot}
+    stage.agents()
+    assert images(stage, key) == ["app:2"] * 3
+
+
+def test_what_crashed_long_ago_is_no_failure_of_a_rollback():
+    stage, key, text = updating(3, Parallelism=1, FailureAction="rollback")
+    for _ in range(6):
+        for task in stage.running(key):
+            stage.report(task, TaskState.FAILED)
+        stage.agents()
+        stage.pass_time(5)
+        stage.agents()
+    stage.pass_time(30 * 24 * 3600)
+    stage.update(key, text)
+    fail(stage, key)
+    stage.agents()
+    stage.pass_time(10)
+    assert images(stage, key) == ["app:1"] * 3
+    assert stage.world.services[key].update.state == "rollback_completed"
+
+
+def test_a_machine_that_is_lost_during_an_update_is_no_failure_of_it():
+    """Back again, it reports that the container failed, which died with it."""
+    stage, key, text = updating(4, nodes=(node("w1"), node("w2"), node("w3")), Parallelism=1)
+    stage.update(key, text)
+    while not (begun := [task for task in stage.live(key) if task.view.container.image == "app:2"
+                         and task.status.state >= TaskState.ASSIGNED]):  # fmt: skip
+        step(stage, key)
+    name = begun[0].node_id.removeprefix("node-")
+    stage.set_node(name, state=NodeState.DOWN)
+    stage.agents()
+    stage.set_node(name, state=NodeState.READY)
+    stage.report(begun[0], TaskState.FAILED, "task: non-zero exit (255)")
+    stage.agents()
+    stage.pass_time(10)
+    assert images(stage, key) == ["app:2"] * 4
+    assert stage.world.services[key].update.state == "completed"
+
+
+def test_what_fails_later_is_no_failure_of_the_update():
+    stage, key, text = updating(2, Parallelism=1, Monitor=5 * SECOND)
+    stage.update(key, text)
+    stage.agents()
+    stage.pass_time(5)
+    for task in stage.running(key):
+        stage.report(task, TaskState.FAILED)
+    assert stage.world.services[key].update.state == "completed"
+    stage.update(key, spec("web", 2, image="app:3", UpdateConfig={"Delay": 60 * SECOND, "Parallelism": 1}))
+    stage.agents()
+    stage.pass_time(6)
+    [task] = [one for one in stage.running(key) if one.view.container.image == "app:3"]
+    stage.report(task, TaskState.FAILED)
+    assert stage.world.services[key].update.state == "updating"
+
+
+def test_so_many_slots_may_fail_as_the_ratio_says():
+    stage, key, text = updating(4, Parallelism=1, MaxFailureRatio=0.25)
+    stage.update(key, text)
+    fail(stage, key)
+    assert len(stage.running(key)) == 2
+    assert stage.world.services[key].update.state == "paused"
+
+
+def test_a_failing_update_may_go_on():
+    stage, key, text = updating(3, Parallelism=1, FailureAction="continue")
+    stage.update(key, text)
+    fail(stage, key)
+    assert images(stage, key) == []
+    assert stage.world.services[key].update.state == "updating"
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+@pytest.mark.parametrize("attempts", [0, 2])
+@pytest.mark.parametrize("replicas", [4, None])
+def test_one_slot_that_fails_holds_up_no_other(order, attempts, replicas):
+    """An update that is to go on whatever fails never got past the first that did, beside its old task."""
+    template = {"RestartPolicy": {"MaxAttempts": attempts}}
+    config = {"Parallelism": 1, "Order": order, "FailureAction": "continue"}
+    stage = Stage(*(node(name) for name in ("w1", "w2", "w3", "w4")))
+    key = stage.create(spec("web", replicas, template=template, UpdateConfig=config))
+    stage.agents()
+    bad = min((task.slot, task.node_id) for task in stage.running(key))[1]
+    stage.update(key, spec("web", replicas, image="app:2", template=template, UpdateConfig=config))
+    for _ in range(60):
+        for task in stage.live(key):
+            if task.spec_version == stage.world.services[key].spec_version and task.node_id == bad:
+                stage.report(task, TaskState.REJECTED, "No such image: app:2")
+        step(stage, key)
+        stage.pass_time(1)
+    assert images(stage, key).count("app:2") >= 3
+
+
+def test_an_update_remembers_when_each_slot_was_renewed():
+    """What crashes over and over pushed the slot's first new task out of its history: a service that fell ill
+    after two minutes was taken back, and the others' delay began anew with each crash."""
+    config = {"Parallelism": 1, "Delay": 60 * SECOND, "FailureAction": "rollback"}
+    stage, key, text = updating(4, **config)
+    stage.update(key, text)
+    for second in range(300):
+        stage.agents()
+        for task in stage.running(key):
+            if second > 120 and task.slot == 1:
+                stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+        stage.pass_time(1)
+    status = stage.world.services[key].update
+    assert (status.state, renewed(stage, key)) == ("completed", {1, 2, 3, 4}), status.message
+
+
+def test_a_failing_update_is_taken_back_where_that_is_asked_for():
+    stage, key, text = updating(4, Parallelism=1, FailureAction="rollback")
+    stage.update(key, text)
+    fail(stage, key)
+    stage.agents()
+    stage.pass_time(10)
+    stage.agents()
+    stage.pass_time(10)
+    service = stage.world.services[key]
+    assert images(stage, key) == ["app:1"] * 4
+    assert service.view.task_template.container.image == "app:1"
+    assert (service.update.state, service.previous_spec) == ("rollback_completed", "")
+
+
+def test_a_rollback_goes_on_although_nothing_else_happens():
+    never = {"RestartPolicy": {"Condition": "none"}}
+    stage = Stage(node("w1"))
+    config = {"FailureAction": "rollback"}
+    key = stage.create(spec("web", 2, template=never, UpdateConfig=config))
+    stage.agents()
+    stage.update(key, spec("web", 1, image="app:2", template=never, UpdateConfig=config))
+    stage.agents()
+    [new] = stage.live(key)
+    assert stage.report(new, TaskState.FAILED, "task: non-zero exit (1)").wake_at == stage.now
+    assert stage.world.services[key].update.state == "rollback_started"
+    stage.plan()
+    assert len(stage.live(key)) == 2
+
+
+def test_a_rollback_that_fails_pauses():
+    stage, key, text = updating(2, Parallelism=1, FailureAction="rollback")
+    stage.update(key, text)
+    fail(stage, key, "app:1")
+    status = stage.world.services[key].update
+    assert status.state == "rollback_paused"
+    assert status.message.startswith("rollback paused due to failure or early termination of task ")
+
+
+def test_a_drained_node_is_no_failure_of_an_update():
+    stage, key, text = updating(2, Parallelism=1)
+    stage.update(key, text)
+    step(stage, key)
+    stage.set_node("w1", availability="drain")
+    stage.agents()
+    assert images(stage, key) == ["app:2"] * 2
+    assert stage.world.services[key].update.state == "updating"
+
+
+def test_scale_up_tasks_are_outside_the_update():
+    stage, key, _ = updating(2, Parallelism=1)
+    stage.update(key, spec("web", 4, image="app:2", UpdateConfig={"Parallelism": 1}))
+    fresh = [task for task in stage.live(key) if task.slot in (3, 4)]
+    assert [task.view.container.image for task in fresh] == ["app:2", "app:2"]
+    assert len(renewed(stage, key) & {1, 2}) == 1
+    stage.agents()
+    assert images(stage, key) == ["app:2"] * 4
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"UpdateConfig": {"Parallelism": 3}},
+        {"Labels": {"a": "b"}},
+        {"RollbackConfig": {"Parallelism": 3}},
+    ],
+)
+def test_what_is_not_the_template_restarts_nothing(change):
+    stage, key, _ = updating(2)
+    before = {task.id for task in stage.running(key)}
+    raw = json.loads(stage.world.services[key].spec) | change
+    stage.update(key, json.dumps(raw))
+    assert {task.id for task in stage.running(key)} == before
+    assert stage.world.services[key].update is None
+
+
+def test_a_port_restarts_every_task():
+    stage, key, _ = updating(2)
+    before = {task.id for task in stage.running(key)}
+    raw = json.loads(stage.world.services[key].spec) | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
+    stage.update(key, json.dumps(raw))
+    stage.agents()
+    assert not before & {task.id for task in stage.running(key)}
+
+
+def test_placement_alone_moves_only_what_no_longer_fits():
+    stage, key, _ = updating(2, nodes=(node("w1", labels={"zone": "a"}), node("w2")))
+    stays = {task.id for task in stage.running(key) if task.node_id == "node-w1"}
+    stage.update(key, spec("web", 2, template={"Placement": {"Constraints": ["node.labels.zone==a"]}}))
+    stage.agents()
+    assert stays < {task.id for task in stage.running(key)}
+    assert stage.places(key) == {"w1": 2}
+
+
+def test_nulls_in_a_spec_are_no_change():
+    stage, key, _ = updating(1)
+    [old] = stage.running(key)
+    raw = json.loads(stage.world.services[key].spec)
+    raw["TaskTemplate"]["Networks"] = None
+    stage.update(key, json.dumps(raw))
+    assert [task.id for task in stage.running(key)] == [old.id]
+
+
+def test_what_clients_write_in_other_words_is_no_change():
+    """Go's leave away what is empty; others send it. Scaling restarted every task."""
+    template = {
+        "ContainerSpec": {"Image": "app:1", "Mounts": [], "Env": []},
+        "Placement": {"Constraints": []},
+    }
+    stage = Stage(node("w1"))
+    key = stage.create(spec("web", 2, template=template))
+    stage.agents()
+    before = {task.id for task in stage.running(key)}
+    stage.update(key, spec("web", 3, template={"ContainerSpec": {"Image": "app:1"}, "Placement": {}}))
+    stage.agents()
+    assert before < {task.id for task in stage.running(key)}
+    assert stage.world.services[key].update is None
+
+
+def test_an_update_replaces_tasks_that_never_found_a_node():
+    reserve = {"Resources": {"Reservations": {"NanoCPUs": 9 * 10**9}}}
+    stage = Stage(node("w1"))
+    key = stage.create(spec("web", 1, template=reserve))
+    [waiting] = stage.live(key)
+    stage.update(key, spec("web", 1))
+    [new] = stage.live(key)
+    assert stage.world.tasks[waiting.id].status.state == TaskState.SHUTDOWN
+    assert (new.status.state, new.desired) == (TaskState.ASSIGNED, TaskState.RUNNING)
+
+
+def test_global_services_roll_too():
+    stage = Stage(node("w1"), node("w2"), node("w3"))
+    key = stage.create(spec("agent", None, UpdateConfig={"Parallelism": 1}))
+    stage.agents()
+    stage.update(key, spec("agent", None, image="app:2", UpdateConfig={"Parallelism": 1}))
+    assert len([task for task in stage.live(key) if task.replaces]) == 1
+    stage.agents()
+    assert images(stage, key) == ["app:2"] * 3
+    assert stage.places(key) == {"w1": 1, "w2": 1, "w3": 1}
+
+
+def test_a_second_update_cancels_the_first():
+    stage, key, text = updating(3, Parallelism=1)
+    stage.update(key, text)
+    stage.now = START + SECOND
+    stage.update(key, spec("web", 3, image="app:3", UpdateConfig={"Parallelism": 1}))
+    stage.agents()
+    assert images(stage, key) == ["app:3"] * 3
+    assert all(len([task for task in stage.live(key) if task.slot == slot]) == 1 for slot in (1, 2, 3))
+
+
+def test_an_overtaken_start_first_update_leaves_no_second_task():
+    stage, key, text = updating(2, Parallelism=1, Order="start-first")
+    stage.update(key, text)
+    [new] = [task for task in stage.live(key) if task.replaces]
+    stage.update(key, spec("web", 2, image="app:3", UpdateConfig={"Parallelism": 1}))
+    [third] = [task for task in stage.live(key) if task.view.container.image == "app:3"]
+    other = next(task for task in stage.live(key) if task.slot != third.slot)
+    stage.agents()
+    assert images(stage, key) == ["app:3", "app:3"]
+    assert stage.world.tasks[new.id].desired == TaskState.SHUTDOWN
+    assert stage.world.tasks[other.id].desired == TaskState.SHUTDOWN
+
+
+@pytest.mark.parametrize("lost", ["w1", "w2", "w3"])
+def test_an_update_goes_on_though_one_replica_has_no_room(lost):
+    """The room of the first task that it stopped went to the old one that waited, and it stood still."""
+    one_each = {"Placement": {"MaxReplicas": 1}}
+    stage = Stage(node("w1"), node("w2"), node("w3"))
+    key = stage.create(spec("web", 3, template=one_each))
+    stage.agents()
+    stage.set_node(lost, state=NodeState.DOWN)
+    stage.pass_time(10)
+    stage.update(key, spec("web", 3, image="app:2", template=one_each))
+    stage.agents()
+    assert [task.view.container.image for task in stage.running(key)] == ["app:2"] * 2
+    stage.set_node(lost, state=NodeState.READY)
+    stage.agents()
+    assert [task.view.container.image for task in stage.running(key)] == ["app:2"] * 3
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_a_node_without_its_engine_holds_up_no_global_update(order):
+    stage = Stage(*map(node, ("w1", "w2", "w3", "w4")))
+    key = stage.create(spec("agent", None))
+    stage.agents()
+    for name in ("w1", "w2", "w3", "w4"):
+        stage.set_node(name, about={"trouble": "the container engine has not answered"})
+        stage.update(
+            key, spec("agent", None, image=f"app:{name}", UpdateConfig={"Parallelism": 1, "Order": order})
+        )
+        stage.agents()
+        new = [task for task in stage.running(key) if task.view.container.image == f"app:{name}"]
+        assert {task.node_id for task in new} == {
+            f"node-{one}" for one in ("w1", "w2", "w3", "w4") if one != name
+        }
+        stage.set_node(name, about={"trouble": ""})
+        stage.agents()
+        assert {task.view.container.image for task in stage.running(key)} == {f"app:{name}"}

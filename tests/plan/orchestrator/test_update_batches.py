@@ -1,0 +1,82 @@
+"""Updates of which one plan is but the first part: what is committed of it must make sense by itself."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.orchestrator import update
+from swarmpy.plan.reconcile import Planner
+from swarmpy.plan.types import Plan
+from tests.plan.harness import Stage, node, spec
+
+REPLICAS = 12
+
+
+def updating(most: int, **config: object) -> tuple[Stage, str]:
+    """A service whose update has begun, and a leader that makes so many changes in a step at most."""
+    stage = Stage(*(node(f"w{number}") for number in range(4)), planner=Planner(most).plan)
+    config = {"Parallelism": 0} | config
+    key = stage.create(spec("web", REPLICAS, UpdateConfig=config))
+    settle(stage)
+    stage.agents()
+    settle(stage)
+    assert len(stage.running(key)) == REPLICAS
+    stage.update(key, spec("web", REPLICAS, image="app:2", UpdateConfig=config))
+    return stage, key
+
+
+def settle(stage: Stage) -> None:
+    while stage.plan().changes:
+        pass
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_a_large_update_to_what_fails_is_taken_back(order: str) -> None:
+    """That it was under way came after all new tasks, so it was not committed with the first of them; what failed by
+    then was no failure of the update, and a service of thousands stayed broken."""
+    stage, key = updating(4, Order=order, FailureAction="rollback", MaxFailureRatio=0.5)
+    for _ in range(60):
+        for task in stage.live(key):
+            if task.view.container.image == "app:2" and task.node_id:
+                stage.report(task, TaskState.REJECTED, "No such image: app:2")
+        stage.agents()
+        stage.pass_time(1)
+    assert {task.view.container.image for task in stage.running(key)} == {"app:1"}
+    assert len(stage.running(key)) == REPLICAS
+    assert stage.world.services[key].update.state == "rollback_completed"
+
+
+def waiting_for_a_leader(replicas: int, most: int) -> tuple[Stage, str]:
+    """A service that was just updated, and nobody has planned yet."""
+    stage = Stage(node("w1"), planner=Planner(most).plan)
+    key = stage.create(spec("web", replicas, UpdateConfig={"Parallelism": 0}))
+    settle(stage)
+    stage.agents()
+    stage.planner = lambda _now, _world: Plan()
+    stage.update(key, spec("web", replicas, image="app:2", UpdateConfig={"Parallelism": 0}))
+    return stage, key
+
+
+def test_an_update_is_under_way_before_its_first_new_task() -> None:
+    """Whatever part of a plan is committed."""
+    stage, key = waiting_for_a_leader(12, 1000)
+    first = Planner().plan(stage.now, stage.world).changes[0]
+    assert first.key == ("service", key)
+    assert first.item.update.state == "updating"
+
+
+def test_no_more_slots_are_renewed_than_can_be_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For each entry of the log the leader made new tasks for all slots, and threw away all but the first."""
+    stage, key = waiting_for_a_leader(100, 10)
+    made: list[object] = []
+    original = update.new_task
+    monkeypatch.setattr(
+        update, "new_task", lambda *args, **rest: made.append(args) or original(*args, **rest)
+    )
+    planner = Planner(10)
+    while (decided := planner.plan(stage.now, stage.world)).changes:
+        stage.put(*decided.changes)
+    assert [task.view.container.image for task in stage.live(key)] == ["app:2"] * 100
+    assert len(made) <= 110
+    assert decided.wake_at is None or decided.wake_at > stage.now

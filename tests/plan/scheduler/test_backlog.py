@@ -1,0 +1,85 @@
+"""Many tasks wait, and a plan holds few changes: it costs what it holds, not what waits.
+
+Counted are calls of Python's functions, which no other load on the machine changes. They do not show
+plain passes over the tasks of one group, which remain: tests/bench/scheduler.py has the time.
+"""
+
+from __future__ import annotations
+
+import cProfile
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.plan import reconcile
+from swarmpy.plan.scheduler.placement import RETOLD
+from swarmpy.state.changes import Change, Put
+from tests.plan.harness import Stage, node, spec
+
+MOST = 10
+NODES = ("a", "b")
+SHAPES = {
+    "services of one task": lambda tasks: [1] * tasks,
+    "one service": lambda tasks: [tasks],
+    "global services": lambda tasks: [None] * (tasks // len(NODES)),
+}
+"""Replicas of each service, for so many tasks."""
+
+
+def calls(stage: Stage, *changes: Change) -> int:
+    """What it takes to come to rest after these."""
+    stage.put(*changes)
+    with cProfile.Profile(builtins=False) as profile:
+        while stage.plan().wake_at == stage.now:
+            pass
+    stage.plan()
+    return sum(one.callcount for one in profile.getstats())
+
+
+def story(shape: str, tasks: int) -> dict[str, int]:
+    """Tasks are made that fit nowhere; their reason becomes another; then there is room."""
+    stage = Stage(planner=reconcile.Planner(MOST).plan)
+    stage.put(*(Put(node(name, memory=1)) for name in NODES))
+    template = {"Resources": {"Reservations": {"MemoryBytes": 2}}}
+    made = calls(stage, *(
+        Put(Service(id=f"s{n}", name=f"s{n}", spec=spec(f"s{n}", replicas, template=template), spec_version=1))
+        for n, replicas in enumerate(SHAPES[shape](tasks))
+    ))  # fmt: skip
+    [reason] = {task.status.err for task in stage.tasks()}
+    stage.now += RETOLD
+    retold = calls(stage, *(Put(node(name, availability="pause")) for name in NODES))
+    assert reason not in {task.status.err for task in stage.tasks()}
+    placed = calls(stage, *(Put(node(name, memory=2 * tasks)) for name in NODES))
+    assert [task.status.state for task in stage.tasks()] == tasks * [TaskState.ASSIGNED]
+    return {"made": made, "retold": retold, "placed": placed}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_four_times_as_many_that_wait_are_four_times_the_work(shape: str) -> None:
+    """All were placed in each plan, to commit the first few: the time grew with their square."""
+    few, many = story(shape, 200), story(shape, 800)
+    ratios = {what: round(many[what] / few[what], 1) for what in few}
+    assert max(ratios.values()) < 4.5, ratios
+
+
+def beside_a_full_network(tasks: int) -> tuple[int, int]:
+    """What a report costs, and a task that gives its address to another."""
+    stage = Stage(node("a"), planner=reconcile.Planner().plan)
+    network = stage.network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
+    key = stage.create(spec("web", tasks, template={"Networks": [{"Target": network}]}))
+    stage.agents()
+    stage.plan()
+    one, other, *_ = running = stage.running(key)
+    report = calls(stage, Put(replace(one, status=replace(one.status, container_id="c"))))
+    freed = calls(stage, Put(replace(other, status=replace(other.status, state=TaskState.FAILED))))
+    stage.agents()
+    assert len(stage.running(key)) == len(running)
+    return report, freed
+
+
+def test_tasks_that_wait_for_addresses_cost_other_changes_nothing() -> None:
+    """A service that was scaled far beyond its network made each write of the cluster slow."""
+    few, many = beside_a_full_network(50), beside_a_full_network(800)
+    assert max(more / less for less, more in zip(few, many, strict=True)) < 1.2, (few, many)

@@ -1,0 +1,472 @@
+"""Placement: filters and their sentences, the order of nodes, spreading; a naive twin as the oracle."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Resource, Service
+from swarmpy.plan import reconcile
+from swarmpy.plan.scheduler import placement, ranking
+from swarmpy.plan.scheduler.constraints import lookup
+from swarmpy.plan.scheduler.filters import first_failing, info_of, needs_of
+from swarmpy.plan.scheduler.node_set import shuffle
+from swarmpy.plan.scheduler.pending import group_of
+from swarmpy.state.changes import Delete, Put
+from tests.plan.harness import GIB, SECOND, Stage, node, spec
+
+
+def err(*nodes, replicas=1, **rest):
+    """Status.Err of the first task that waits."""
+    stage = Stage(*nodes)
+    key = stage.create(spec("web", replicas, **rest))
+    waiting = [task for task in stage.live(key) if task.status.state == TaskState.PENDING]
+    assert all(task.status.message == "pending task scheduling" for task in waiting)
+    return waiting[0].status.err if waiting else ""
+
+
+def reserve(**what):
+    return {"Resources": {"Reservations": what}}
+
+
+HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]}
+
+
+@pytest.mark.parametrize(
+    ("nodes", "rest", "sentence"),
+    [
+        ((), {}, "no suitable node"),
+        ((node("a", availability="drain"),), {}, "no suitable node (1 node not available for new tasks)"),
+        ((node("a", state=NodeState.DISCONNECTED), node("b", availability="pause")), {},
+         "no suitable node (2 nodes not available for new tasks)"),
+        ((node("a"),), {"template": reserve(NanoCPUs=5 * 10**9)},
+         "no suitable node (insufficient resources on 1 node)"),
+        ((node("a"), node("b")), {"template": reserve(MemoryBytes=9 * GIB)},
+         "no suitable node (insufficient resources on 2 nodes)"),
+        ((node("a"),), {"template": reserve(
+            GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}])},
+         "no suitable node (insufficient resources on 1 node)"),
+        ((node("a", plugins=(("Log", "json-file"),)),),
+         {"template": {"LogDriver": {"Name": "syslog"}}}, "no suitable node (missing plugin on 1 node)"),
+        ((node("a"),), {"template": {"Placement": {"Constraints": ["node.labels.x==1"]}}},
+         "no suitable node (scheduling constraints not satisfied on 1 node)"),
+        ((node("a"),), {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
+         "no suitable node (unsupported platform on 1 node)"),
+        ((node("a"),), {"replicas": 2, "EndpointSpec": HOST_PORT},
+         "no suitable node (host-mode port already in use on 1 node)"),
+        ((node("a"), node("b")), {"replicas": 3, "template": {"Placement": {"MaxReplicas": 1}}},
+         "no suitable node (max replicas per node limit exceed)"),
+        ((node("a", availability="drain"), node("b"), node("c")),
+         {"template": {"Placement": {"Constraints": ["node.labels.x==1"]}}},
+         "no suitable node (scheduling constraints not satisfied on 2 nodes; "
+         "1 node not available for new tasks)"),
+    ],
+)  # fmt: skip
+def test_sentences(nodes, rest, sentence):
+    assert err(*nodes, **rest) == sentence
+
+
+@pytest.mark.parametrize(
+    ("about", "rest"),
+    [
+        ({"generic": (Resource("gpu", names=("g0", "g1")),)},
+         {"template": reserve(GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}])}),
+        ({"plugins": (("Log", "syslog"), ("Volume", "rexray:latest"))},
+         {"template": {"LogDriver": {"Name": "syslog"}, "ContainerSpec": {"Image": "a", "Mounts": [
+             {"Type": "volume", "Target": "/d", "VolumeOptions": {"DriverConfig": {"Name": "rexray"}}}]}}}),
+        ({}, {"template": {"LogDriver": {"Name": "syslog"}}}),
+        ({}, {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "amd64"}]}}}),
+        ({"architecture": "aarch64"},
+         {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}}),
+    ],
+)  # fmt: skip
+def test_what_fits(about, rest):
+    assert err(node("a", **about), **rest) == ""
+
+
+def test_nodes_without_ipsec_get_no_tasks_of_encrypted_networks():
+    stage = Stage(node("a", features=("encryption",)))
+    vault = stage.network("vault", Options={"encrypted": ""})
+    stage.put(Put(node("b"), "a node without IPsec joins"))
+    inside = {"template": {"Networks": [{"Target": vault}]}}
+    assert stage.places(stage.create(spec("web", 4))) == {"a": 2, "b": 2}
+    assert stage.places(stage.create(spec("safe", 4, **inside))) == {"a": 4}
+    everywhere = stage.create(spec("agent", None, **inside))
+    [waits] = [task for task in stage.live(everywhere) if task.status.state == TaskState.PENDING]
+    assert (waits.node_id, waits.status.err) == ("node-b", "no IPsec for encrypted networks on 1 node")
+    stage.set_node("b", about={"features": ("encryption",)})
+    assert stage.places(everywhere) == {"a": 1, "b": 1}
+    assert all(task.status.state == TaskState.ASSIGNED for task in stage.live(everywhere))
+
+
+def test_an_encrypted_routing_mesh_is_an_encrypted_network():
+    stage = Stage(node("a", features=("encryption",)))
+    stage.network("mesh", Ingress=True, Options={"encrypted": ""})
+    stage.put(Put(node("b"), "a node without IPsec joins"))
+    published = {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
+    assert stage.places(stage.create(spec("web", 4, **published))) == {"a": 4}
+
+
+def test_limits_are_not_reservations():
+    assert err(node("a"), template={"Resources": {"Limits": {"NanoCPUs": 99 * 10**9}}}) == ""
+
+
+def test_identical_reasons_are_not_written_again():
+    stage = Stage(node("a", availability="drain"))
+    stage.create(spec("web"))
+    before = stage.world.version
+    stage.pass_time(60)
+    assert stage.world.version == before
+
+
+def test_a_reason_that_changes_is_told_every_few_seconds():
+    """It counts nodes: as they came back to a new leader, each of them was a write for every task that waited."""
+    stage = Stage(*(node(f"n{number}", availability="drain") for number in range(20)))
+    key = stage.create(spec("web", 10, template=reserve(NanoCPUs=5 * 10**9)))
+    written = 0
+    for number in range(20):
+        stage.now += SECOND // 10
+        stage.set_node(f"n{number}", availability="active")
+        written += len(stage.causes)
+    assert written == 0
+    assert stage.plan().wake_at == stage.now + 3 * SECOND
+    assert len(stage.pass_time(3).changes) == 10
+    assert {task.status.err for task in stage.live(key)} == {
+        "no suitable node (insufficient resources on 20 nodes)"
+    }
+    assert stage.plan() == reconcile.Plan()
+    late = stage.create(spec("late", template=reserve(NanoCPUs=5 * 10**9)))
+    assert stage.live(late)[0].status.err == "no suitable node (insufficient resources on 20 nodes)"
+
+
+def test_room_is_used_as_soon_as_it_appears():
+    stage = Stage(node("a", availability="drain"))
+    key = stage.create(spec("web"))
+    stage.set_node("a", availability="active")
+    [task] = stage.live(key)
+    assert task.status.message == "scheduler assigned task to node"
+    assert task.status.err == ""
+
+
+def test_a_stopping_task_keeps_its_reservation_until_it_has_stopped():
+    stage = Stage(node("a"))
+    key = stage.create(spec("web", template=reserve(NanoCPUs=3 * 10**9)))
+    stage.agents()
+    stage.remove(key)
+    other = stage.create(spec("db", template=reserve(NanoCPUs=3 * 10**9)))
+    assert stage.live(other)[0].status.state == TaskState.PENDING
+    stage.agents()
+    assert stage.live(other)[0].status.state == TaskState.RUNNING
+
+
+def test_fewest_tasks_of_the_service_come_before_fewest_tasks():
+    stage = Stage(node("a"), node("b"))
+    stage.set_node("b", availability="pause")
+    busy = stage.create(spec("busy", 4))
+    stage.set_node("b", availability="active")
+    web = stage.create(spec("web", 4))
+    assert stage.places(busy) == {"a": 4}
+    assert stage.places(web) == {"a": 2, "b": 2}
+    assert stage.places(stage.create(spec("db", 1))) == {"b": 1}
+
+
+def test_a_node_with_five_recent_failures_goes_last():
+    stage = Stage(node("a"), node("b", availability="pause"))
+    key = stage.create(spec("web", template={"RestartPolicy": {"Delay": 0}}))
+    stage.agents()
+    for _ in range(4):
+        stage.report(stage.running(key)[0], TaskState.FAILED)
+        stage.agents()
+    stage.set_node("b", availability="active")
+    for _ in range(8):
+        stage.create(spec(f"filler{_}", 1))
+    stage.set_node("a", availability="active")
+    assert stage.places(key) == {"a": 1}
+    filler = stage.create(spec("filler", 30, template={"Placement": {"Constraints": ["node.hostname==b"]}}))
+    assert stage.places(filler) == {"b": 30}
+    stage.report(stage.running(key)[0], TaskState.FAILED)
+    assert stage.places(key) == {"b": 1}
+    # Five minutes later the failures are forgotten, and the emptier node is the better one again.
+    stage.agents()
+    stage.now += 301 * SECOND
+    stage.report(stage.running(key)[0], TaskState.FAILED)
+    assert stage.places(key) == {"a": 1}
+
+
+def test_spread_evens_out_the_zones_before_the_nodes():
+    nodes = [
+        node("a1", labels={"zone": "a"}),
+        *(node(f"b{n}", labels={"zone": "b"}) for n in range(3)),
+        node("x"),
+    ]
+    stage = Stage(*nodes)
+    spread = {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]}}
+    places = stage.places(stage.create(spec("web", 9, template=spread)))
+    assert (places["a1"], places["x"], sum(places[f"b{n}"] for n in range(3))) == (3, 3, 3)
+
+
+def test_spread_overflows_a_full_branch():
+    stage = Stage(node("a", cpus=1, labels={"zone": "a"}), node("b", cpus=8, labels={"zone": "b"}))
+    spread = {
+        "Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]}, **reserve(NanoCPUs=10**9)
+    }  # fmt: skip
+    assert stage.places(stage.create(spec("web", 5, template=spread))) == {"a": 1, "b": 4}
+
+
+def test_nested_spread():
+    nodes = [node(f"{zone}{rack}", labels={"zone": zone, "rack": rack}) for zone in "ab" for rack in "12"]
+    extra = node("b3", labels={"zone": "b", "rack": "3"})
+    stage = Stage(*nodes, extra)
+    spread = {"Placement": {"Preferences": [
+        {"Spread": {"SpreadDescriptor": "node.labels.zone"}}, {"Spread": {"SpreadDescriptor": "node.labels.rack"}},
+    ]}}  # fmt: skip
+    assert stage.places(stage.create(spec("web", 12, template=spread))) == {
+        "a1": 3, "a2": 3, "b1": 2, "b2": 2, "b3": 2,
+    }  # fmt: skip
+
+
+def test_spread_over_many_labels_costs_no_more_than_over_few(monkeypatch):
+    """For each task all branches were compared anew: a thousand tasks on as many nodes stopped the leader for
+    seconds."""
+    looks = []
+    original = ranking.order_of
+    monkeypatch.setattr(ranking, "order_of", lambda *args: looks.append(args) or original(*args))
+    stage = Stage(*(node(f"n{number}", labels={"rack": f"r{number}"}) for number in range(60)))
+    spread = {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.rack"}}]}}
+    key = stage.create(spec("web", 120, template=spread))
+    assert set(stage.places(key).values()) == {2}
+    assert len(looks) < 10 * 120
+
+
+# ---------------------------------------------------------------- the naive twin
+
+
+def naive(now, world):
+    """Place every open task alone, looking at every node afresh each time."""
+    tasks = [task for task in world.unplaced() if task.desired <= TaskState.COMPLETE]
+    ages = {}
+    for group in map(group_of, tasks):
+        alike = [task for task in tasks if group_of(task) == group]
+        successors = [-task.created_at for task in alike if task.replaces]
+        ages[group] = min(successors or [task.created_at for task in alike])
+    order = sorted(tasks, key=lambda task: (
+        ages[group_of(task)], group_of(task), not task.replaces, -task.created_at if task.replaces else 0,
+        task.slot, task.id,
+    ))  # fmt: skip
+    ranked = sorted(world.nodes, key=lambda one: shuffle(one.id), reverse=True)
+    node_set = {one.id: info_of(one, rank, world.tasks_on(one.id)) for rank, one in enumerate(ranked)}
+    placed = {}
+    for task in order:
+        need, failures = needs_of(task), {}
+        for other in world.tasks_of(task.service_id):
+            if (other.status.state in (TaskState.FAILED, TaskState.REJECTED)
+                    and other.spec_version == task.spec_version
+                    and other.state_since > now - placement.FAILURE_WINDOW):  # fmt: skip
+                failures[other.node_id] = failures.get(other.node_id, 0) + 1
+        failures = {key: count for key, count in failures.items() if count >= placement.MAX_FAILURES}
+        fitting = [info for info in node_set.values() if first_failing(need, info, task.service_id) is None]
+
+        def key(info, task=task, failures=failures):
+            return ranking.order_of(info, task.service_id, failures)
+
+        for depth in range(len(need.spread)):
+            # Keep the branches with the fewest tasks; of those, the one that has the best node.
+            def branch(info, depth=depth, need=need):
+                return tuple(lookup(one, info.node) or "" for one in need.spread[: depth + 1])
+
+            counts = {}
+            for info in node_set.values():
+                counts[branch(info)] = counts.get(branch(info), 0) + info.services.get(task.service_id, 0)
+            least = min((counts[branch(info)] for info in fitting), default=0)
+            fitting = [info for info in fitting if counts[branch(info)] == least]
+            if fitting:
+                best = best_of(fitting, need, depth, counts_of(node_set, need, task), key)
+                fitting = [info for info in fitting if branch(info) == branch(best)]
+        if fitting:
+            best = min(fitting, key=key)
+            best.hold(task, need)
+            placed[task.id] = best.node.id
+    return placed
+
+
+def counts_of(node_set, need, task):
+    """Tasks of the service by every prefix of the label path."""
+    counts = {}
+    for info in node_set.values():
+        path = tuple(lookup(one, info.node) or "" for one in need.spread)
+        for length in range(1, len(path) + 1):
+            counts[path[:length]] = counts.get(path[:length], 0) + info.services.get(task.service_id, 0)
+    return counts
+
+
+def best_of(fitting, need, depth, counts, key):
+    """The node that each branch would offer, found level by level; the best of them."""
+
+    def offer(group, level):
+        if level == len(need.spread):
+            return min(group, key=key)
+        branches = {}
+        for info in group:
+            path = tuple(lookup(one, info.node) or "" for one in need.spread[: level + 1])
+            branches.setdefault(path, []).append(info)
+        least = min(counts[path] for path in branches)
+        return min(
+            (offer(rest, level + 1) for path, rest in branches.items() if counts[path] == least), key=key
+        )
+
+    branches = {}
+    for info in fitting:
+        path = tuple(lookup(one, info.node) or "" for one in need.spread[: depth + 1])
+        branches.setdefault(path, []).append(info)
+    return min((offer(rest, depth + 1) for rest in branches.values()), key=key)
+
+
+@st.composite
+def crowds(draw):
+    nodes = [
+        node(f"n{place}", cpus=draw(st.integers(1, 4)), labels=draw(st.sampled_from(
+            [{}, {"zone": "a"}, {"zone": "b"}, {"zone": "a", "rack": "1"}, {"zone": "b", "rack": "2"}])))
+        for place in range(draw(st.integers(1, 6)))
+    ]  # fmt: skip
+    services = []
+    for place in range(draw(st.integers(1, 4))):
+        body = {"Placement": {
+            "MaxReplicas": draw(st.sampled_from([0, 0, 1, 2])),
+            "Constraints": draw(st.sampled_from([[], [], ["node.labels.zone==a"], ["node.labels.zone!=b"]])),
+            "Preferences": [{"Spread": {"SpreadDescriptor": f"node.labels.{label}"}} for label in draw(
+                st.sampled_from([[], [], ["zone"], ["zone", "rack"]]))],
+        }}  # fmt: skip
+        if draw(st.booleans()):
+            body |= reserve(NanoCPUs=draw(st.sampled_from([5 * 10**8, 10**9])))
+        rest = {"EndpointSpec": HOST_PORT} if draw(st.integers(0, 4)) == 0 else {}
+        services.append(spec(f"s{place}", draw(st.integers(0, 9)), template=body, **rest))
+    failing = draw(st.booleans())
+    return nodes, services, failing
+
+
+def unstamped(world, tasks):
+    """The world with these tasks as well, exactly as they are."""
+    after = world.evolve([Put(task) for task in tasks])
+    unplaced = {"": {task.id: task for task in (*after.unplaced(), *tasks)}}
+    return dataclasses.replace(after, indexes={**after.indexes, ("task", "unplaced"): unplaced})
+
+
+@settings(max_examples=150, deadline=None, derandomize=True)
+@given(crowds())
+def test_placement_equals_its_naive_twin(crowd):
+    nodes, services, failing = crowd
+
+    def compared(now, world, node_set, most):
+        waiting = [task for crowd in node_set.waiting.crowds.values() for task in crowd.tasks.values()]
+        decided = yield from placement.steps(now, world, node_set, most)
+        # Tasks that the same plan makes are in no world yet.
+        world = unstamped(world, [task for task in waiting if task.id not in world.tasks])
+        assert decided == placement.plan(now, world)
+        found = {
+            change.item.id: change.item.node_id for change in decided.changes
+            if change.item.status.state == TaskState.ASSIGNED
+        }  # fmt: skip
+        assert found == naive(now, world)
+        return decided
+
+    stage = Stage(*nodes, history=20)
+    from swarmpy.plan import reconcile
+
+    def planner(now, world):
+        steps = tuple(
+            reconcile.Step(node_set=compared, apart=True) if step.node_set is placement.steps else step
+            for step in reconcile.STEPS
+        )
+        original, reconcile.STEPS = reconcile.STEPS, steps
+        try:
+            return reconcile.plan(now, world)
+        finally:
+            reconcile.STEPS = original
+
+    # All services at once, so that they meet in one plan; then one after the other.
+    names = [json.loads(text)["Name"] for text in services]
+    stage.put(*(
+        Put(Service(id=f"service-{name}", name=name, spec=text, spec_version=1))
+        for name, text in zip(names, services, strict=True)
+    ))  # fmt: skip
+    stage.planner = planner
+    stage.plan()
+    for name in names:
+        key = f"service-{name}"
+        if failing:
+            for _ in range(6):
+                for task in stage.live(key)[:1]:
+                    if task.status.state == TaskState.ASSIGNED:
+                        stage.report(task, TaskState.FAILED)
+    for text in services:
+        raw = json.loads(text)
+        raw["Mode"] = {"Replicated": {"Replicas": 7}}
+        stage.update(f"service-{raw['Name']}", json.dumps(raw))
+
+
+def test_a_node_in_trouble_keeps_what_it_has_and_gets_nothing_new():
+    stage = Stage(node("w1"), node("w2"))
+    key = stage.create(spec("web", 2))
+    stage.agents()
+    stage.set_node("w1", about={"trouble": "the container engine does not answer"})
+    stage.update(key, spec("web", 6))
+    stage.agents()
+    assert stage.places(key) == {"w1": 1, "w2": 5}
+    stage.set_node("w1", about={"trouble": ""})
+    stage.update(key, spec("web", 8))
+    assert stage.places(key) == {"w1": 3, "w2": 5}
+
+
+def test_a_node_that_was_removed_in_a_draft_and_in_the_world_is_gone():
+    """Both are made of the world before, so that what differs between them names the node, which neither has."""
+    stage = Stage(node("w1"), node("w2"))
+    planner = reconcile.Planner()
+    planner.plan(stage.now, stage.world)
+    for _ in range(2):
+        without = stage.world.evolve([Delete("node", "node-w2")], stage.world.version + 1, stage.now)
+        assert planner.plan(stage.now, without).changes == ()
+
+
+@pytest.mark.parametrize("history", [0, 1, 5])
+def test_the_only_node_that_can_run_a_service_is_found_whatever_history_is_kept(history):
+    """Where two idle nodes lack its files, it went back and forth between them for ever."""
+    stage = Stage(node("w1"), node("w2"), node("w3"), history=history)
+    stage.create(spec("busy", 3, template={"Placement": {"Constraints": ["node.hostname==w3"]}}))
+    key = stage.create(spec("web"))
+    for _ in range(2 * placement.MAX_FAILURES):
+        [task] = stage.live(key)
+        assert task.node_id != "node-w3"
+        stage.report(task, TaskState.REJECTED, "invalid mount config: bind source path does not exist")
+        stage.pass_time(5)
+    assert stage.places(key) == {"w3": 1}
+    stage.agents()
+    stage.pass_time(300)
+    assert len(stage.tasks(key)) == max(1, history)
+
+
+@pytest.mark.parametrize("how", ["crash", "update"])
+def test_the_room_that_a_task_gives_up_is_its_successors(how):
+    """Whoever had waited longer took it: each crash and each update cost a service a replica."""
+    template = {"Resources": {"Reservations": {"MemoryBytes": 4 * GIB}}}
+    stage = Stage(node("w1"), node("w2"))
+    key = stage.create(spec("web", 4, template=template))
+    stage.agents()
+    other = stage.create(spec("other", 1, template=template))
+    stage.pass_time(10)
+    if how == "crash":
+        stage.report(stage.running(key)[0], TaskState.FAILED)
+    else:
+        stage.update(key, spec("web", 4, image="app:2", template=template))
+    stage.agents()
+    stage.pass_time(5)
+    stage.agents()
+    assert len(stage.running(key)) == 4
+    assert stage.running(other) == []
+    stage.update(key, spec("web", 3, image="app:2", template=template))
+    stage.agents()
+    assert len(stage.running(other)) == 1

@@ -1,0 +1,165 @@
+"""The two linearizability checkers, held against each other and against known histories."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import random
+import re
+from typing import Any, cast
+
+import pytest
+
+from swarmpy.sim.checkers.linearizability import (
+    INFINITY,
+    Op,
+    States,
+    check_effects,
+    check_indexed,
+    linearizable,
+)
+from swarmpy.sim.workloads.clients import Workload
+
+
+def test_known_histories() -> None:
+    write = Op(1, "write", "k", 0, 1, value="a", ok=True)
+    assert linearizable([write, Op(2, "read", "k", 2, 3, value="a", ok=True)])
+    assert not linearizable([write, Op(2, "read", "k", 2, 3, value=None, ok=True)])
+    assert linearizable([write, Op(2, "read", "k", 0.5, 3, value=None, ok=True)])
+    unknown = Op(1, "write", "k", 0, value="a")
+    assert linearizable([unknown, Op(2, "read", "k", 5, 6, value="a", ok=True)])
+    assert linearizable([unknown, Op(2, "read", "k", 5, 6, value=None, ok=True)])
+    back = [Op(2, "read", "k", 5, 6, value="a", ok=True), Op(2, "read", "k", 7, 8, value=None, ok=True)]
+    assert not linearizable([unknown, *back])
+    cas = Op(3, "cas", "k", 2, 3, value="b", expected="a", ok=True)
+    assert linearizable([write, cas])
+    assert not linearizable([write, Op(3, "cas", "k", 2, 3, value="b", expected="z", ok=True)])
+
+
+def test_the_search_agrees_with_brute_force() -> None:
+    chance = random.Random(7)
+    verdicts = []
+    for _ in range(400):
+        ops = [random_op(chance, number) for number in range(chance.randint(1, 5))]
+        verdict = linearizable(ops)
+        assert verdict == brute(ops)
+        verdicts.append(verdict)
+    assert True in verdicts
+    assert False in verdicts
+
+
+def random_op(chance: random.Random, number: int) -> Op:
+    began = chance.uniform(0, 10)
+    value = chance.choice(["a", "b", None])
+    kind, expected = chance.choice(["read", "write", "cas"]), chance.choice(["a", None])
+    op = Op(number, kind, "k", began, began + chance.uniform(0.1, 5), value=value, expected=expected, ok=True)
+    op.took = chance.random() < 0.7
+    return op
+
+
+def brute(ops: list[Op]) -> bool:
+    for order in itertools.permutations(ops):
+        if any(late.ended < early.began for place, early in enumerate(order) for late in order[place + 1 :]):
+            continue
+        value = None
+        for op in order:
+            if op.kind == "read" and op.value != value:
+                break
+            if op.kind == "cas" and op.took != (op.expected == value):
+                break
+            if op.kind == "write" or (op.kind == "cas" and op.took):
+                value = op.value
+        else:
+            return True
+    return False
+
+
+def test_what_the_log_shows_agrees_with_the_search() -> None:
+    """An honest register's history is right for both; once it is spoilt, what the search finds wrong is wrong by the
+    log as well. (The log shows more: an answer that is wrong, and could have been right.)"""
+    chance = random.Random(11)
+    caught = 0
+    for _ in range(3000):
+        ops, states = honest(chance)
+        assert (judged(ops, states), linearizable(ops)) == (None, True)
+        spoil(chance.choice([op for op in ops if op.ok] or ops), ops, chance)
+        if not linearizable(ops):
+            caught += 1
+            assert judged(ops, states) is not None, "\n".join(map(str, ops))
+    assert caught > 500
+
+
+def judged(ops: list[Op], states: States) -> str | None:
+    return check_indexed(ops, states) or check_effects(ops, states)
+
+
+def honest(chance: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
+    """Clients of one register, each served at a moment of its own; some writes are never answered."""
+    value, index, ops, states = None, 0, [], {0: dict[str, Any]()}
+    for number in range(chance.randint(2, 6)):
+        began, ended = 3 * number - chance.uniform(0, 5), 3 * number + chance.uniform(0, 5)
+        op = Op(
+            number, chance.choice(("read", "write", "cas")), "k", began, ended, value=f"v{number}", ok=True
+        )
+        if op.kind == "read":
+            op.value = value
+        else:
+            index += 1
+            op.expected = chance.choice((value, "v0")) if op.kind == "cas" else None
+            op.took = op.kind == "write" or op.expected == value
+            value = op.value if op.took else value
+            states[index] = {"k": value}
+            if chance.random() < 0.2:
+                op.ok, op.ended = None, INFINITY
+        op.index = index if op.ok else 0
+        ops.append(op)
+    return ops, states
+
+
+def spoil(op: Op, ops: list[Op], chance: random.Random) -> None:
+    # That an unanswered write is read before it begins is not looked for: nobody could do that.
+    moved = ("early", "late") if all(one.ok for one in ops) else ()
+    match chance.choice(("value", "took", "refused", *moved)):
+        case "value":
+            op.value = chance.choice(ops).value
+        case "took":
+            op.took = not op.took if op.kind == "cas" else op.took
+        case "refused":
+            op.ok = False
+        case "early":
+            op.began, op.ended = op.began - 20, op.began - 15
+        case "late":
+            op.began, op.ended = op.began + 20, op.began + 25
+
+
+def test_indexed_histories() -> None:
+    states = {0: {}, 1: {"k": "a"}, 2: {"k": "b"}}
+    one = Op(1, "write", "k", 0, 1, value="a", ok=True, index=1)
+    two = Op(1, "write", "k", 2, 3, value="b", ok=True, index=2)
+    assert check_indexed([one, two, Op(2, "read", "k", 4, 5, value="b", ok=True, index=2)], states) is None
+    stale = Op(2, "read", "k", 4, 5, value="a", ok=True, index=1)
+    assert "before it" in str(check_indexed([one, two, stale], states))
+    wrong = Op(2, "read", "k", 4, 5, value="z", ok=True, index=2)
+    assert "should have read" in str(check_indexed([one, two, wrong], states))
+    lost = Op(1, "write", "k", 4, 5, value="c", ok=True, index=9)
+    assert "no manager applied" in str(check_indexed([one, lost], states))
+    hasty = Op(2, "write", "k", 3.5, 5, value="c", ok=True, index=2)
+    assert "already seen" in str(check_indexed([one, two, hasty], states))
+
+
+@pytest.mark.parametrize(("then", "judged"), [("2", None), ("3", "answered wrongly|no effect")])
+def test_a_change_that_another_one_followed_in_the_same_entry_was_made(then: str, judged: str | None) -> None:
+    """Both had to ask again, and were told the index of the second answer; no state ever showed the first one."""
+
+    def spec(mark: str) -> str:
+        return json.dumps({"Labels": {"mark": mark}})
+
+    workload = Workload(cast(Any, None), 2)
+    workload.history = [
+        Op(0, "write", "s", 0, 1, value=spec("1"), ok=True, index=1),
+        Op(0, "cas", "s", 2, 9, expected=spec("1"), value=spec("2"), ok=True, index=5, saw=1),
+        Op(1, "cas", "s", 2, 9, expected=spec(then), value=spec("4"), ok=True, index=5, saw=1),
+    ]
+    states = {0: {}, 1: {"s": spec("1")}, 3: {"s": spec("4")}, 5: {"s": spec("4")}}
+    why = workload.without_effect(states)
+    assert why is None if judged is None else why is not None and re.search(judged, why)

@@ -1,0 +1,65 @@
+"""The whole cluster under faults: it forms, keeps its promises, heals, and replays."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmpy.sim.fakes.environment import Stage
+from swarmpy.sim.faults.nemesis import REGISTRY
+from swarmpy.sim.runs import run_seed
+from swarmpy.sim.runtime.loop import Killed
+from tests.sim.command import assert_clean, batches, simulate
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+@pytest.mark.parametrize("seeds", batches(1000, size=10, default=100))
+def test_seeds_are_clean(seeds: range) -> None:
+    assert_clean("cluster", seeds)
+
+
+@pytest.mark.parametrize(
+    "seed", [1566, 2077, 3095, 3288, 5169, 7069, 8969, 10402, 12181, 12338, 17003, 17065, 21895, 21957, 23015]
+)
+@pytest.mark.full
+def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
+    """What was wrong with the product has tests of its own, too: other dice show something else."""
+    outcome = run_seed("cluster", seed)
+    assert outcome.violation is None, f"{outcome.violation}"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [pytest.param(("--seeds", "1..6"), marks=pytest.mark.full), ("--seeds", "7..9", "--faults", "restart")],
+)
+def test_a_seed_replays_under_any_hash_seed(options: tuple[str, ...]) -> None:
+    assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
+
+
+def test_calm_water_makes_progress() -> None:
+    outcome = run_seed("cluster", 1, faults=[])
+    assert outcome.violation is None
+    assert outcome.acked > 20
+
+
+def test_a_lost_observation_is_made_again() -> None:
+    """Seed 0 left a node down for ever although it beat: its return could not be recorded at once."""
+    assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"]).violation is None
+    assert run_seed("cluster", 0).violation is None
+
+
+def test_who_is_killed_over_a_request_is_not_at_fault() -> None:
+    """A node that died in the middle of leaving was taken for one that crashed (seed 186, of another time)."""
+    stage = Stage(1)
+    stage.unexpected("w1", Killed())
+    assert stage.violation is None
+    stage.unexpected("w1", RuntimeError())
+    assert stage.violation is not None
+    stage.loop.dispose()
+
+
+@pytest.mark.parametrize("name", sorted(REGISTRY))
+@pytest.mark.full
+def test_every_fault_alone_is_survived(name: str) -> None:
+    outcome = run_seed("cluster", 11, faults=[name])
+    assert outcome.violation is None, f"{outcome.violation}"

@@ -1,0 +1,110 @@
+"""Nodes that fall silent: a machine that is gone is replaced soon, one that is there is waited for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from swarmpy.adapters.raft import RaftLog
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.liveness import EXCUSE
+from swarmpy.sim.faults.base import _leader, down
+from swarmpy.sim.scenarios.cluster import Cluster
+from tests.sim.scenarios.test_membership import play, tasks_of, until
+
+
+async def becomes(cluster: Cluster, node_id: str, state: NodeState, seconds: float = 30.0) -> None:
+    await until(cluster, lambda: cluster.newest.nodes[node_id].status.state is state, seconds)
+
+
+@pytest.mark.parametrize("name", ["w1", "m1"])
+def test_a_killed_daemon_that_is_slow_to_start_costs_no_task(name: str) -> None:
+    async def scene(cluster: Cluster) -> None:
+        before, box = await tasks_of(cluster, 8), cluster.stage.boxes[name]
+        down(box, power=False)
+        await asyncio.sleep(8)
+        box.start()
+        await asyncio.sleep(5)
+        assert await tasks_of(cluster, 8) == before
+
+    play(scene)
+
+
+def test_a_killed_daemon_that_stays_away_is_missed() -> None:
+    async def scene(cluster: Cluster) -> None:
+        box = cluster.stage.boxes["w1"]
+        node_id = cluster.keeper.node_of(box)
+        await becomes(cluster, node_id, NodeState.READY)
+        down(box, power=False)
+        await becomes(cluster, node_id, NodeState.DOWN, 10.2)
+
+    play(scene)
+
+
+def test_a_machine_that_dies_is_down_as_soon_however_often_it_was_cut_off_before() -> None:
+    async def scene(cluster: Cluster) -> None:
+        box = cluster.stage.boxes["w1"]
+        node_id = cluster.keeper.node_of(box)
+        for _ in range(3):
+            mend = cluster.stage.net.wall([box.host], [one.host for one in cluster.stage.boxes.values()])
+            await becomes(cluster, node_id, NodeState.DOWN)
+            mend()
+            await becomes(cluster, node_id, NodeState.READY)
+        down(box, power=True)
+        await becomes(cluster, node_id, NodeState.DOWN, 4.7)
+
+    play(scene)
+
+
+@contextmanager
+def commits_take(seconds: float) -> Iterator[None]:
+    propose = RaftLog.propose
+
+    async def slowly(log: RaftLog, entry: bytes) -> Any:
+        await asyncio.sleep(seconds)
+        return await propose(log, entry)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(RaftLog, "propose", slowly)
+        yield
+
+
+async def seconds_until_down(cluster: Cluster, node_id: str) -> float:
+    began = cluster.stage.loop.instant
+    await becomes(cluster, node_id, NodeState.DOWN)
+    return cluster.stage.loop.instant - began
+
+
+def test_a_machine_is_asked_in_time_though_the_log_is_slow() -> None:
+    async def scene(cluster: Cluster) -> None:
+        box, loop = cluster.stage.boxes["w1"], cluster.stage.loop
+        await tasks_of(cluster, 8)
+        with commits_take(2.5):
+            loop.pause(box.process)
+            assert await seconds_until_down(cluster, cluster.keeper.node_of(box)) > 9
+        loop.resume(box.process)
+
+    play(scene)
+
+
+def test_the_old_leaders_machine_is_asked_in_time_after_a_long_election() -> None:
+    """Its silence is counted from its last word, so its time is almost over when anybody leads."""
+
+    async def scene(cluster: Cluster) -> None:
+        await asyncio.sleep(EXCUSE / SECOND)
+        stage, box = cluster.stage, _leader(cluster.stage)
+        node_id = cluster.keeper.node_of(box)
+        others = [one.host for one in stage.boxes.values() if one is not box]
+        mend = stage.net.wall(others, others)
+        down(box, power=False)
+        await asyncio.sleep(4)
+        with commits_take(0.6):
+            mend()
+            assert await seconds_until_down(cluster, node_id) > 5
+
+    play(scene)

@@ -1,0 +1,28 @@
+"""What the simulator plays of updates: a rule that is never put to the test holds for nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmpy.sim.runs import quiet_logs
+from swarmpy.sim.scenarios.cluster import Cluster
+
+pytestmark = pytest.mark.slow
+
+STATES = {
+    "updating", "paused", "completed", "rollback_started", "rollback_paused", "rollback_completed",
+}  # fmt: skip
+
+
+@pytest.mark.timeout(900)
+def test_updates_end_in_every_way_and_are_told_of() -> None:
+    seen: set[str] = set()
+    for seed in range(3, 13):
+        cluster = Cluster(seed, duration=40.0, faults=[])
+        with quiet_logs():
+            assert cluster.run().violation is None
+        assert cluster.events.heard > 0
+        seen.update(cluster.slots.updates.ends)
+        if seen == STATES:
+            return
+    raise AssertionError(f"never seen: {STATES - seen}")

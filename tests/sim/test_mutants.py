@@ -1,0 +1,41 @@
+"""Every planted bug is caught within its number of seeds; without bugs the same seeds are clean."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from swarmpy.sim.mutants.base import Bug
+from swarmpy.sim.mutants.cluster import ALL_BUGS as BUGS
+from swarmpy.sim.runs import run_seed
+from tests.sim.command import BROKEN, simulate, span
+
+SAMPLE = ("no-fsync", "stale-read", "drained-keeps", "no-drain", "updates-at-once")
+"""What `make test` plants: one bug each in storage, consensus, scheduling, networking and updates."""
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "bug",
+    [
+        pytest.param(bug, id=name, marks=() if name in SAMPLE else pytest.mark.full)
+        for name, bug in BUGS.items()
+    ],
+)
+@pytest.mark.slow
+def test_planted_bugs_are_caught(bug: Bug) -> None:
+    options = ["--world", bug.world, "--seeds", span(range(bug.seeds)), "--bug", bug.name, "--first"]
+    if bug.faults is not None:
+        options += ["--faults", ",".join(bug.faults)]
+    output = simulate(*options, expect=BROKEN)
+    caught = re.search(r"^seed (\d+): BROKEN ", output, re.MULTILINE)
+    assert caught, f"not caught in {bug.seeds} seeds:\n{output}"
+    if bug.faults is not None:  # the suite runs the same seeds, but with other faults
+        without = run_seed(bug.world, int(caught[1]), faults=bug.faults)
+        assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
+
+
+def test_there_are_enough_bugs() -> None:
+    assert len(BUGS) >= 58
+    assert BUGS.keys() >= set(SAMPLE)
