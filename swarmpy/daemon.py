@@ -22,65 +22,69 @@ from typing import Any
 import uvloop
 
 from swarmpy import __version__, dns_standby
-from swarmpy.adapters.balancer_fallback import FirstThatWorks, Successor
+from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.dns import Keeper, NameServers
+from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.adapters.gc_tuning import Heap
-from swarmpy.adapters.ipvs import IpvsBalancer, sweep
+from swarmpy.adapters.gc_tuning import GcTuner
+from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
-from swarmpy.adapters.linux.interfaces import address_towards, has_address, interfaces
-from swarmpy.adapters.linux.ipsec import KernelCipher
-from swarmpy.adapters.linux.netns import ends_with_us
-from swarmpy.adapters.linux.path_probes import KernelTrials
-from swarmpy.adapters.linux.sandboxes import MountWatch
+from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
+from swarmpy.adapters.linux.ipsec import KernelIpsec
+from swarmpy.adapters.linux.netns import mounts_are_slave
+from swarmpy.adapters.linux.path_probes import KernelPathProber
+from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
-from swarmpy.adapters.linux.systemd import Readiness
-from swarmpy.adapters.linux.task_mounts import Accept, TmpfsMounts
-from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
+from swarmpy.adapters.linux.systemd import ReadinessNotifier
+from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts
+from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
-from swarmpy.adapters.wire import TlsWire
+from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.listener import bind
 from swarmpy.api.server import ApiServer, engine_path
-from swarmpy.cli.parser.argparse_errors import Parser
+from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
-from swarmpy.pki.authorization import Revoked
-from swarmpy.pki.encryption import KEY_FILE, DataKeys, Sealing
-from swarmpy.pki.identity import Identity
-from swarmpy.ports import Balancer, Body, FabricPorts, Log, Machine, Member, Wire
+from swarmpy.pki.authorization import RevocationList
+from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor
+from swarmpy.pki.identity import IdentityHolder
+from swarmpy.ports import Balancer, Body, NetworkPorts, RaftMember, ReplicatedLog, RpcTransport, StateMachine
 
 logger = logging.getLogger("swarmpy")
 
 STATE_DIR = "/var/lib/swarmpy"
 SOCKET = "/run/swarmpy/swarmpy.sock"
 ENGINE = "unix:///var/run/docker.sock"
-READY_SECONDS = 20.0
+READY_TIMEOUT = 20.0
 """The longest that the Engine's start at boot waits for this node to serve its network driver."""
 NICENESS = -10
 """Containers may want all processors of the machine for hours: a manager that waits behind them for a second
 is taken for dead, and meanwhile an agent's balancers send requests to tasks that are gone."""
 BALANCERS: dict[str, Callable[[], Balancer]] = {
-    "auto": lambda: FirstThatWorks(Successor(NftBalancer(), sweep), IpvsBalancer()),
-    "nftables": lambda: Successor(NftBalancer(), sweep),
+    "auto": lambda: FallbackBalancer(MigratingBalancer(NftBalancer(), drain_ipvs), IpvsBalancer()),
+    "nftables": lambda: MigratingBalancer(NftBalancer(), drain_ipvs),
     "ipvs": IpvsBalancer,
 }
 
 
-class RealTools:
+class SystemDependencies:
     """node.toolbox.Toolbox over the real world."""
 
     def __init__(
-        self, state_dir: Path, engine_url: str, balancer: str = "auto", task_api: Accept | None = None
+        self,
+        state_dir: Path,
+        engine_url: str,
+        balancer: str = "auto",
+        task_api: ProtocolFactory | None = None,
     ) -> None:
         self._state_dir, self._engine_url = state_dir, engine_url
-        self._task_api: Accept = task_api or (lambda _access: asyncio.Protocol())
+        self._task_api: ProtocolFactory = task_api or (lambda _access: asyncio.Protocol())
         self.clock = SystemClock()
         self.entropy = SystemEntropy()
         self.disk = FileDisk(state_dir)
@@ -90,24 +94,24 @@ class RealTools:
         self.engine = DockerEngine(engine_url)
         self.sockets = ProcSockets()
         overlay = KernelOverlay()
-        self.fabric = FabricPorts(
+        self.network = NetworkPorts(
             overlay=overlay,
-            sandboxes=MountWatch(),
+            sandboxes=MountWatcher(),
             balancer=BALANCERS[balancer](),
-            mesh=NftMesh(overlay.namespace, engine_started=lambda: self.engine.calls.has_answered),
-            guard=NftGuard(),
-            cipher=KernelCipher(),
-            names=NameServers(
-                keeper=Keeper(
-                    str(state_dir / dns_standby.SOCKET), __version__, dns_standby.spawner(state_dir)
+            mesh=NftMesh(overlay.namespace, engine_started=lambda: self.engine.client.has_answered),
+            firewall=NftFirewall(),
+            ipsec=KernelIpsec(),
+            dns=NetworkDnsServers(
+                supervisor=StandbySupervisor(
+                    str(state_dir / dns_standby.SOCKET), __version__, dns_standby.make_spawner(state_dir)
                 )
             ),
             driver=NetworkDriver(),
             prober=UdpProber(),
-            trials=KernelTrials(),
+            path_prober=KernelPathProber(),
         )
 
-    def mounts(self, node_id: str) -> TmpfsMounts:
+    def make_mounts(self, node_id: str) -> TmpfsMounts:
         """On a tmpfs under /run."""
         return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url))
 
@@ -119,54 +123,54 @@ class RealTools:
         """By trying."""
         return has_address(address)
 
-    def address_towards(self, host: str) -> str:
+    def source_address_for(self, host: str) -> str:
         """By the kernel's routes."""
-        return address_towards(host)
+        return source_address_for(host)
 
-    def room(self) -> int:
+    def free_disk_bytes(self) -> int:
         """As `df` tells it."""
         return shutil.disk_usage(self._state_dir).free
 
-    async def try_listening(self, listen: str) -> None:
+    async def check_listen(self, listen: str) -> None:
         """With the sockets that the wire would have."""
-        for one in await bind(listen):
-            one.close()
+        for item in await bind(listen):
+            item.close()
 
-    def wire(self, identity: Identity, revoked: Revoked) -> Wire:
+    def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
         """Mutual TLS."""
-        return TlsWire(identity, self.clock, revoked)
+        return TlsTransport(identity, self.clock, revoked)
 
-    def log(
+    def make_log(
         self,
         seat: str,
         address: str,
-        wire: Wire,
-        machine: Machine,
-        sealer: Sealing,
+        transport: RpcTransport,
+        machine: StateMachine,
+        encryptor: Encryptor,
         *,
         bootstrap: bool,
-        begins: Callable[[], None],
-    ) -> Log:
+        on_empty_log: Callable[[], None],
+    ) -> ReplicatedLog:
         """The Raft log under `raft/`."""
         journal, bulk = self._log_disks
         return RaftLog(
             seat,
             address,
             journal,
-            wire,
+            transport,
             self.clock,
             self.entropy,
             machine,
-            sealer,
-            bootstrap_members=(Member(seat, address),) if bootstrap else None,
-            bulk=bulk,
-            begins=begins,
+            encryptor,
+            bootstrap_members=(RaftMember(seat, address),) if bootstrap else None,
+            snapshot_disk=bulk,
+            on_empty_disk=on_empty_log,
         )
 
-    def sealer(self, *, create: bool) -> Sealing:
+    def make_encryptor(self, *, create: bool) -> Encryptor:
         """AES-GCM under the node's data key."""
         keys = DataKeys.create(self.disk) if create else DataKeys.load(self.disk)
-        return keys.sealer()
+        return keys.encryptor()
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
         """The CA bundle pinned by the token."""
@@ -180,20 +184,22 @@ class RealTools:
         """Forget everything below the state directory, but keep the directory. The membership goes first: who
         is cut off in the middle has left. The key goes last: it shows the next cluster that more was left."""
         with suppress(FileNotFoundError):
-            (self._state_dir / record.FILE).replace(self._state_dir / record.LEFT)
+            (self._state_dir / record.FILE).replace(self._state_dir / record.LEFT_FILE)
         for disk in self._log_disks:  # a journal that is still open would keep its room
             disk.close()
-        key, left = KEY_FILE.partition("/")[0], record.LEFT
-        for entry in sorted(self._state_dir.iterdir(), key=lambda one: (one.name == key, one.name == left)):
-            removed(entry)
+        key_dir, left_file = KEY_FILE.partition("/")[0], record.LEFT_FILE
+        for entry in sorted(
+            self._state_dir.iterdir(), key=lambda item: (item.name == key_dir, item.name == left_file)
+        ):
+            remove_tree(entry)
 
 
-def removed(path: Path) -> bool:
+def remove_tree(path: Path) -> bool:
     """Remove it and all that is in it. A folder where a disk is mounted is emptied and stays: False then."""
     if path.is_symlink() or not path.is_dir():
         path.unlink()
         return True
-    if [one for one in path.iterdir() if not removed(one)]:
+    if [item for item in path.iterdir() if not remove_tree(item)]:
         return False
     try:
         path.rmdir()
@@ -204,7 +210,7 @@ def removed(path: Path) -> bool:
     return True
 
 
-def unheard(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def handle_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """What went wrong where nobody waits for it. That a connection broke in the middle of its handshake or of
     its end is none of it: uvloop adds a traceback, and whoever uses the connection hears of it anyway."""
     error = context.get("exception")
@@ -218,45 +224,47 @@ async def serve(
     state_dir: Path, socket: Path, engine_url: str, balancer: str = "auto", group: str = ""
 ) -> int:
     """Run the daemon until SIGTERM or SIGINT. Returns the exit code."""
-    stop, readiness = asyncio.Event(), Readiness()
+    stop, readiness = asyncio.Event(), ReadinessNotifier()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    if ends_with_us():
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signum, stop.set)
+    if mounts_are_slave():
         logger.warning(
             "the daemon has mounts of its own: the namespaces of its networks end with it, and running "
             "containers lose their networks when it is restarted; take ProtectHome, ProtectKernelModules, "
             "PrivateMounts and the like out of its unit"
         )
-    loop.set_exception_handler(unheard)
+    loop.set_exception_handler(handle_loop_exception)
 
     def task_api(access: str) -> asyncio.BaseProtocol:
         return api.accept(access)
 
-    tools = RealTools(state_dir, engine_url, balancer, task_api)
-    node = Node(tools)
-    api = ApiServer(node, engine_url, entropy=tools.entropy, clock=tools.clock, state_dir=state_dir)
+    deps = SystemDependencies(state_dir, engine_url, balancer, task_api)
+    node = Node(deps)
+    api = ApiServer(node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir)
     try:
         await api.start(str(socket), group=_group_id(group))
     except OSError as error:
         print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be elsewhere
         return 1
     logger.info("swarmpy %s, API on %s, Engine at %s", __version__, socket, engine_url)
-    heap = Heap()
-    heap.begin()
-    tidying = asyncio.create_task(heap.watch())
-    loop.call_later(READY_SECONDS, readiness.announce)
+    heap = GcTuner()
+    heap.install()
+    gc_task = asyncio.create_task(heap.run())
+    loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
-    readiness.announce()
+    readiness.notify_ready()
     try:
         await stop.wait()
     finally:
-        tidying.cancel()
-        ends = await asyncio.to_thread(machine_ends)
-        logger.info("stopping%s", ": the machine shuts down" if ends else "; containers keep running")
+        gc_task.cancel()
+        host_shutdown = await asyncio.to_thread(is_host_shutting_down)
+        logger.info(
+            "stopping%s", ": the machine shuts down" if host_shutdown else "; containers keep running"
+        )
         await api.stop()
-        await node.stop(machine=ends)
-        await tools.engine.close()
+        await node.stop(machine=host_shutdown)
+        await deps.engine.close()
     return 0
 
 
@@ -269,38 +277,40 @@ def _group_id(name: str) -> int | None:
         return None
 
 
-def machine_ends() -> bool:
+def is_host_shutting_down() -> bool:
     """Whether the machine is shutting down: asked of systemd, or of the run level that other inits note."""
-    said = _said("systemctl", "is-system-running")
-    if said and said != ["offline"]:
-        return said == ["stopping"]
-    return _said("who", "-r")[1:2] in (["0"], ["6"])
+    output = _command_output("systemctl", "is-system-running")
+    if output and output != ["offline"]:
+        return output == ["stopping"]
+    return _command_output("who", "-r")[1:2] in (["0"], ["6"])
 
 
-def _said(*command: str) -> list[str]:
+def _command_output(*command: str) -> list[str]:
     """The words that a short command prints; none where it cannot be asked."""
     with suppress(OSError, subprocess.TimeoutExpired):
-        plain = {**os.environ, "LC_ALL": "C"}
-        asked = subprocess.run(command, capture_output=True, timeout=1, check=False, text=True, env=plain)
-        return asked.stdout.split()
+        env = {**os.environ, "LC_ALL": "C"}
+        result = subprocess.run(command, capture_output=True, timeout=1, check=False, text=True, env=env)
+        return result.stdout.split()
     return []
 
 
-def parser() -> Parser:
+def parser() -> DockerStyleParser:
     """Options of `swarmpy daemon`."""
-    made = Parser(prog="swarmpy daemon", description="Run the node's daemon in the foreground.")
-    made.add_argument("--state-dir", default=STATE_DIR, type=Path, help="where state is kept (%(default)s)")
-    made.add_argument("--socket", default=SOCKET, type=Path, help="the API's socket (%(default)s)")
-    made.add_argument("--group", default="", help="a group whose members may use the socket, as root may")
-    made.add_argument("--engine", default=ENGINE, help="the Docker Engine's address (%(default)s)")
-    made.add_argument(
+    options = DockerStyleParser(prog="swarmpy daemon", description="Run the node's daemon in the foreground.")
+    options.add_argument(
+        "--state-dir", default=STATE_DIR, type=Path, help="where state is kept (%(default)s)"
+    )
+    options.add_argument("--socket", default=SOCKET, type=Path, help="the API's socket (%(default)s)")
+    options.add_argument("--group", default="", help="a group whose members may use the socket, as root may")
+    options.add_argument("--engine", default=ENGINE, help="the Docker Engine's address (%(default)s)")
+    options.add_argument(
         "--balancer", default="auto", choices=tuple(BALANCERS),
         help="what balances services' connections; auto: nftables, else IPVS (%(default)s)",
     )  # fmt: skip
-    made.add_argument(
+    options.add_argument(
         "--log-level", default="info", choices=("debug", "info", "warning", "error"), help="(%(default)s)"
     )
-    return made
+    return options
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -324,8 +334,8 @@ def main(argv: list[str] | None = None) -> int:
         )
         return 1
     options.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    priority.take(NICENESS)
-    descriptors.allow_many()
+    priority.set_niceness(NICENESS)
+    descriptors.raise_nofile_limit()
     try:
         return uvloop.run(
             serve(options.state_dir, options.socket, options.engine, options.balancer, options.group)

@@ -21,32 +21,32 @@ import uvloop
 
 from swarmpy import __version__
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.dns.standby import StandIn
+from swarmpy.adapters.dns.standby import StandbyServer
 from swarmpy.agent import journal
 from swarmpy.plan.agent.network.dns import Resolver, upstreams
-from swarmpy.ports.network import Resolve
+from swarmpy.ports.network import ResolveFunc
 
 SOCKET = "names.sock"
 """In the state directory, which only root can enter."""
-_BEGIN = 30.0
+_START_TIMEOUT = 30.0
 """Seconds for a process to begin."""
 
 
-def load(state_dir: Path) -> tuple[Resolve, Collection[str]]:
+def load(state_dir: Path) -> tuple[ResolveFunc, Collection[str]]:
     """What the agent answered by when it last wrote it down, and the networks of which it knew."""
     disk = FileDisk(state_dir)
-    kept, memory = journal.load_networks(disk), journal.load(disk)
-    asked = upstreams((one.assigned for one in memory.tasks), kept.tables)
-    return Resolver(kept.tables, asked | kept.upstreams).answer, kept.tables.keys()
+    saved, journal_state = journal.load_networks(disk), journal.load(disk)
+    task_upstreams = upstreams((task.assigned for task in journal_state.tasks), saved.tables)
+    return Resolver(saved.tables, task_upstreams | saved.upstreams).answer, saved.tables.keys()
 
 
-def spawner(state_dir: Path) -> Callable[[socket.socket], None]:
+def make_spawner(state_dir: Path) -> Callable[[socket.socket], None]:
     """Starts the process, with a session of its own and this one's log."""
 
     def spawn(connection: socket.socket) -> None:
         command = [sys.executable, "-m", "swarmpy.standin", str(state_dir.absolute())]
         subprocess.run(
-            command, stdin=connection.fileno(), stdout=subprocess.DEVNULL, check=True, timeout=_BEGIN,
+            command, stdin=connection.fileno(), stdout=subprocess.DEVNULL, check=True, timeout=_START_TIMEOUT,
             start_new_session=True, cwd="/",  # where only root puts modules: Python looks there first
         )  # fmt: skip
 
@@ -62,11 +62,11 @@ def main(state_dir: Path) -> int:
     logging.basicConfig(
         level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
-    for number in (signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)
-    first = socket.socket(fileno=os.dup(0))
-    with open(os.devnull) as nothing:
-        os.dup2(nothing.fileno(), 0)
-    made = StandIn(str(state_dir / SOCKET), __version__, lambda: load(state_dir))
-    uvloop.run(made.run(first))
+    for signum in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(signum, signal.SIG_IGN)
+    connection = socket.socket(fileno=os.dup(0))
+    with open(os.devnull) as devnull:
+        os.dup2(devnull.fileno(), 0)
+    server = StandbyServer(str(state_dir / SOCKET), __version__, lambda: load(state_dir))
+    uvloop.run(server.run(connection))
     return 0

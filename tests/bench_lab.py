@@ -18,7 +18,7 @@ def own_lab(
     name: str, *, managers: int = 3, workers: int = 2, with_cluster: bool = True, balancer: str = "auto"
 ) -> Iterator[Lab]:
     """Made, and removed after the block, also where somebody interrupts the one or the other."""
-    interrupts.once()
+    interrupts.install_handlers()
     lab = labs.up(
         name,
         print,
@@ -26,9 +26,9 @@ def own_lab(
         workers=workers,
         with_cluster=with_cluster,
         balancer=balancer,
-        ours=True,
+        owned=True,
     )
     try:
         yield lab
     finally:
-        labs.down_whole(name, print)
+        labs.down_uninterrupted(name, print)

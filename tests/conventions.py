@@ -28,7 +28,7 @@ REASONED = re.compile(
 
 def sources(*folders: str) -> list[Path]:
     """All Python files below the folders."""
-    return sorted(path for folder in folders for path in (ROOT / folder).rglob("*.py"))
+    return sorted(path for directory in folders for path in (ROOT / directory).rglob("*.py"))
 
 
 def _where(path: Path, line: int = 0) -> str:

@@ -52,10 +52,10 @@ class Suite:
         """The package that a metapackage stands for."""
         return re.findall(r"Depends: (\S+)", self._apt("apt-cache", "depends", package))[0]
 
-    def download(self, package: str, folder: Path) -> Path:
+    def download(self, package: str, directory: Path) -> Path:
         """The package's file, saved in `folder`."""
-        self._apt("apt-get", "download", package, cwd=folder)
-        return next(folder.glob(f"{package}_*.deb"))
+        self._apt("apt-get", "download", package, cwd=directory)
+        return next(directory.glob(f"{package}_*.deb"))
 
     def _apt(self, program: str, *words: str, cwd: Path | None = None) -> str:
         done = subprocess.run(

@@ -24,9 +24,9 @@ CACHE = Path.home() / ".cache" / "swarmpy-engines"
 
 def unpacked(name: str) -> Path:
     """The folder with a suite's Engine. Raises DownloadError."""
-    folder = CACHE / name
-    if folder.is_dir():
-        return folder
+    directory = CACHE / name
+    if directory.is_dir():
+        return directory
     print(f"Downloading the Engine of Debian {name}", flush=True)
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as place, debian.suite(name) as suite:
@@ -34,31 +34,31 @@ def unpacked(name: str) -> Path:
         for package in PACKAGES:
             subprocess.run(["dpkg-deb", "--extract", suite.download(package, Path(place)), root], check=True)
         (root / "usr/bin/docker-init").unlink(missing_ok=True)  # a link to a package that is not unpacked
-        root.rename(folder)
-    return folder
+        root.rename(directory)
+    return directory
 
 
 def main(arguments: list[str]) -> int:
     results = []
     for name in os.environ.get("SWARMPY_ENGINE_SUITES", "").split() or SUITES:
         try:
-            folder = unpacked(name)
+            directory = unpacked(name)
         except debian.DownloadError as error:
             print(f"The Engine of Debian {name} could not be downloaded: {error}", file=sys.stderr)
             return 2
         # With CI set, a skipped test fails: this command has shown nothing then.
         environment = os.environ | {
-            "PATH": f"{folder}/usr/sbin:{folder}/usr/bin:{os.environ['PATH']}",
+            "PATH": f"{directory}/usr/sbin:{directory}/usr/bin:{os.environ['PATH']}",
             "CI": "true",
         }
-        version = subprocess.check_output([folder / "usr/sbin/dockerd", "--version"], text=True).partition(
+        version = subprocess.check_output([directory / "usr/sbin/dockerd", "--version"], text=True).partition(
             ","
         )[0]
         print(f"\n{version}", flush=True)
-        began = time.monotonic()
+        started = time.monotonic()
         pytest = [sys.executable, "-m", "pytest", "-m", "lab and not full", "--ignore=tests/lab", *arguments]
         passed = subprocess.run(pytest, env=environment, check=False).returncode == 0
-        results.append((version, passed, time.monotonic() - began))
+        results.append((version, passed, time.monotonic() - started))
     for version, passed, seconds in results:
         print(f"{version}: {'passed' if passed else 'FAILED'} in {seconds:.0f} s")
     return 0 if all(passed for _, passed, _ in results) else 1

@@ -73,7 +73,7 @@ class Report:
         if self._write:  # what is missing is said now, and not after an hour
             charts.require()
             _parts(self._page, self._command)
-        interrupts.once()
+        interrupts.install_handlers()
         if isinstance(sys.stdout, io.TextIOWrapper):
             sys.stdout.reconfigure(line_buffering=True)  # progress is seen where it goes to a file, too
         threading.Thread(target=self._watch, daemon=True).start()

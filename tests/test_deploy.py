@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.linux.systemd import Readiness
+from swarmpy.adapters.linux.systemd import ReadinessNotifier
 
 ROOT = Path(__file__).resolve().parent.parent
 OWN_MOUNTS = {
@@ -90,10 +90,10 @@ def test_readiness_is_announced_once_and_not_by_children(
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as systemd:
         systemd.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        readiness = Readiness()
+        readiness = ReadinessNotifier()
         assert "NOTIFY_SOCKET" not in os.environ
-        readiness.announce()
-        readiness.announce()
+        readiness.notify_ready()
+        readiness.notify_ready()
         assert systemd.recv(100) == b"READY=1"
         with pytest.raises(BlockingIOError):
             systemd.recv(100)

@@ -9,7 +9,7 @@ import pytest
 from swarmpy import compose
 from swarmpy.model.commands import CreateFile
 from swarmpy.plan import stack
-from tests.plan.harness import Stage
+from tests.plan.harness import PlanHarness
 from tests.plan.orchestrator.test_jobs import submit
 
 
@@ -18,15 +18,17 @@ def test_a_sample_is_admitted(name):
     path = Path(__file__).parents[1] / "deploy/stacks" / name / "compose.yaml"
     found = compose.convert(compose.load([str(path)], environ={"GREETING_PASSWORD": "x"}), "s")
     assert found.warnings == []
-    stage = Stage()
-    stage.ingress()
+    stage = PlanHarness()
+    stage.create_ingress()
     submit(stage, CreateFile(kind="secret", id="external", spec='{"Name":"db_password"}', data=b"x"))
-    files = [("secret", one) for one in found.secrets] + [("config", one) for one in found.configs]
+    files = [("secret", secret) for secret in found.secrets] + [
+        ("config", config) for config in found.configs
+    ]
     wanted = stack.Stack(
         "s",
         tuple(map(json.dumps, found.networks)),
         tuple((kind, json.dumps(one | {"Data": None}), base64.b64decode(one["Data"])) for kind, one in files),
-        tuple((json.dumps(one), "") for one in found.services),
+        tuple((json.dumps(service), "") for service in found.services),
     )
-    steps = stack.plan(stage.now, stage.world, wanted, "seed")
+    steps = stack.plan(stage.now, stage.state, wanted, "seed")
     assert [step.action for step in steps] == ["create"] * (1 + len(files) + len(found.services))

@@ -11,20 +11,20 @@ import os
 from collections.abc import Collection
 from typing import Protocol
 
-from swarmpy.adapters.linux.netns import inside
-from swarmpy.ports import Balancer, FabricError, SandboxTable
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.ports import Balancer, NetworkError, SandboxTable
 
 logger = logging.getLogger(__name__)
 
 
-class FirstThatWorks:
+class FallbackBalancer:
     """ports.Balancer: that of the first candidate whose probe succeeds. Once chosen it stays; as long as none
     works, each call tries again, since a module may be installed meanwhile."""
 
     def __init__(self, *candidates: Balancer) -> None:
         self._candidates = candidates
         self._chosen: Balancer | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.name = candidates[0].name
         """That of the chosen one; of the first where none was chosen yet."""
 
@@ -32,22 +32,22 @@ class FirstThatWorks:
         """Whether one of them works."""
         try:
             await self._choose()
-        except FabricError as error:
+        except NetworkError as error:
             logger.warning("%s", error)
             return False
         return True
 
     async def _choose(self) -> Balancer:
-        async with self._turn:
+        async with self._lock:
             if self._chosen is None:
-                for one in self._candidates:
-                    if await one.probe():
-                        logger.info("connections to services are balanced by %s", one.name)
-                        self._chosen, self.name = one, one.name
+                for candidate in self._candidates:
+                    if await candidate.probe():
+                        logger.info("connections to services are balanced by %s", candidate.name)
+                        self._chosen, self.name = candidate, candidate.name
                         break
                 else:
-                    names = " nor ".join(one.name for one in self._candidates)
-                    raise FabricError(
+                    names = " nor ".join(item.name for item in self._candidates)
+                    raise NetworkError(
                         f"connections to services cannot be balanced here: neither {names} works; "
                         "why is in this node's log"
                     )
@@ -66,24 +66,24 @@ class FirstThatWorks:
         await (await self._choose()).clear(sandbox)
 
 
-_REMEMBERED = 4096
+_MAX_TRACKED = 4096
 
 
-class Sweep(Protocol):
+class Cleanup(Protocol):
     """Takes away what another balancer left in the thread's namespace; see ipvs/cleanup.py."""
 
-    def __call__(self, vips: Collection[str] = (), *, patient: bool = True) -> bool:
+    def __call__(self, vips: Collection[str] = (), *, graceful: bool = True) -> bool:
         """Whether something is left. Raises FabricError."""
 
 
-class Successor:
+class MigratingBalancer:
     """ports.Balancer: `inner`, on a node that may have balanced otherwise before. Once a sandbox has its
     rules, what the former balancer left there is swept; what drains is looked at with each observation."""
 
-    def __init__(self, inner: Balancer, sweep: Sweep) -> None:
-        self._inner, self._sweep = inner, sweep
+    def __init__(self, inner: Balancer, cleanup: Cleanup) -> None:
+        self._inner, self._cleanup = inner, cleanup
         self.name = inner.name
-        self._clean: set[str] = set()
+        self._migrated: set[str] = set()
         self._draining: set[str] = set()
 
     async def probe(self) -> bool:
@@ -93,35 +93,35 @@ class Successor:
     async def observe(self, sandbox: str) -> str:
         """See ports.Balancer."""
         if sandbox in self._draining:
-            await self._look(sandbox, ())
+            await self._clean_up_previous(sandbox, ())
         return await self._inner.observe(sandbox)
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         """See ports.Balancer."""
-        made = await self._inner.apply(sandbox, table, before)
-        if sandbox not in self._clean:
-            await self._look(sandbox, [one.vip for one in table.services])
-        return made
+        fingerprint = await self._inner.apply(sandbox, table, before)
+        if sandbox not in self._migrated:
+            await self._clean_up_previous(sandbox, [service.vip for service in table.services])
+        return fingerprint
 
     async def clear(self, sandbox: str) -> None:
         """See ports.Balancer."""
         await self._inner.clear(sandbox)
         self._draining.discard(sandbox)
-        if sandbox not in self._clean and await asyncio.to_thread(os.path.exists, sandbox):
-            await asyncio.to_thread(inside, sandbox, lambda: self._sweep(patient=False))
-        self._clean.discard(sandbox)
+        if sandbox not in self._migrated and await asyncio.to_thread(os.path.exists, sandbox):
+            await asyncio.to_thread(run_in_netns, sandbox, lambda: self._cleanup(graceful=False))
+        self._migrated.discard(sandbox)
 
-    async def _look(self, sandbox: str, vips: Collection[str]) -> None:
+    async def _clean_up_previous(self, sandbox: str, vips: Collection[str]) -> None:
         """Sweep. The sandbox is served whatever comes of it, so an error is no reason to fail."""
         try:
-            left = await asyncio.to_thread(inside, sandbox, self._sweep, vips)
-        except FabricError as error:
+            draining = await asyncio.to_thread(run_in_netns, sandbox, self._cleanup, vips)
+        except NetworkError as error:
             if sandbox not in self._draining:
                 logger.warning("%s keeps what another balancer left there: %s", sandbox, error)
-            left = True
-        if len(self._clean) + len(self._draining) >= _REMEMBERED:  # of sandboxes that ended, mostly
-            self._clean.clear()
+            draining = True
+        if len(self._migrated) + len(self._draining) >= _MAX_TRACKED:  # of sandboxes that ended, mostly
+            self._migrated.clear()
             self._draining.clear()
-        (self._draining if left else self._clean).add(sandbox)
-        if not left:
+        (self._draining if draining else self._migrated).add(sandbox)
+        if not draining:
             self._draining.discard(sandbox)

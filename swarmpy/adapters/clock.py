@@ -22,7 +22,7 @@ class SystemClock:
     monotonic = staticmethod(time.monotonic)
     """Seconds since boot or so; never decreases. The log asks for it dozens of times in each turn."""
 
-    def booted(self) -> Instant:
+    def boot_time(self) -> Instant:
         """When the machine was started, by the wall clock."""
         return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 

@@ -19,9 +19,9 @@ from typing import TypeVar
 T = TypeVar("T")
 
 _FILE_MODE = 0o600
-_FOLDER_MODE = 0o700
-_FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_TEMPORARY = ".tmp"
+_DIR_MODE = 0o700
+_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_TEMP_SUFFIX = ".tmp"
 
 
 class FileDisk:
@@ -35,15 +35,15 @@ class FileDisk:
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.fspath(root)
         self._pool: ThreadPoolExecutor | None = None
-        self._appending: tuple[str, int] | None = None
-        os.makedirs(root, mode=_FOLDER_MODE, exist_ok=True)
+        self._append_file: tuple[str, int] | None = None
+        os.makedirs(root, mode=_DIR_MODE, exist_ok=True)
 
     # -------------------------------------------------- reading
 
     def list(self, folder: str) -> list[str]:
         """Names in `folder`, sorted; empty when the folder does not exist."""
         try:
-            with self._folder(_parts(folder)) as fd:
+            with self._open_dir(_split_path(folder)) as fd:
                 return sorted(os.listdir(fd))
         except FileNotFoundError:
             return []
@@ -51,7 +51,7 @@ class FileDisk:
     def exists(self, path: str) -> bool:
         """Whether the file exists."""
         try:
-            with self._parent(path) as (fd, name):
+            with self._open_parent(path) as (fd, name):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
         except FileNotFoundError:
             return False
@@ -59,7 +59,7 @@ class FileDisk:
 
     def read(self, path: str) -> bytes:
         """The whole file. Raises FileNotFoundError."""
-        with self._parent(path) as (fd, name):
+        with self._open_parent(path) as (fd, name):
             file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=fd)
             with os.fdopen(file, "rb") as stream:
                 return stream.read()
@@ -68,17 +68,17 @@ class FileDisk:
 
     def append(self, path: str, data: bytes) -> None:
         """Add bytes to the end of the file, creating it where missing."""
-        if self._appending is None or self._appending[0] != path:
-            self.release()
-            with self._parent(path) as (fd, name):
+        if self._append_file is None or self._append_file[0] != path:
+            self.close_files()
+            with self._open_parent(path) as (fd, name):
                 file = _create(name, fd, os.O_APPEND)
-            self._appending = (path, file)
-        _write_all(self._appending[1], data)
+            self._append_file = (path, file)
+        _write_all(self._append_file[1], data)
 
     def write(self, path: str, data: bytes) -> None:
         """Replace the file's content in place."""
-        self.release()
-        with self._parent(path) as (fd, name):
+        self.close_files()
+        with self._open_parent(path) as (fd, name):
             file = _create(name, fd, os.O_TRUNC)
             try:
                 _write_all(file, data)
@@ -90,74 +90,74 @@ class FileDisk:
 
         Where that fails the temporary file goes: on a full disk it would keep what space is left.
         """
-        self.release()
-        with self._parent(path) as (fd, name):
-            aside = name + _TEMPORARY
-            file = _create(aside, fd, os.O_TRUNC)
+        self.close_files()
+        with self._open_parent(path) as (fd, name):
+            temporary = name + _TEMP_SUFFIX
+            file = _create(temporary, fd, os.O_TRUNC)
             try:
                 try:
                     _write_all(file, data)
                     os.fsync(file)
                 finally:
                     os.close(file)
-                os.rename(aside, name, src_dir_fd=fd, dst_dir_fd=fd)
+                os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
             except OSError:
                 with suppress(OSError):
-                    os.unlink(aside, dir_fd=fd)
+                    os.unlink(temporary, dir_fd=fd)
                 raise
             os.fsync(fd)
 
     def sync(self, path: str) -> None:
         """fdatasync the file."""
-        if self._appending is not None and self._appending[0] == path:
-            os.fdatasync(self._appending[1])
+        if self._append_file is not None and self._append_file[0] == path:
+            os.fdatasync(self._append_file[1])
             return
-        with self._opened(path, os.O_WRONLY) as file:
+        with self._open_file(path, os.O_WRONLY) as file:
             os.fdatasync(file)
 
-    def sync_dir(self, folder: str) -> None:
+    def sync_dir(self, directory: str) -> None:
         """Make creations, renames and removals in `folder` durable."""
-        with self._folder(_parts(folder)) as fd:
+        with self._open_dir(_split_path(directory)) as fd:
             os.fsync(fd)
 
     def rename(self, old: str, new: str) -> None:
         """Rename, replacing `new`."""
-        self.release()
-        with self._parent(old) as (source, name), self._parent(new) as (target, new_name):
+        self.close_files()
+        with self._open_parent(old) as (source, name), self._open_parent(new) as (target, new_name):
             os.rename(name, new_name, src_dir_fd=source, dst_dir_fd=target)
 
     def unlink(self, path: str) -> None:
         """Remove a file; missing is fine."""
-        self.release()
+        self.close_files()
         try:
-            with self._parent(path) as (fd, name):
+            with self._open_parent(path) as (fd, name):
                 os.unlink(name, dir_fd=fd)
         except FileNotFoundError:
             return
 
-    def mkdir(self, folder: str) -> None:
+    def mkdir(self, directory: str) -> None:
         """Create the folder and its parents; existing is fine. Their names are durable on return."""
-        parts = _parts(folder)
+        parts = _split_path(directory)
         for depth, name in enumerate(parts):
-            with self._folder(parts[:depth]) as fd:
+            with self._open_dir(parts[:depth]) as fd:
                 with suppress(FileExistsError):
-                    os.mkdir(name, _FOLDER_MODE, dir_fd=fd)
+                    os.mkdir(name, _DIR_MODE, dir_fd=fd)
                 os.fsync(fd)  # also where it exists: who made it may have died before this
 
-    def release(self) -> None:
+    def close_files(self) -> None:
         """Close the file that was appended to last."""
-        if self._appending is not None:
-            _, file = self._appending
-            self._appending = None
+        if self._append_file is not None:
+            _, file = self._append_file
+            self._append_file = None
             os.close(file)
 
     # -------------------------------------------------- the worker
 
-    async def work(self, job: Callable[[], T]) -> T:
+    async def run_blocking(self, job: Callable[[], T]) -> T:
         """Run blocking work in the worker thread, in order of submission. Raises OSError where the machine
         has no thread for it."""
         if self._pool is None:
-            self._pool = _worker()
+            self._pool = _start_worker()
         return await asyncio.get_running_loop().run_in_executor(self._pool, job)
 
     def close(self) -> None:
@@ -165,34 +165,34 @@ class FileDisk:
         pool, self._pool = self._pool, None
         if pool is not None:
             pool.shutdown(wait=True)
-        self.release()
+        self.close_files()
 
     # -------------------------------------------------- paths
 
     @contextmanager
-    def _folder(self, parts: tuple[str, ...]) -> Iterator[int]:
+    def _open_dir(self, parts: tuple[str, ...]) -> Iterator[int]:
         """A descriptor of the folder, reached without following links below the root."""
         fd = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             for part in parts:
-                below = os.open(part, _FOLDER_FLAGS, dir_fd=fd)
+                child = os.open(part, _DIR_FLAGS, dir_fd=fd)
                 os.close(fd)
-                fd = below
+                fd = child
             yield fd
         finally:
             os.close(fd)
 
     @contextmanager
-    def _parent(self, path: str) -> Iterator[tuple[int, str]]:
-        parts = _parts(path)
+    def _open_parent(self, path: str) -> Iterator[tuple[int, str]]:
+        parts = _split_path(path)
         if not parts:
             raise ValueError("a file's path is needed")
-        with self._folder(parts[:-1]) as fd:
+        with self._open_dir(parts[:-1]) as fd:
             yield fd, parts[-1]
 
     @contextmanager
-    def _opened(self, path: str, flags: int) -> Iterator[int]:
-        with self._parent(path) as (fd, name):
+    def _open_file(self, path: str, flags: int) -> Iterator[int]:
+        with self._open_parent(path) as (fd, name):
             file = os.open(name, flags | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=fd)
         try:
             yield file
@@ -200,7 +200,7 @@ class FileDisk:
             os.close(file)
 
 
-def _worker() -> ThreadPoolExecutor:
+def _start_worker() -> ThreadPoolExecutor:
     """A pool whose thread runs. One that could not start it would keep the job, and do it much later."""
     pool = ThreadPoolExecutor(1, thread_name_prefix="disk")
     try:
@@ -210,16 +210,16 @@ def _worker() -> ThreadPoolExecutor:
     return pool
 
 
-def _parts(path: str) -> tuple[str, ...]:
+def _split_path(path: str) -> tuple[str, ...]:
     parts = tuple(part for part in path.split("/") if part and part != ".")
     if path.startswith("/") or ".." in parts:
         raise ValueError(f"the path {path!r} leads out of the state directory")
     return parts
 
 
-def _create(name: str, folder: int, flags: int) -> int:
+def _create(name: str, dir_fd: int, flags: int) -> int:
     flags |= os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
-    return os.open(name, flags, _FILE_MODE, dir_fd=folder)
+    return os.open(name, flags, _FILE_MODE, dir_fd=dir_fd)
 
 
 def _write_all(file: int, data: bytes | bytearray) -> None:

@@ -15,50 +15,53 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-OLDEST = 2
+OLDEST_GENERATION = 2
 """The collector's generation of what survived all younger ones."""
-GROWN = 1.5
+GROWTH_FACTOR = 1.5
 """How much more memory than after the last look at everything is reason for another one..."""
-LONG = 3600.0
+FULL_GC_INTERVAL = 3600.0
 """...and how many seconds since: a manager that was demoted leaves a whole cluster behind."""
-LOOK = 10.0
+CHECK_INTERVAL = 10.0
 """Seconds between questions whether one is due."""
 
 
-class Heap:
+class GcTuner:
     """In force from `begin` on. What was set aside and became garbage since is found by a look at
     everything, which `watch` takes where there may be much of it."""
 
     def __init__(self) -> None:
-        self._memory = 0
+        self._baseline_rss = 0
 
-    def begin(self) -> None:
+    def install(self) -> None:
         """From now on."""
-        gc.callbacks.append(self._collected)
-        self.look()
+        gc.callbacks.append(self._on_collection)
+        self.collect_all()
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Until cancelled."""
         time = asyncio.get_running_loop().time
-        looked = time()
+        collected_at = time()
         while True:
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(CHECK_INTERVAL)
             with suppress(OSError):  # without a free descriptor nobody knows how much it is
-                if memory() > GROWN * self._memory or time() - looked > LONG:
-                    self.look()
-                    looked = time()
+                if (
+                    rss_bytes() > GROWTH_FACTOR * self._baseline_rss
+                    or time() - collected_at > FULL_GC_INTERVAL
+                ):
+                    self.collect_all()
+                    collected_at = time()
 
-    def look(self) -> None:
+    def collect_all(self) -> None:
         """Free all garbage. Takes up to a second where 100,000 tasks are held."""
         gc.unfreeze()
         gc.collect()
-        self._memory = memory()
+        self._baseline_rss = rss_bytes()
 
-    def _collected(self, phase: str, info: dict[str, Any]) -> None:
-        if phase == "stop" and info["generation"] == OLDEST:
+    def _on_collection(self, phase: str, info: dict[str, Any]) -> None:
+        if phase == "stop" and info["generation"] == OLDEST_GENERATION:
             gc.freeze()
 
 
-def memory() -> int:
+def rss_bytes() -> int:
     """Bytes of memory that this process takes (proc(5), statm)."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

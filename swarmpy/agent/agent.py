@@ -15,62 +15,62 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.agent import journal
-from swarmpy.agent.cleanup import ended
-from swarmpy.agent.description import description_of
+from swarmpy.agent.cleanup import force_remove_containers
+from swarmpy.agent.description import describe_node
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
-from swarmpy.agent.network.attachments import CallLeader, GuestKeeper
-from swarmpy.agent.network.diagnostics import Examined
-from swarmpy.agent.network.endpoints import AgentPlumber
-from swarmpy.agent.network.engine_networks import EngineNetworks, remove_all
-from swarmpy.agent.network.link_monitor import TetherKeeper
-from swarmpy.agent.network.probes import Probing
-from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
+from swarmpy.agent.network.diagnostics import NodeDiagnostics
+from swarmpy.agent.network.endpoints import AgentEndpointHandler
+from swarmpy.agent.network.engine_networks import EngineNetworks, remove_engine_networks
+from swarmpy.agent.network.link_monitor import LinkMonitor
+from swarmpy.agent.network.probes import PeerMonitor
+from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import NodeRemovedError, Session
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model import messages as m
-from swarmpy.model.objects import Description
+from swarmpy.model.objects import NodeDescription
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
-from swarmpy.plan.template import NodeFacts
+from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
     Disk,
     Engine,
     EngineError,
     Entropy,
-    FabricError,
-    FabricPorts,
+    NetworkError,
+    NetworkPorts,
     NodeClock,
+    RpcTransport,
     Sockets,
     TaskMounts,
-    Wire,
 )
 
 logger = logging.getLogger(__name__)
 
-REFRESH = 20.0
+DESCRIBE_INTERVAL = 20.0
 """Seconds between looks at the Engine's description (Swarm's interval)."""
-FIRST_LOOK = 0.5
+DESCRIBE_RETRY_INTERVAL = 0.5
 """Seconds between attempts to read it for the first time."""
-ANEW = 1.0
+RESTART_DELAY = 1.0
 """Seconds before a part that failed begins anew."""
-WIPE = 60.0
+WIPE_TIMEOUT = 60.0
 """Seconds that a leaving node waits for its containers to end by themselves."""
 
-OnCluster = Callable[[m.Welcome | m.Cluster], None]
+OnCluster = Callable[[m.Welcome | m.ClusterUpdate], None]
 OnRemoved = Callable[[], Awaitable[None]]
 
 
-async def _for_ever(part: Callable[[], Awaitable[None]]) -> None:
+async def _supervise(component: Callable[[], Awaitable[None]]) -> None:
     """Run a part of the agent until it returns. A defect in it is told, and it begins anew: a node whose
     worker or session ended quietly would look alive and do nothing."""
     while True:
         try:
-            return await part()
+            return await component()
         except Exception as error:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a part of the agent failed and begins anew", "exception": error}
             )
-        await asyncio.sleep(ANEW)
+        await asyncio.sleep(RESTART_DELAY)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,24 +78,24 @@ class _TaskNetwork:
     """Implements `worker.TaskNetwork` over the agent's networking components."""
 
     engine_networks: EngineNetworks
-    fabric: FabricWorker
-    link_monitor: TetherKeeper
-    standalone: GuestKeeper
+    reconciler: NetworkReconciler
+    link_monitor: LinkMonitor
+    standalone: AttachmentManager
 
     def local_networks(self) -> Mapping[str, LocalNetwork]:
-        return self.fabric.local_networks()
+        return self.reconciler.local_networks()
 
     def is_ready(self, task_id: str) -> bool:
-        return self.fabric.is_wired(task_id)
+        return self.reconciler.is_ready(task_id)
 
     def link_error(self, task_id: str) -> str:
-        return self.link_monitor.severed(task_id)
+        return self.link_monitor.link_error(task_id)
 
     def containers_polled(self, started_at: float) -> None:
-        self.link_monitor.engine_seen(started_at)
-        self.fabric.look()
-        if self.fabric.tables:  # without networks, the periodic poll of standalone containers is enough
-            self.standalone.look()
+        self.link_monitor.containers_polled(started_at)
+        self.reconciler.wake_up()
+        if self.reconciler.tables:  # without networks, the periodic poll of standalone containers is enough
+            self.standalone.wake_up()
 
 
 class Agent:
@@ -111,53 +111,64 @@ class Agent:
         engine: Engine,
         sockets: Sockets,
         mounts: TaskMounts,
-        wire: Wire,
+        transport: RpcTransport,
         disk: Disk,
         clock: NodeClock,
         entropy: Entropy,
         managers: list[tuple[str, str]],
         address: Callable[[], str] = str,
-        door: Callable[[], str] = str,
-        fabric: FabricPorts,
+        local_manager: Callable[[], str] = str,
+        network_ports: NetworkPorts,
         call_leader: CallLeader,
         on_cluster: OnCluster,
         on_removed: OnRemoved,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed = on_cluster, on_removed
-        self.description = Description()
+        self.description = NodeDescription()
         self._described = asyncio.Event()
-        self._mounts, self._stalled = mounts, ""
+        self._mounts, self._stall_reason = mounts, ""
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
 
         state = LocalState()
         self._trigger = trigger = Trigger()
         self._session = Session(
-            node_id, wire, entropy, managers, address, lambda: self.description, self._heard, state.statuses,
-            door=door, lost=self._lost_peers,
+            node_id, transport, entropy, managers, address, lambda: self.description, self._on_message, state.statuses,
+            local_manager=local_manager, lost_peers=self._lost_peers,
         )  # fmt: skip
-        link_monitor = TetherKeeper(state, look=trigger.refresh, lost=trigger.wake)
-        self._fabric = FabricWorker(
-            node_id, address(), fabric, disk, state, link_monitor,
-            wired=trigger.wake, applied=self._session.applied,
+        link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
+        self._reconciler = NetworkReconciler(
+            node_id, address(), network_ports, disk, state, link_monitor,
+            on_ready=trigger.wake, on_applied=self._session.report_applied,
         )  # fmt: skip
-        self._probing = Probing(
-            fabric.prober, entropy, self._fabric.local, lambda: self._fabric.tables, self._fabric.without
+        self._peer_monitor = PeerMonitor(
+            network_ports.prober,
+            entropy,
+            self._reconciler.local_address,
+            lambda: self._reconciler.tables,
+            self._reconciler.set_lost_peers,
         )
-        self._engine_networks = EngineNetworks(engine, self._fabric.local_networks, trigger.wake)
-        self.guests = GuestKeeper(node_id, engine, state, self._engine_networks, self._fabric, call_leader)
+        self._engine_networks = EngineNetworks(engine, self._reconciler.local_networks, trigger.wake)
+        self.attachments = AttachmentManager(
+            node_id, engine, state, self._engine_networks, self._reconciler, call_leader
+        )
         """The containers of this node's users in networks of the cluster."""
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session,
-            network=_TaskNetwork(self._engine_networks, self._fabric, link_monitor, self.guests),
-            facts=self._facts, on_engine_status=self._engine_is,
+            network=_TaskNetwork(self._engine_networks, self._reconciler, link_monitor, self.attachments),
+            facts=self._node_facts, on_engine_status=self._on_engine_status,
         )  # fmt: skip
-        self._doctor = Examined(
-            node_id, wire, engine, self._fabric, self._probing, lambda: state.standalone_sandboxes
+        self._diagnostics = NodeDiagnostics(
+            node_id,
+            transport,
+            engine,
+            self._reconciler,
+            self._peer_monitor,
+            lambda: state.standalone_sandboxes,
         )
-        self._logs = LogSender(wire, engine, self._worker)
+        self._logs = LogSender(transport, engine, self._worker)
 
     @property
     def managers(self) -> list[tuple[str, str]]:
@@ -165,65 +176,65 @@ class Agent:
         return self._session.managers
 
     @property
-    def unknown(self) -> str:
+    def unknown_node_error(self) -> str:
         """What a leader said that does not know this node; "" while none does."""
-        return self._session.unknown
+        return self._session.unknown_node_error
 
-    def listens(self, port: int) -> None:
+    def reserve_port(self, port: int) -> None:
         """The node's own manager is at this TCP port from now on: no published port is taken in its place."""
-        self._fabric.listening |= {port}
-        self._fabric.changed()
+        self._reconciler.reserved_ports |= {port}
+        self._reconciler.changed()
 
-    def manager_stalled(self, why: str) -> None:
+    def manager_stalled(self, reason: str) -> None:
         """Report why this node's manager has stopped applying the Raft log; "" when it applies it again."""
-        self._stalled = why
-        if self._described.is_set() and self.description.stalled != why:
-            self.description = replace(self.description, stalled=why)
-            self._session.describe_again()
+        self._stall_reason = reason
+        if self._described.is_set() and self.description.stalled != reason:
+            self.description = replace(self.description, stalled=reason)
+            self._session.report_description()
 
     @property
     def connected(self) -> bool:
         """Whether the session with the leader stands."""
         return self._session.connected
 
-    async def start(self, engine: Mapping[str, Any] | None = None) -> None:
+    async def start(self, engine_info: Mapping[str, Any] | None = None) -> None:
         """Adopt what runs, and take part. `engine`: what the Engine said of itself just now, so that nobody
         waits until it is asked again. Raises OSError."""
         # All that may fail comes before anything that runs, so that who is refused may try again.
-        memory = await self._disk.work(lambda: journal.load(self._disk))
-        self._fabric.remember(await self._disk.work(lambda: journal.load_networks(self._disk)))
+        saved = await self._disk.run_blocking(lambda: journal.load(self._disk))
+        self._reconciler.restore(await self._disk.run_blocking(lambda: journal.load_networks(self._disk)))
         try:
-            self._features = await self._probe(self._fabric.ports)
-        except FabricError as error:  # memory that is short for a moment, say
+            self._features = await self._detect_features(self._reconciler.ports)
+        except NetworkError as error:  # memory that is short for a moment, say
             raise OSError(str(error)) from error
-        if engine is not None:
-            self.description = await self._with_network(description_of(engine))
+        if engine_info is not None:
+            self.description = await self._with_network_info(describe_node(engine_info))
             self._described.set()
         # Before all else: the Engine may ask for it as soon as it restarts a container.
-        await self._fabric.ports.driver.start(AgentPlumber(self._fabric))
+        await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
         await self._mounts.restore()
-        self._worker.remember(memory)
-        self._session.update_managers(memory.managers)
+        self._worker.restore(saved)
+        self._session.update_managers(saved.managers)
         self._tasks = [
-            asyncio.create_task(_for_ever(self._describe), name="describe"),
-            asyncio.create_task(_for_ever(self._worker.run), name="worker"),
-            asyncio.create_task(_for_ever(self._worker.listeners.run), name="listeners"),
-            asyncio.create_task(_for_ever(self._converse), name="session"),
-            asyncio.create_task(self._learn(), name="learn"),
+            asyncio.create_task(_supervise(self._describe_loop), name="describe"),
+            asyncio.create_task(_supervise(self._worker.run), name="worker"),
+            asyncio.create_task(_supervise(self._worker.readiness.run), name="listeners"),
+            asyncio.create_task(_supervise(self._run_session), name="session"),
+            asyncio.create_task(self._record_baseline(), name="learn"),
         ]
-        self._tasks.append(asyncio.create_task(_for_ever(self._fabric.run), name="fabric"))
-        self._probing.know(self._fabric.probe_key)
-        self._tasks.append(asyncio.create_task(_for_ever(self._probing.run), name="probing"))
-        self._tasks.append(asyncio.create_task(_for_ever(self.guests.run), name="guests"))
+        self._tasks.append(asyncio.create_task(_supervise(self._reconciler.run), name="fabric"))
+        self._peer_monitor.set_key(self._reconciler.probe_key)
+        self._tasks.append(asyncio.create_task(_supervise(self._peer_monitor.run), name="probing"))
+        self._tasks.append(asyncio.create_task(_supervise(self.attachments.run), name="attachments"))
 
     @staticmethod
-    async def _probe(ports: FabricPorts) -> frozenset[str]:
-        found = set(await ports.overlay.probe())
+    async def _detect_features(ports: NetworkPorts) -> frozenset[str]:
+        features = set(await ports.overlay.probe())
         if await ports.balancer.probe():
-            found.add(ports.balancer.name)
-        if await ports.cipher.probe():
-            found.add("encryption")
-        return frozenset(found)
+            features.add(ports.balancer.name)
+        if await ports.ipsec.probe():
+            features.add("encryption")
+        return frozenset(features)
 
     async def stop(self) -> None:
         """Stop taking part; containers stay as they are."""
@@ -234,111 +245,117 @@ class Agent:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._mounts.close()
         await self._logs.stop()
-        await self._fabric.ports.driver.stop()
-        await self._fabric.ports.names.stop()
-        await self._fabric.ports.prober.stop()
-        await self._doctor.stop()
+        await self._reconciler.ports.driver.stop()
+        await self._reconciler.ports.dns.stop()
+        await self._reconciler.ports.prober.stop()
+        await self._diagnostics.stop()
 
     async def wipe(self) -> None:
         """Stop and remove every container of the cluster on this node; the session ends first."""
         for task in self._tasks:
             if task.get_name() == "session" and task is not asyncio.current_task():
                 task.cancel()
-        self._worker.abandon()
+        self._worker.release_all()
         try:
-            async with asyncio.timeout(WIPE):
-                await self._worker.emptied()
+            async with asyncio.timeout(WIPE_TIMEOUT):
+                await self._worker.wait_empty()
         except TimeoutError:
-            await ended(self._engine, self._cluster_id, self._node_id)
+            await force_remove_containers(self._engine, self._cluster_id, self._node_id)
         await self._mounts.retain(frozenset())
-        await self.guests.wipe()
-        await self._fabric.wipe()
-        await remove_all(self._engine)
+        await self.attachments.wipe()
+        await self._reconciler.wipe()
+        await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ parts
 
-    def _facts(self) -> NodeFacts:
-        known = self.description
-        return NodeFacts(
-            self._node_id, known.hostname, known.os or "linux", known.architecture, known.engine_version
+    def _node_facts(self) -> NodeContext:
+        description = self.description
+        return NodeContext(
+            self._node_id,
+            description.hostname,
+            description.os or "linux",
+            description.architecture,
+            description.engine_version,
         )
 
     def _lost_peers(self) -> tuple[str, ...]:
-        return self._probing.lost
+        return self._peer_monitor.lost
 
-    def _tables_came(self, fabric: FabricWorker, message: m.Networks) -> None:
-        fabric.take(message)
+    def _on_networks(self, reconciler: NetworkReconciler, message: m.NetworkUpdates) -> None:
+        reconciler.update_tables(message)
         self._engine_networks.stale |= message.full or bool(message.removed)
         self._trigger.wake()
-        self._probing.look()
-        self.guests.tables_changed()
+        self._peer_monitor.wake_up()
+        self.attachments.tables_changed()
 
-    def _heard(self, message: m.Down) -> None:
+    def _on_message(self, message: m.LeaderMessage) -> None:
         match message:
             case m.Assignments():
                 self._worker.assign(message)
-                self._fabric.tasks_changed()
+                self._reconciler.tasks_changed()
             case m.Payloads():
-                self._worker.receive(message)
-            case m.Networks():
-                self._tables_came(self._fabric, message)
-            case m.Welcome() | m.Cluster():
+                self._worker.update_payloads(message)
+            case m.NetworkUpdates():
+                self._on_networks(self._reconciler, message)
+            case m.Welcome() | m.ClusterUpdate():
                 if isinstance(message, m.Welcome):
-                    self._welcomed(message)
+                    self._on_welcome(message)
                 self._worker.save_soon()
                 self._on_cluster(message)
-            case m.LogsWanted():
-                self._logs.begin(message)
-            case m.LogsDone():
-                self._logs.end(message.subscription)
-            case m.Examine():
-                self._doctor.begin(message)
+            case m.LogsSubscribe():
+                self._logs.subscribe(message)
+            case m.LogsUnsubscribe():
+                self._logs.unsubscribe(message.subscription)
+            case m.DiagnoseRequest():
+                self._diagnostics.start(message)
 
-    def _welcomed(self, message: m.Welcome) -> None:
+    def _on_welcome(self, message: m.Welcome) -> None:
         self._worker.payloads.clear()  # each session sends those that are still needed
-        self._fabric.begin_session(message.probe_key)
-        self._probing.know(message.probe_key)
+        self._reconciler.begin_session(message.probe_key)
+        self._peer_monitor.set_key(message.probe_key)
 
-    async def _describe(self) -> None:
+    async def _describe_loop(self) -> None:
         if self._described.is_set():
-            await asyncio.sleep(REFRESH)
-        told = ""
+            await asyncio.sleep(DESCRIBE_INTERVAL)
+        last_logged = ""
         while True:
             try:
-                fresh = await self._with_network(description_of(await self._engine.info()))
+                updated = await self._with_network_info(describe_node(await self._engine.info()))
             except EngineError as error:
-                if str(error) != told:
+                if str(error) != last_logged:
                     logger.warning("the Engine does not say what it is: %s", error)
-                told = str(error)
+                last_logged = str(error)
             else:
-                told = ""
-                fresh = replace(fresh, trouble=self.description.trouble)  # which the worker knows better
-                if fresh != self.description:
-                    self.description = fresh
-                    self._session.describe_again()
+                last_logged = ""
+                updated = replace(updated, problem=self.description.problem)  # which the worker knows better
+                if updated != self.description:
+                    self.description = updated
+                    self._session.report_description()
                 self._described.set()
-            await asyncio.sleep(REFRESH if self._described.is_set() else FIRST_LOOK)
+            await asyncio.sleep(DESCRIBE_INTERVAL if self._described.is_set() else DESCRIBE_RETRY_INTERVAL)
 
-    def _engine_is(self, trouble: str) -> None:
+    def _on_engine_status(self, error: str) -> None:
         """The Engine went, or is back: until then the node is to get nothing new."""
-        if self._described.is_set() and self.description.trouble != trouble:
-            self.description = replace(self.description, trouble=trouble)
-            self._session.describe_again()
+        if self._described.is_set() and self.description.problem != error:
+            self.description = replace(self.description, problem=error)
+            self._session.report_description()
 
-    async def _with_network(self, about: Description) -> Description:
+    async def _with_network_info(self, description: NodeDescription) -> NodeDescription:
         """What the kernel offers to networks, and how wide its link to the other nodes is."""
-        local = self._fabric.local()
+        local = self._reconciler.local_address()
         mtu = 0
-        with suppress(FabricError):  # it is asked again at the next description
+        with suppress(NetworkError):  # it is asked again at the next description
             if local:  # in a thread: the kernel lets nobody read links while it removes many
-                mtu = await asyncio.to_thread(self._fabric.ports.overlay.underlay_mtu, local)
-        return replace(about, mtu=mtu, features=tuple(sorted(self._features)), stalled=self._stalled)
+                mtu = await asyncio.to_thread(self._reconciler.ports.overlay.underlay_mtu, local)
+        return replace(
+            description, mtu=mtu, features=tuple(sorted(self._features)), stalled=self._stall_reason
+        )
 
-    async def _learn(self) -> None:
+    async def _record_baseline(self) -> None:
         await self._described.wait()
-        await self._doctor.learn()
+        await self._diagnostics.record_baseline()
 
-    async def _converse(self) -> None:
+    async def _run_session(self) -> None:
         await self._described.wait()
         try:
             await self._session.run()

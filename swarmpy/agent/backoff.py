@@ -15,56 +15,58 @@ from swarmpy.ports import Disk
 
 T = TypeVar("T")
 
-FIRST, LONGEST = 0.5, 60.0
+INITIAL_DELAY, MAX_DELAY = 0.5, 60.0
 """Seconds: pauses between attempts double from the first to the longest."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Setback:
-    sentence: str
-    pause: float
-    due: float
+class _Failure:
+    message: str
+    delay: float
+    retry_at: float
 
 
-class Setbacks:
+class Backoff:
     """Those of one part of the node, by what has them."""
 
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
-        self._known: dict[str, _Setback] = {}
+        self._failures: dict[str, _Failure] = {}
 
-    def failed(self, key: str, sentence: str) -> float:
+    def record_failure(self, key: str, message: str) -> float:
         """It failed just now; how many seconds to leave it alone."""
         now = asyncio.get_running_loop().time()
         # What nobody tried again since long is over, however it ended.
-        self._known = {one: known for one, known in self._known.items() if now < known.due + 2 * LONGEST}
-        before = self._known.get(key)
-        if before is None or before.sentence != sentence:
-            self._logger.warning("%s", sentence)
-        pause = min(2 * before.pause, LONGEST) if before else FIRST
-        self._known[key] = _Setback(sentence, pause, now + pause)
-        return pause
+        self._failures = {
+            one: failure for one, failure in self._failures.items() if now < failure.retry_at + 2 * MAX_DELAY
+        }
+        previous = self._failures.get(key)
+        if previous is None or previous.message != message:
+            self._logger.warning("%s", message)
+        delay = min(2 * previous.delay, MAX_DELAY) if previous else INITIAL_DELAY
+        self._failures[key] = _Failure(message, delay, now + delay)
+        return delay
 
-    def rests(self, key: str) -> bool:
+    def is_backing_off(self, key: str) -> bool:
         """Whether it failed so lately that it is left alone."""
-        return key in self._known and asyncio.get_running_loop().time() < self._known[key].due
+        return key in self._failures and asyncio.get_running_loop().time() < self._failures[key].retry_at
 
-    def over(self, key: str) -> None:
+    def reset(self, key: str) -> None:
         """It went well."""
-        self._known.pop(key, None)
+        self._failures.pop(key, None)
 
-    def forget(self) -> None:
+    def reset_all(self) -> None:
         """All may be tried at once."""
-        self._known.clear()
+        self._failures.clear()
 
-    async def save(self, what: str, disk: Disk, write: Callable[[Disk, T], None], kept: T) -> bool:
+    async def save(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
         """Write down what is to be kept, unless the disk refused that lately; whether it is there now."""
-        if self.rests(what):
+        if self.is_backing_off(label):
             return False
         try:
-            await disk.work(lambda: write(disk, kept))
+            await disk.run_blocking(lambda: write(disk, value))
         except OSError as error:
-            self.failed(what, f"{what} cannot be saved: {error}")
+            self.record_failure(label, f"{label} cannot be saved: {error}")
             return False
-        self.over(what)
+        self.reset(label)
         return True

@@ -9,22 +9,22 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmpy import __version__
-from swarmpy.model.objects import Description, Resource
-from swarmpy.plan.features import LEVEL
+from swarmpy.model.objects import NodeDescription, Resource
+from swarmpy.plan.features import FEATURE_LEVEL
 
 
-def description_of(info: Mapping[str, Any]) -> Description:
+def describe_node(info: Mapping[str, Any]) -> NodeDescription:
     """A node's description out of Docker's GET /info."""
-    labels = dict(one.partition("=")[::2] for one in info.get("Labels") or ())
+    labels = dict(entry.partition("=")[::2] for entry in info.get("Labels") or ())
     plugins = [
         (kind, str(name))
         for kind, names in sorted((info.get("Plugins") or {}).items())
         for name in names or ()
     ]
     generic: dict[str, Resource] = {}
-    for one in info.get("GenericResources") or ():
-        generic = _with_resource(generic, one)
-    return Description(
+    for item in info.get("GenericResources") or ():
+        generic = _with_resource(generic, item)
+    return NodeDescription(
         hostname=str(info.get("Name", "")),
         os=str(info.get("OSType", "")),
         architecture=str(info.get("Architecture", "")),
@@ -35,18 +35,21 @@ def description_of(info: Mapping[str, Any]) -> Description:
         engine_labels=labels,
         plugins=tuple(plugins),
         swarmpy_version=__version__,
-        feature_level=LEVEL,
+        feature_level=FEATURE_LEVEL,
     )
 
 
-def _with_resource(known: dict[str, Resource], one: Mapping[str, Any]) -> dict[str, Resource]:
+def _with_resource(resources: dict[str, Resource], one: Mapping[str, Any]) -> dict[str, Resource]:
     discrete, named = one.get("DiscreteResourceSpec"), one.get("NamedResourceSpec")
     if discrete:
         kind = str(discrete["Kind"])
-        return {**known, kind: Resource(kind, int(discrete.get("Value", 0)))}
+        return {**resources, kind: Resource(kind, int(discrete.get("Value", 0)))}
     if named:
         kind = str(named["Kind"])
-        names = known[kind].names if kind in known else ()
+        names = resources[kind].names if kind in resources else ()
         # A name that is given twice is still one thing.
-        return {**known, kind: Resource(kind, 0, tuple(dict.fromkeys((*names, str(named.get("Value", ""))))))}
-    return known
+        return {
+            **resources,
+            kind: Resource(kind, 0, tuple(dict.fromkeys((*names, str(named.get("Value", "")))))),
+        }
+    return resources

@@ -12,63 +12,65 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-PATIENCE = 30.0
+MAX_HOLD_TIME = 30.0
 """Seconds for which a turn surely holds up others. What hangs (a mount, say) must not do so for ever. But
 where the whole machine is slow, more at a time would only make it slower."""
 
 
-class Turns:
+class ConcurrencyLimiter:
     """`many` at a time, in the order in which they were asked for. A turn that takes longer than the
     patience counts no more once one that began after it has ended. Where nothing ends for that long, one more
     goes on."""
 
-    def __init__(self, many: int, patience: float = PATIENCE) -> None:
-        self._many, self._patience = many, patience
-        self._began: dict[int, float] = {}
+    def __init__(self, limit: int, max_hold: float = MAX_HOLD_TIME) -> None:
+        self._limit, self._max_hold = limit, max_hold
+        self._active: dict[int, float] = {}
         """When each turn that counts began, by its number."""
-        self._numbers = itertools.count()
-        self._waiting: deque[asyncio.Future[int]] = deque()
-        self._moved = 0.0
+        self._tickets = itertools.count()
+        self._waiters: deque[asyncio.Future[int]] = deque()
+        self._last_progress = 0.0
         """When one last began or ended."""
-        self._watch: asyncio.TimerHandle | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
-    async def turn(self) -> AsyncGenerator[None]:
+    async def acquire(self) -> AsyncGenerator[None]:
         """One turn: waits until there is room."""
         loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[int] = loop.create_future()
-        self._waiting.append(waiting)
-        self._go_on(self._many)
-        if self._watch is None and self._waiting:
-            self._watch = loop.call_later(self._patience, self._look, self._moved)
+        waiter: asyncio.Future[int] = loop.create_future()
+        self._waiters.append(waiter)
+        self._admit(self._limit)
+        if self._stall_timer is None and self._waiters:
+            self._stall_timer = loop.call_later(self._max_hold, self._check_stalled, self._last_progress)
         try:
-            await waiting
+            await waiter
             yield
         finally:
-            if waiting.done() and not waiting.cancelled():
-                self._end(waiting.result())
+            if waiter.done() and not waiter.cancelled():
+                self._release(waiter.result())
 
-    def _end(self, number: int) -> None:
-        now = self._moved = asyncio.get_running_loop().time()
-        self._began.pop(number, None)
+    def _release(self, ticket: int) -> None:
+        now = self._last_progress = asyncio.get_running_loop().time()
+        self._active.pop(ticket, None)
         for earlier in [
-            one for one, at in self._began.items() if one < number and now - at >= self._patience
+            one for one, at in self._active.items() if one < ticket and now - at >= self._max_hold
         ]:
-            del self._began[earlier]
-        self._go_on(self._many)
+            del self._active[earlier]
+        self._admit(self._limit)
 
-    def _go_on(self, most: int) -> None:
+    def _admit(self, limit: int) -> None:
         now = asyncio.get_running_loop().time()
-        while self._waiting and len(self._began) < most:
-            waiting = self._waiting.popleft()
-            if not waiting.done():  # whoever waited may have been cancelled
-                number = next(self._numbers)
-                self._began[number] = self._moved = now
-                waiting.set_result(number)
+        while self._waiters and len(self._active) < limit:
+            waiter = self._waiters.popleft()
+            if not waiter.done():  # whoever waited may have been cancelled
+                ticket = next(self._tickets)
+                self._active[ticket] = self._last_progress = now
+                waiter.set_result(ticket)
 
-    def _look(self, before: float) -> None:
+    def _check_stalled(self, last_progress: float) -> None:
         """While anybody waits: let one more go on where nothing has moved since."""
-        if self._moved == before:
-            self._go_on(len(self._began) + 1)
-        due, loop = self._moved + self._patience, asyncio.get_running_loop()
-        self._watch = loop.call_at(due, self._look, self._moved) if self._waiting else None
+        if self._last_progress == last_progress:
+            self._admit(len(self._active) + 1)
+        deadline, loop = self._last_progress + self._max_hold, asyncio.get_running_loop()
+        self._stall_timer = (
+            loop.call_at(deadline, self._check_stalled, self._last_progress) if self._waiters else None
+        )

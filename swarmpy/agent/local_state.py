@@ -44,5 +44,5 @@ class LocalState:
         return [
             (key, local.status)
             for key, local in sorted(self.tasks.items())
-            if local.status.state >= TaskState.ACCEPTED and not local.leaving
+            if local.status.state >= TaskState.ACCEPTED and not local.unassigned
         ]

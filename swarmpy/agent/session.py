@@ -15,34 +15,34 @@ from msgspec.structs import replace
 
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Description, TaskStatus
-from swarmpy.ports import Channel, Entropy, RefusedError, Wire, WireError
+from swarmpy.model.objects import NodeDescription, TaskStatus
+from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
 
 logger = logging.getLogger(__name__)
 
-GATHER = 0.05
+BATCH_DELAY = 0.05
 """Seconds for which new statuses are gathered into one message."""
-PASSING = frozenset({TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING})
+TRANSIENT_STATES = frozenset({TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING})
 """States that nobody waits for..."""
-GATHER_PASSING = 1.0
+TRANSIENT_BATCH_DELAY = 1.0
 """...so that they are gathered for longer: each message is a write of the managers' log."""
-AT_MOST = 1000
+MAX_BATCH_SIZE = 1000
 """Statuses in one message."""
-UNDER_WAY = 4
+MAX_UNACKED_BATCHES = 4
 """Messages with statuses that the leader has not acknowledged, at most: while its log is slow, statuses are
 gathered, and the leader goes on reading what else this node says."""
-FIRST_PAUSE, LAST_PAUSE = 0.1, 2.0
+MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.1, 2.0
 """Seconds between attempts to find the leader; doubling, with jitter."""
-SILENCE = 3.0
+MAX_MISSED_HEARTBEATS = 3.0
 """Beats without an answer after which the session is given up."""
-DIAL = 2.0
+DIAL_TIMEOUT = 2.0
 """Seconds for opening a session."""
-LOOK, STEADY = 0.5, 3
+ADDRESS_POLL_INTERVAL, ADDRESS_STABLE_POLLS = 0.5, 3
 """Seconds between looks where this node is, and how many in a row must find it at the same new place: a cable
 that was out for a moment changes nothing."""
 
-GONE = "revoked"
-UNKNOWN = "NotFound"
+REVOKED_CODE = "revoked"
+UNKNOWN_NODE_CODE = "NotFound"
 
 
 class NodeRemovedError(Exception):
@@ -50,10 +50,10 @@ class NodeRemovedError(Exception):
 
 
 @asynccontextmanager
-async def _ending(channel: Channel) -> AsyncGenerator[None, None]:
+async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
     """When this half of the session ends, all of it does: one that beats and does not report would lie."""
     try:
-        with suppress(WireError):
+        with suppress(TransportError):
             yield
     finally:
         await channel.close()
@@ -67,130 +67,143 @@ class Session:
     def __init__(  # noqa: PLR0913  ports and callbacks
         self,
         node_id: str,
-        wire: Wire,
+        transport: RpcTransport,
         entropy: Entropy,
         managers: list[tuple[str, str]],
         address: Callable[[], str],
-        describe: Callable[[], Description],
-        on_message: Callable[[m.Down], None],
+        describe: Callable[[], NodeDescription],
+        on_message: Callable[[m.LeaderMessage], None],
         all_statuses: Callable[[], list[tuple[str, TaskStatus]]],
         *,
-        door: Callable[[], str] = str,
-        lost: Callable[[], tuple[str, ...]] = tuple,
+        local_manager: Callable[[], str] = str,
+        lost_peers: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
-        self._door, self._lost = door, lost
-        self._node_id, self._wire, self._entropy, self._address = node_id, wire, entropy, address
+        self._local_manager, self._lost_peers = local_manager, lost_peers
+        self._node_id, self._transport, self._entropy, self._address = node_id, transport, entropy, address
         self._describe, self._on_message, self._all_statuses = describe, on_message, all_statuses
         self.managers = managers
         self.connected = False
-        self.unknown = ""
+        self.unknown_node_error = ""
         """What a leader said that does not know this node; "" while none does."""
-        self._dialled = self._reached = ""
+        self._dialed_address = self._last_leader_address = ""
         """Where a leader was reached the last time: it may have told an address by which it is not."""
-        self._told = ""
+        self._advertised = ""
         self._pending: dict[str, TaskStatus] = {}
-        self._sent: dict[int, dict[str, TaskStatus]] = {}
-        self._number = 0
-        self._held_back = False
+        self._unacked: dict[int, dict[str, TaskStatus]] = {}
+        self._batch_number = 0
+        self._backlogged = False
         """Whether statuses wait for an acknowledgement of earlier ones."""
-        self._news = asyncio.Event()
-        self._passing: asyncio.TimerHandle | None = None
+        self._report_due = asyncio.Event()
+        self._transient_timer: asyncio.TimerHandle | None = None
         self._seq = 0
-        self._applied = self._said = 0
-        self._parts: tuple[m.Assigned, ...] = ()
+        self._applied_seq = self._reported_seq = 0
+        self._partial_tasks: tuple[m.AssignedTask, ...] = ()
         """Tasks of assignments that go on."""
-        self._heard = 0.0
-        self._beat, self._welcomed = 1.0, asyncio.Event()
-        self._new_pace = asyncio.Event()
-        self._redescribe = False
+        self._last_received = 0.0
+        self._heartbeat_period, self._welcomed = 1.0, asyncio.Event()
+        self._period_changed = asyncio.Event()
+        self._description_changed = False
 
     def report(self, task_id: str, status: TaskStatus) -> None:
         """A new status; replaces an older one that is not acknowledged yet."""
         self._pending[task_id] = status
-        if status.state not in PASSING:
-            self._news.set()
-        elif self._passing is None or self._passing.when() <= asyncio.get_running_loop().time():
-            self._passing = asyncio.get_running_loop().call_later(GATHER_PASSING, self._news.set)
+        if status.state not in TRANSIENT_STATES:
+            self._report_due.set()
+        elif (
+            self._transient_timer is None or self._transient_timer.when() <= asyncio.get_running_loop().time()
+        ):
+            self._transient_timer = asyncio.get_running_loop().call_later(
+                TRANSIENT_BATCH_DELAY, self._report_due.set
+            )
 
-    def applied(self, seq: int) -> None:
+    def report_applied(self, seq: int) -> None:
         """The kernel is as all tables up to this sequence number of the present session say."""
-        if self.connected and seq > self._applied:  # an earlier session's number says nothing in this one
-            self._applied = seq
-            self._news.set()
+        if self.connected and seq > self._applied_seq:  # an earlier session's number says nothing in this one
+            self._applied_seq = seq
+            self._report_due.set()
 
-    def update_managers(self, managers: tuple[m.Manager, ...]) -> None:
+    def update_managers(self, managers: tuple[m.ManagerPeer, ...]) -> None:
         """Replace the list of known managers, unless the new one is empty."""
         if managers:
-            self.managers = [(one.node_id, one.address) for one in managers]
+            self.managers = [(manager.node_id, manager.address) for manager in managers]
 
-    def describe_again(self) -> None:
+    def report_description(self) -> None:
         """The node's description changed."""
-        self._redescribe = True
-        self._news.set()
+        self._description_changed = True
+        self._report_due.set()
 
     async def run(self) -> None:
         """Hold a session until cancelled. Raises NodeRemovedError."""
-        pause = FIRST_PAUSE
+        delay = MIN_RECONNECT_DELAY
         while True:
             for address in self._candidates():
-                if await self._try(address):
-                    pause = FIRST_PAUSE
+                if await self._try_manager(address):
+                    delay = MIN_RECONNECT_DELAY
                     break
-            await asyncio.sleep(pause * self._entropy.uniform(0.5, 1.0))
-            pause = min(2 * pause, LAST_PAUSE)
+            await asyncio.sleep(delay * self._entropy.uniform(0.5, 1.0))
+            delay = min(2 * delay, MAX_RECONNECT_DELAY)
 
     def _candidates(self) -> list[str]:
-        addresses = [(self._door() or at) if one == self._node_id else at for one, at in self.managers if at]
+        addresses = [
+            (self._local_manager() or at) if one == self._node_id else at for one, at in self.managers if at
+        ]
         if len(addresses) > 1:
             shift = int(self._entropy.uniform(0, len(addresses)))
             addresses = addresses[shift:] + addresses[:shift]
-        return addresses if self._reached in ("", *addresses) else [*addresses, self._reached]
+        return (
+            addresses
+            if self._last_leader_address in ("", *addresses)
+            else [*addresses, self._last_leader_address]
+        )
 
-    async def _try(self, address: str) -> bool:
+    async def _try_manager(self, address: str) -> bool:
         """A session with the manager at the address, or with the leader that it points to; whether there
         was one."""
         tried: set[str] = set()
         while address and address not in tried:
             tried.add(address)
             try:
-                return await self._hold(address)
-            except RefusedError as refused:
-                self._check_gone(refused)
-                if refused.code != "NotLeader":
-                    again, self.unknown = self.unknown, refused.message if refused.code == UNKNOWN else ""
-                    level = logging.DEBUG if again == refused.message else logging.INFO
-                    logger.log(level, "manager at %s refused the session: %s", address, refused.message)
+                return await self._run_session(address)
+            except RemoteError as rejected:
+                self._raise_if_removed(rejected)
+                if rejected.code != "NotLeader":
+                    previous, self.unknown_node_error = (
+                        self.unknown_node_error,
+                        rejected.message if rejected.code == UNKNOWN_NODE_CODE else "",
+                    )
+                    level = logging.DEBUG if previous == rejected.message else logging.INFO
+                    logger.log(level, "manager at %s refused the session: %s", address, rejected.message)
                     return False
-                address = str(refused.data.get("leader") or "")
-            except WireError as error:
+                address = str(rejected.data.get("leader") or "")
+            except TransportError as error:
                 logger.debug("no session with %s: %s", address, error)
                 return False
         return False
 
     @staticmethod
-    def _check_gone(refused: RefusedError) -> None:
-        if GONE in (refused.code, refused.data.get("reason")):
-            raise NodeRemovedError(refused.message)
+    def _raise_if_removed(rejected: RemoteError) -> None:
+        if REVOKED_CODE in (rejected.code, rejected.data.get("reason")):
+            raise NodeRemovedError(rejected.message)
 
-    async def _hold(self, address: str) -> bool:
-        self._told, self._dialled = self._address(), address
+    async def _run_session(self, address: str) -> bool:
+        self._advertised, self._dialed_address = self._address(), address
         loop = asyncio.get_running_loop()
-        hello = m.Hello(node_id=self._node_id, description=self._describe(), address=self._told)
-        channel = await self._wire.open(address, "session", m.to_body(hello), timeout=DIAL)
-        self._heard, self._seq, self._sent = loop.time(), 0, {}
-        self._applied, self._said, self._parts = 0, 0, ()
+        hello = m.Hello(node_id=self._node_id, description=self._describe(), address=self._advertised)
+        channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
+        self._last_received, self._seq, self._unacked = loop.time(), 0, {}
+        self._applied_seq, self._reported_seq, self._partial_tasks = 0, 0, ()
         self._welcomed.clear()
-        work = self._beats(channel), self._reports(channel), self._stays(channel)
-        helpers = [asyncio.ensure_future(one) for one in work]
+        loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
+        helpers = [asyncio.ensure_future(loop) for loop in loops]
         try:
             while True:
-                message = m.down_from(await channel.recv())
-                self._heard = loop.time()
-                if message is not None and not self._take(message):
+                message = m.decode_leader_message(await channel.recv())
+                self._last_received = loop.time()
+                if message is not None and not self._handle(message):
                     return self.connected
-        except RefusedError:
+        except RemoteError:
             raise
-        except (WireError, ValueError) as error:
+        except (TransportError, ValueError) as error:
             logger.info("the session with %s ended: %s", address, error)
             return self.connected
         finally:
@@ -200,31 +213,35 @@ class Session:
             await asyncio.gather(*helpers, return_exceptions=True)
             await channel.close()
 
-    def _take(self, message: m.Down) -> bool:
+    def _handle(self, message: m.LeaderMessage) -> bool:
         """Take in one message; False ends the session."""
         match message:
             case m.Welcome():
-                self.connected, self.unknown, self._reached = True, "", self._dialled
-                self._beat = message.beat_seconds
+                self.connected, self.unknown_node_error, self._last_leader_address = (
+                    True,
+                    "",
+                    self._dialed_address,
+                )
+                self._heartbeat_period = message.heartbeat_seconds
                 self._welcomed.set()
                 self._pending = {**dict(self._all_statuses()), **self._pending}
-                self._news.set()
+                self._report_due.set()
                 self.update_managers(message.managers)
-            case m.Cluster():
-                self._keep_pace(message.beat_seconds)
+            case m.ClusterUpdate():
+                self._set_heartbeat_period(message.heartbeat_seconds)
                 self.update_managers(message.managers)
-            case m.Assignments() | m.Networks():
+            case m.Assignments() | m.NetworkUpdates():
                 if message.seq != self._seq + 1:
                     logger.warning("message %d came after %d: reconnecting", message.seq, self._seq)
                     return False
                 self._seq = message.seq
                 if isinstance(message, m.Assignments):
-                    self._parts += message.tasks
+                    self._partial_tasks += message.tasks
                     if message.more:
                         return True
-                    message, self._parts = replace(message, tasks=self._parts), ()
-            case m.Acknowledged():
-                self._acknowledged(message.number)
+                    message, self._partial_tasks = replace(message, tasks=self._partial_tasks), ()
+            case m.StatusAck():
+                self._on_ack(message.number)
             case m.Goodbye() if message.removed:
                 raise NodeRemovedError(message.reason)
             case m.Goodbye():
@@ -232,79 +249,90 @@ class Session:
         self._on_message(message)
         return True
 
-    def _acknowledged(self, number: int) -> None:
-        for key, status in self._sent.pop(number, {}).items():
+    def _on_ack(self, batch_number: int) -> None:
+        for key, status in self._unacked.pop(batch_number, {}).items():
             if self._pending.get(key) == status:
                 del self._pending[key]
-        if self._held_back:
-            self._news.set()
+        if self._backlogged:
+            self._report_due.set()
 
-    def _keep_pace(self, seconds: float) -> None:
+    def _set_heartbeat_period(self, seconds: float) -> None:
         """Another pace begins with a beat at once, by which the leader knows that it is kept."""
-        if seconds not in (0, self._beat):
-            self._beat = seconds
-            self._new_pace.set()
+        if seconds not in (0, self._heartbeat_period):
+            self._heartbeat_period = seconds
+            self._period_changed.set()
 
-    async def _beats(self, channel: Channel) -> None:
+    async def _heartbeat_loop(self, channel: Channel) -> None:
         loop = asyncio.get_running_loop()
-        async with _ending(channel):
+        async with _close_on_exit(channel):
             # The welcome says how often; the leader before may have wanted less.
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._beat):
+                async with asyncio.timeout(self._heartbeat_period):
                     await self._welcomed.wait()
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(self._beat):
-                        await self._new_pace.wait()
-                self._new_pace.clear()
-                if loop.time() - self._heard > SILENCE * self._beat and not channel.arriving:
+                    async with asyncio.timeout(self._heartbeat_period):
+                        await self._period_changed.wait()
+                self._period_changed.clear()
+                if (
+                    loop.time() - self._last_received > MAX_MISSED_HEARTBEATS * self._heartbeat_period
+                    and not channel.has_partial_message
+                ):
                     logger.info("the leader is silent: looking for another")
                     break
-                await channel.send(m.to_body(m.Beat(seq=self._seq, lost=self._lost(), pace=self._beat)))
+                await channel.send(
+                    m.to_body(
+                        m.Heartbeat(
+                            seq=self._seq, unreachable=self._lost_peers(), interval=self._heartbeat_period
+                        )
+                    )
+                )
 
-    async def _stays(self, channel: Channel) -> None:
+    async def _watch_address(self, channel: Channel) -> None:
         """End the session once this node is elsewhere. The connection may be dead with the old address, which
         does not show, and a node that is silent for long is taken for lost."""
-        before, steady = self._told, 0
-        async with _ending(channel):
-            while steady < STEADY:
-                await asyncio.sleep(LOOK)
-                here = self._address()
-                steady = 0 if here in ("", self._told) else steady + 1 if here == before else 1
-                before = here
+        previous, stable_polls = self._advertised, 0
+        async with _close_on_exit(channel):
+            while stable_polls < ADDRESS_STABLE_POLLS:
+                await asyncio.sleep(ADDRESS_POLL_INTERVAL)
+                current = self._address()
+                stable_polls = (
+                    0 if current in ("", self._advertised) else stable_polls + 1 if current == previous else 1
+                )
+                previous = current
             logger.info("this node has another address: connecting anew to tell it")
 
-    async def _reports(self, channel: Channel) -> None:
-        async with _ending(channel):
+    async def _report_loop(self, channel: Channel) -> None:
+        async with _close_on_exit(channel):
             while True:
-                await self._news.wait()
+                await self._report_due.wait()
                 await self._send_applied(channel)
-                await asyncio.sleep(GATHER)
-                self._news.clear()
+                await asyncio.sleep(BATCH_DELAY)
+                self._report_due.clear()
                 if not self.connected:
                     continue
                 await self._send_applied(channel)
-                if self._redescribe:
-                    self._redescribe = False
-                    await channel.send(m.to_body(m.Describe(description=self._describe())))
+                if self._description_changed:
+                    self._description_changed = False
+                    await channel.send(m.to_body(m.DescriptionUpdate(description=self._describe())))
                 await self._send_statuses(channel)
 
     async def _send_applied(self, channel: Channel) -> None:
         """A task may wait for this answer before it stops: it is sent without gathering."""
-        if self.connected and self._applied > self._said:
-            self._said = self._applied
-            await channel.send(m.to_body(m.Applied(seq=self._said)))
+        if self.connected and self._applied_seq > self._reported_seq:
+            self._reported_seq = self._applied_seq
+            await channel.send(m.to_body(m.Applied(seq=self._reported_seq)))
 
     async def _send_statuses(self, channel: Channel) -> None:
-        if self._passing is not None:  # they go along
-            self._passing.cancel()
-            self._passing = None
-        under_way = {key: status for sent in self._sent.values() for key, status in sent.items()}
-        fresh = [(key, status) for key, status in self._pending.items() if under_way.get(key) != status]
-        parts, room = range(0, len(fresh), AT_MOST), UNDER_WAY - len(self._sent)
-        self._held_back = len(parts) > room
-        for start in parts[:room]:
-            items = tuple(fresh[start : start + AT_MOST])
-            self._number += 1
-            self._sent[self._number] = dict(items)
-            await channel.send(m.to_body(m.Statuses(number=self._number, items=items)))
+        if self._transient_timer is not None:  # they go along
+            self._transient_timer.cancel()
+            self._transient_timer = None
+        in_flight = {key: status for batch in self._unacked.values() for key, status in batch.items()}
+        unsent = [(key, status) for key, status in self._pending.items() if in_flight.get(key) != status]
+        offsets, window = range(0, len(unsent), MAX_BATCH_SIZE), MAX_UNACKED_BATCHES - len(self._unacked)
+        self._backlogged = len(offsets) > window
+        for start in offsets[:window]:
+            items = tuple(unsent[start : start + MAX_BATCH_SIZE])
+            self._batch_number += 1
+            self._unacked[self._batch_number] = dict(items)
+            await channel.send(m.to_body(m.StatusBatch(number=self._batch_number, items=items)))

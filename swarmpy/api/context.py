@@ -17,13 +17,13 @@ from aiohttp import web
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.model.commands import AnyCommand, Result
-from swarmpy.model.ids import fresh
+from swarmpy.model.ids import random_id
 from swarmpy.plan import features
-from swarmpy.ports import Clock, Control, Entropy, LocalNode
+from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode
 
-REQUEST_ID = "X-Swarmpy-Request-Id"
-MAX_REQUEST_ID = 128
-_ENDLESS = 10**9
+REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
+MAX_REQUEST_ID_LENGTH = 128
+_VERSION_PART_OVERFLOW = 10**9
 
 NO_SWARM = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" '
@@ -32,7 +32,7 @@ NO_SWARM = (
 NOT_READY = (
     "This node is not a swarm manager. Manager is being prepared or has trouble connecting to the cluster."
 )
-WORKER = (
+NOT_MANAGER = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. "
     "Please run this command on a manager node or promote the current node to a manager."
 )
@@ -46,27 +46,27 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Route = tuple[str, str, Handler]
 
 
-async def finished(work: Awaitable[T]) -> T:
+async def shielded(work: Awaitable[T]) -> T:
     """The outcome of work that goes on though the client hangs up. How it ends is nobody's trouble then."""
     task = asyncio.ensure_future(work)
-    task.add_done_callback(lambda one: one.cancelled() or one.exception())
+    task.add_done_callback(lambda item: item.cancelled() or item.exception())
     await asyncio.wait({task})  # cancels nothing when it is cancelled, and says nothing
     return task.result()
 
 
 @dataclass(slots=True)
-class Site:
+class ApiContext:
     """What handlers share."""
 
     local: LocalNode
     engine: EngineClient
     clock: Clock
     entropy: Entropy
-    watch: Callable[[Control], None]
+    watch: Callable[[ControlPlane], None]
     """Told of each control plane that is used, so that its events are followed."""
     state_dir: Path | None = None
 
-    def control(self) -> Control:
+    def control(self) -> ControlPlane:
         """The control plane, or 503 saying why there is none here."""
         control = self.local.control
         if control is not None:
@@ -77,43 +77,46 @@ class Site:
             raise HttpError(503, LOCKED)
         if view.state == "inactive":
             raise HttpError(503, NO_SWARM)
-        raise HttpError(503, NOT_READY if view.is_manager else WORKER)
+        raise HttpError(503, NOT_READY if view.is_manager else NOT_MANAGER)
 
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. A client that hangs up does not stop what it asked for."""
         control = self.control()
-        if needed := features.of_command(command):  # an older leader could not name the nodes to upgrade
-            features.require(await control.world(), needed)
-        return await finished(control.submit(command))
+        if needed := features.used_by_command(command):  # an older leader could not name the nodes to upgrade
+            features.require(await control.read_state(), needed)
+        return await shielded(control.submit(command))
 
     async def engine_prefix(self, request: web.Request) -> str:
         """The request's API version as a path prefix, lowered to the Engine's newest; "" if it has none."""
-        asked = api_version(request)
-        if asked is None:
+        requested = api_version(request)
+        if requested is None:
             return ""
         newest, _ = await self.engine.versions()
-        if asked > parse_version(newest):
-            newest, _ = await self.engine.versions(again=True)
-        return f"/v{newest if asked > parse_version(newest) else request.match_info['version']}"
+        if requested > parse_version(newest):
+            newest, _ = await self.engine.versions(refresh=True)
+        return f"/v{newest if requested > parse_version(newest) else request.match_info['version']}"
 
     async def engine_path(self, request: web.Request, path: str = "") -> str:
         """The request's path, or another with the same API version, in a version that the Engine accepts."""
-        own = f"/v{request.match_info['version']}" if api_version(request) is not None else ""
+        prefix = f"/v{request.match_info['version']}" if api_version(request) is not None else ""
         path = path or request.raw_path
-        return await self.engine_prefix(request) + path.removeprefix(own) if path.startswith(own) else path
+        return (
+            await self.engine_prefix(request) + path.removeprefix(prefix) if path.startswith(prefix) else path
+        )
 
-    def fresh_id(self) -> str:
+    def new_id(self) -> str:
         """A new object id."""
-        return fresh(self.entropy.token)
+        return random_id(self.entropy.token)
 
     def request_id(self, request: web.Request) -> str:
         """The client's id for this request, so that its retry applies once; a fresh one otherwise."""
-        given = request.headers.get(REQUEST_ID, "")
-        if len(given) > MAX_REQUEST_ID or not given.isprintable():
+        client_id = request.headers.get(REQUEST_ID_HEADER, "")
+        if len(client_id) > MAX_REQUEST_ID_LENGTH or not client_id.isprintable():
             raise HttpError(
-                400, f"invalid {REQUEST_ID} header: at most {MAX_REQUEST_ID} printable characters"
+                400,
+                f"invalid {REQUEST_ID_HEADER} header: at most {MAX_REQUEST_ID_LENGTH} printable characters",
             )
-        return given or self.fresh_id()
+        return client_id or self.new_id()
 
 
 def api_version(request: web.Request) -> tuple[int, ...] | None:
@@ -125,7 +128,7 @@ def api_version(request: web.Request) -> tuple[int, ...] | None:
 def parse_version(text: str) -> tuple[int, ...]:
     """The numbers of an API version such as 1.41, as Docker compares them: 1.41.0 is 1.41, 1 is 1.0, and a
     number too large to be one is larger than any."""
-    parts = [int(part or 0) if len(part) < 10 else _ENDLESS for part in text.split(".")]
+    parts = [int(part or 0) if len(part) < 10 else _VERSION_PART_OVERFLOW for part in text.split(".")]
     while parts and not parts[-1]:
         parts.pop()
     return tuple(parts)

@@ -17,13 +17,13 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from swarmpy.model.errors import (
     AlreadyExists,
+    ClusterError,
     FailedPrecondition,
     Internal,
     InvalidArgument,
     NotFound,
     OutOfSequence,
     PermissionDenied,
-    Refusal,
     Unavailable,
     Unimplemented,
     Unknown,
@@ -33,7 +33,7 @@ log = logging.getLogger("swarmpy.api")
 
 R = TypeVar("R", bound=web.Request)
 
-STATUS: dict[type[Refusal], int] = {
+HTTP_STATUS: dict[type[ClusterError], int] = {
     InvalidArgument: 400,
     NotFound: 404,
     AlreadyExists: 409,
@@ -56,54 +56,56 @@ class HttpError(Exception):
         self.message = message
 
 
-def status_of(refusal: Refusal) -> int:
+def http_status(error: ClusterError) -> int:
     """HTTP status of a refusal; unknown kinds are the server's fault."""
-    return next((STATUS[kind] for kind in type(refusal).__mro__ if kind in STATUS), 500)
+    return next((HTTP_STATUS[kind] for kind in type(error).__mro__ if kind in HTTP_STATUS), 500)
 
 
-def text_of(refusal: Refusal) -> str:
+def error_text(error: ClusterError) -> str:
     """The text that clients see of a refusal by the control plane."""
-    if isinstance(refusal, Unavailable | Internal):
-        return refusal.message
-    return f"rpc error: code = {refusal.code} desc = {refusal.message}"
+    if isinstance(error, Unavailable | Internal):
+        return error.message
+    return f"rpc error: code = {error.code} desc = {error.message}"
 
 
 @contextmanager
-def plain(**statuses: int) -> Iterator[None]:
+def plain_errors(**statuses: int) -> Iterator[None]:
     """Refusals in the block are this node's own: no prefix. `statuses` overrides by the refusal's code."""
     try:
         yield
-    except Refusal as refusal:
-        raise HttpError(statuses.get(refusal.code, status_of(refusal)), refusal.message) from refusal
+    except ClusterError as error:
+        raise HttpError(statuses.get(error.code, http_status(error)), error.message) from error
 
 
 def error_response(status: int, message: str) -> web.Response:
     """Docker's error body."""
     # What is quoted from a request may hold half of a surrogate pair, which no answer can.
-    shown = message.encode("utf-8", "replace").decode()
-    body = msgspec.json.encode({"message": shown}) + b"\n"
+    sanitized = message.encode("utf-8", "replace").decode()
+    body = msgspec.json.encode({"message": sanitized}) + b"\n"
     return web.Response(status=status, body=body, content_type="application/json")
 
 
-class ClientsFaults(logging.LoggerAdapter[logging.Logger]):
+class ClientErrorLogAdapter(logging.LoggerAdapter[logging.Logger]):
     """The HTTP server's log: what is no HTTP is the client's fault, answered and not worth a traceback."""
 
-    def exception(self, msg: object, *args: object, exc_info: Any = True, **more: Any) -> None:
+    def exception(self, msg: object, *args: object, exc_info: Any = True, **kwargs: Any) -> None:
         """Log an error of the server; for one of the client's a line for those who look for it."""
         if isinstance(exc_info, HttpProcessingError):
             self.debug("%s: %s", str(msg) % args, exc_info.message)
         else:
-            super().exception(msg, *args, exc_info=exc_info, **more)
+            super().exception(msg, *args, exc_info=exc_info, **kwargs)
 
 
-async def refusals(request: R, handler: Callable[[R], Awaitable[web.StreamResponse]]) -> web.StreamResponse:
+async def error_middleware(
+    request: R, handler: Callable[[R], Awaitable[web.StreamResponse]]
+) -> web.StreamResponse:
     """The one place where exceptions become answers."""
     try:
         return await handler(request)
     except HttpError as error:
         return error_response(error.status, error.message)
-    except Refusal as refusal:
-        return error_response(status_of(refusal), text_of(refusal))
+    except ClusterError as rejection:
+        return error_response(http_status(rejection), error_text(rejection))
     except web.HTTPRequestEntityTooLarge:
         return error_response(413, "the request's body is too large: specs are limited to 2 MiB")
     except web.HTTPNotFound:

@@ -17,79 +17,79 @@ from swarmpy.api.errors import HttpError
 class Filters:
     """Parsed filters: key to values."""
 
-    values: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    by_key: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def get(self, key: str) -> tuple[str, ...]:
         """The values of a key; empty where it is not filtered."""
-        return self.values.get(key, ())
+        return self.by_key.get(key, ())
 
     def __contains__(self, key: str) -> bool:
-        return bool(self.values.get(key))
+        return bool(self.by_key.get(key))
 
-    def only(self, known: Collection[str]) -> Filters:
+    def restrict_to(self, allowed: Collection[str]) -> Filters:
         """Itself, or 400 for a key that the endpoint does not know."""
-        for key in self.values:
-            if key not in known:
+        for key in self.by_key:
+            if key not in allowed:
                 raise HttpError(400, f"Invalid filter '{key}'")
         return self
 
-    def prefix(self, key: str, *texts: str) -> bool:
+    def match_prefix(self, key: str, *texts: str) -> bool:
         """Whether one of the texts begins with one of the values."""
-        values = self.get(key)
-        return not values or any(text.startswith(values) for text in texts)
+        items = self.get(key)
+        return not items or any(raw_text.startswith(items) for raw_text in texts)
 
-    def exact(self, key: str, *texts: str) -> bool:
+    def match_exact(self, key: str, *texts: str) -> bool:
         """Whether one of the texts is one of the values."""
-        values = self.get(key)
-        return not values or any(text in values for text in texts)
+        items = self.get(key)
+        return not items or any(raw_text in items for raw_text in texts)
 
-    def labels(self, key: str, labels: Mapping[str, str]) -> bool:
+    def match_labels(self, key: str, labels: Mapping[str, str]) -> bool:
         """Whether all values, `k` or `k=v`, match the labels."""
-        return all(_label(value, labels) for value in self.get(key))
+        return all(_label_matches(value, labels) for value in self.get(key))
 
-    def words(self, key: str, known: Iterable[str]) -> tuple[str, ...]:
+    def choices(self, key: str, allowed_values: Iterable[str]) -> tuple[str, ...]:
         """The values of a key that knows only some words; Docker answers 500 for others."""
-        allowed = set(known)
-        chosen = []
+        allowed = set(allowed_values)
+        matching = []
         for value in self.get(key):
             if value.lower() in allowed:
-                chosen.append(value.lower())
+                matching.append(value.lower())
             elif value:
                 raise HttpError(500, f"Invalid {key} filter: '{value}'")
-        return tuple(chosen)
+        return tuple(matching)
 
 
-def text(values: Mapping[str, Iterable[str]]) -> str:
+def encode(items: Mapping[str, Iterable[str]]) -> str:
     """The `filters` parameter that says so."""
-    return json.dumps({key: dict.fromkeys(some, True) for key, some in values.items()})
+    return json.dumps({key: dict.fromkeys(items, True) for key, items in items.items()})
 
 
-def _label(value: str, labels: Mapping[str, str]) -> bool:
-    key, _, wanted = value.partition("=")
+def _label_matches(value: str, labels: Mapping[str, str]) -> bool:
+    key, _, expected = value.partition("=")
     found = labels.get(key)
-    return found is not None and (not wanted or wanted == found)
+    return found is not None and (not expected or expected == found)
 
 
-def parse(text: str) -> Filters:
+def parse(raw_text: str) -> Filters:
     """Parse the `filters` parameter. 400 where it is neither spelling."""
-    if not text:
+    if not raw_text:
         return Filters()
     try:
-        raw = json.loads(text)
+        raw = json.loads(raw_text)
     except (ValueError, RecursionError):
         raise HttpError(400, 'invalid filter: it must be JSON such as {"name": ["web"]}') from None
     if raw is None:
         return Filters()
     if not isinstance(raw, dict):
         raise HttpError(400, "invalid filter: it must be an object of names and values")
-    return Filters({key: _values(key, item) for key, item in raw.items()})
+    return Filters({key: _parse_values(key, item) for key, item in raw.items()})
 
 
-def _values(key: str, item: object) -> tuple[str, ...]:
+def _parse_values(key: str, item: object) -> tuple[str, ...]:
     if item is None:
         return ()
     if isinstance(item, dict) and all(isinstance(flag, bool) for flag in item.values()):
         return tuple(item)
-    if isinstance(item, list) and all(isinstance(one, str) for one in item):
+    if isinstance(item, list) and all(isinstance(entry, str) for entry in item):
         return tuple(item)
     raise HttpError(400, f"invalid filter '{key}': its values must be a list of strings")

@@ -5,11 +5,11 @@ What does not belong here: how a reference finds an object (plan/references.py),
 
 from __future__ import annotations
 
-from swarmpy.api.errors import plain
+from swarmpy.api.errors import plain_errors
 from swarmpy.plan import references
 
-find = plain()(references.find)
-service = plain()(references.service)
-network = plain()(references.network)
-node = plain()(references.node)
-task = plain()(references.task)
+find = plain_errors()(references.find)
+service = plain_errors()(references.service)
+network = plain_errors()(references.network)
+node = plain_errors()(references.node)
+task = plain_errors()(references.task)

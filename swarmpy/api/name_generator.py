@@ -24,8 +24,8 @@ _ADJECTIVES = tuple(_ADJECTIVE_TEXT.split())
 _SURNAMES = tuple(_SURNAME_TEXT.split())
 
 
-def invent(entropy: Entropy) -> str:
+def generate(entropy: Entropy) -> str:
     """A name such as keen_noether."""
-    drawn = entropy.token(4)
-    first = _ADJECTIVES[int.from_bytes(drawn[:2], "big") % len(_ADJECTIVES)]
-    return f"{first}_{_SURNAMES[int.from_bytes(drawn[2:], 'big') % len(_SURNAMES)]}"
+    random_bytes = entropy.token(4)
+    adjective = _ADJECTIVES[int.from_bytes(random_bytes[:2], "big") % len(_ADJECTIVES)]
+    return f"{adjective}_{_SURNAMES[int.from_bytes(random_bytes[2:], 'big') % len(_SURNAMES)]}"

@@ -21,17 +21,17 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
-from swarmpy.plan.features import why_stalled
-from swarmpy.plan.orchestrator.modes.registry import is_completion, mode_of
+from swarmpy.plan.features import stall_reason
+from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.ports import ManagersView
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 Json = dict[str, Any]
 
-_NEVER = "0001-01-01T00:00:00Z"
+_ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
-def respond(value: Any, status: int = 200) -> web.Response:
+def json_response(value: Any, status: int = 200) -> web.Response:
     """A JSON answer, with the line end that Docker writes."""
     return web.Response(
         status=status, body=msgspec.json.encode(value) + b"\n", content_type="application/json"
@@ -39,22 +39,22 @@ def respond(value: Any, status: int = 200) -> web.Response:
 
 
 @lru_cache(maxsize=4096)
-def instant(nanoseconds: int) -> str:
+def timestamp(nanoseconds: int) -> str:
     """RFC3339Nano in UTC, as Go prints it: no trailing zeros; 0 is Go's zero time."""
     if not nanoseconds:
-        return _NEVER
+        return _ZERO_TIME
     seconds, fraction = divmod(nanoseconds, SECOND)
     digits = f".{fraction:09d}".rstrip("0") if fraction else ""
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}{digits}Z"
 
 
-def head(item: Object) -> Json:
+def object_meta(item: Object) -> Json:
     """The fields that all objects have."""
     return {
         "ID": item.id,
         "Version": {"Index": item.version},
-        "CreatedAt": instant(item.created_at),
-        "UpdatedAt": instant(item.updated_at),
+        "CreatedAt": timestamp(item.created_at),
+        "UpdatedAt": timestamp(item.updated_at),
     }
 
 
@@ -67,24 +67,24 @@ def _raw(text: str) -> msgspec.Raw:
 
 def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
     """A service; `defaults` fills in what GET ?insertDefaults=true shows."""
-    shown = head(item)
-    shown["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
+    result = object_meta(item)
+    result["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
     if item.previous_spec:
-        shown["PreviousSpec"] = _raw(item.previous_spec)
-    shown["Endpoint"] = _endpoint(item)
+        result["PreviousSpec"] = _raw(item.previous_spec)
+    result["Endpoint"] = _endpoint(item)
     if item.update is not None:
         update: Json = {"State": item.update.state}
         if item.update.started_at:
-            update["StartedAt"] = instant(item.update.started_at)
+            update["StartedAt"] = timestamp(item.update.started_at)
         if item.update.completed_at:
-            update["CompletedAt"] = instant(item.update.completed_at)
-        shown["UpdateStatus"] = {**update, "Message": item.update.message}
+            update["CompletedAt"] = timestamp(item.update.completed_at)
+        result["UpdateStatus"] = {**update, "Message": item.update.message}
     if item.last_execution:
         iteration = {"Index": item.spec_version}
-        shown["JobStatus"] = {"JobIteration": iteration, "LastExecution": instant(item.last_execution)}
+        result["JobStatus"] = {"JobIteration": iteration, "LastExecution": timestamp(item.last_execution)}
     if status is not None:
-        shown["ServiceStatus"] = status
-    return shown
+        result["ServiceStatus"] = status
+    return result
 
 
 def _endpoint(item: Service) -> Json:
@@ -92,36 +92,40 @@ def _endpoint(item: Service) -> Json:
     endpoint = item.view.endpoint_spec
     if not item.vips and (endpoint is None or not endpoint.ports):
         return {"Spec": {}}
-    shown: Json = {"Spec": {"Mode": endpoint.mode if endpoint is not None else "vip"}}
+    result: Json = {"Spec": {"Mode": endpoint.mode if endpoint is not None else "vip"}}
     if endpoint is not None and endpoint.ports:
-        shown["Spec"]["Ports"] = [_port(port) for port in endpoint.ports]
-        shown["Ports"] = [_port(port) for port in item.ports]
+        result["Spec"]["Ports"] = [_port(port) for port in endpoint.ports]
+        result["Ports"] = [_port(port) for port in item.ports]
     if item.vips:
-        shown["VirtualIPs"] = [{"NetworkID": vip.network_id, "Addr": vip.address} for vip in item.vips]
-    return shown
+        result["VirtualIPs"] = [{"NetworkID": vip.network_id, "Addr": vip.address} for vip in item.vips]
+    return result
 
 
 def _port(port: Port) -> Json:
-    shown: Json = {"Name": port.name} if port.name else {}
-    shown |= {"Protocol": port.protocol, "TargetPort": port.target_port}
+    result: Json = {"Name": port.name} if port.name else {}
+    result |= {"Protocol": port.protocol, "TargetPort": port.target_port}
     if port.published_port:
-        shown["PublishedPort"] = port.published_port
-    beyond = {"HostIP": port.host_ip, "Source": port.source}
-    return {**shown, "PublishMode": port.publish_mode, **{key: said for key, said in beyond.items() if said}}
+        result["PublishedPort"] = port.published_port
+    extensions = {"HostIP": port.host_ip, "Source": port.source}
+    return {
+        **result,
+        "PublishMode": port.publish_mode,
+        **{key: value for key, value in extensions.items() if value},
+    }
 
 
-def service_status(world: Snapshot, item: Service) -> Json:
+def service_status(state: ClusterState, item: Service) -> Json:
     """RunningTasks, DesiredTasks and CompletedTasks of `service ls`.
 
     A task whose node is lost keeps its last state but is no longer wanted: it does not count as running.
     """
-    tasks = world.tasks_of(item.id)
+    tasks = state.tasks_of(item.id)
     return {
         "RunningTasks": sum(
             task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING for task in tasks
         ),
-        "DesiredTasks": mode_of(item).desired(item, tasks),
-        "CompletedTasks": sum(is_completion(item, task) for task in tasks),
+        "DesiredTasks": mode_of(item).desired_tasks(item, tasks),
+        "CompletedTasks": sum(is_job_completion(item, task) for task in tasks),
     }
 
 
@@ -163,20 +167,24 @@ def desired_state(item: Task) -> TaskState:
 
 def task(item: Task) -> Json:
     """A task."""
-    shown = head(item)
-    shown["Labels"] = item.labels
-    shown["Spec"] = _raw(item.template)
-    shown["ServiceID"] = item.service_id
+    result = object_meta(item)
+    result["Labels"] = item.labels
+    result["Spec"] = _raw(item.template)
+    result["ServiceID"] = item.service_id
     if item.slot:
-        shown["Slot"] = item.slot
+        result["Slot"] = item.slot
     if item.node_id:
-        shown["NodeID"] = item.node_id
+        result["NodeID"] = item.node_id
     status = item.status
-    seen: Json = {"Timestamp": instant(status.at), "State": status.state.word, "Message": status.message}
+    task_status: Json = {
+        "Timestamp": timestamp(status.at),
+        "State": status.state.api_name,
+        "Message": status.message,
+    }
     if status.err:
-        seen["Err"] = status.err
+        task_status["Err"] = status.err
     if status.container_id:
-        seen["ContainerStatus"] = {
+        task_status["ContainerStatus"] = {
             "ContainerID": status.container_id,
             "PID": status.pid,
             "ExitCode": status.exit_code,
@@ -190,15 +198,15 @@ def task(item: Task) -> Json:
         }
         for port in status.ports
     ]
-    seen["PortStatus"] = {"Ports": ports} if ports else {}
-    shown["Status"] = seen
-    shown["DesiredState"] = desired_state(item).word
+    task_status["PortStatus"] = {"Ports": ports} if ports else {}
+    result["Status"] = task_status
+    result["DesiredState"] = desired_state(item).api_name
     if item.job:
-        shown["JobIteration"] = {"Index": item.spec_version}
+        result["JobIteration"] = {"Index": item.spec_version}
     if item.generic:
         # The first is its name in Docker's reference, the second in what Docker sends.
-        shown["AssignedGenericResources"] = shown["GenericResources"] = _generic(item.generic)
-    return shown
+        result["AssignedGenericResources"] = result["GenericResources"] = _generic_resources(item.generic)
+    return result
 
 
 # ---------------------------------------------------------------- nodes
@@ -213,50 +221,55 @@ def _parsed(spec: str) -> Mapping[str, Any]:
 
 def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     """A node. Its manager status is there while it has a seat in the raft group."""
-    shown = head(item)
+    result = object_meta(item)
     view = item.view
-    shown["Spec"] = {"Labels": {}, **_parsed(item.spec), "Role": view.role, "Availability": view.availability}
-    shown["Description"] = _description(item, cluster)
-    status: Json = {"State": item.status.state.word}
-    if item.status.message or item.description.trouble:
-        status["Message"] = item.status.message or item.description.trouble
-    shown["Status"] = {**status, "Addr": item.status.address}
+    result["Spec"] = {
+        "Labels": {},
+        **_parsed(item.spec),
+        "Role": view.role,
+        "Availability": view.availability,
+    }
+    result["Description"] = _description(item, cluster)
+    status: Json = {"State": item.status.state.api_name}
+    if item.status.message or item.description.problem:
+        status["Message"] = item.status.message or item.description.problem
+    result["Status"] = {**status, "Addr": item.status.address}
     if item.manager_address:
-        leads = item.id == managers.leader
-        stalled = "" if leads else why_stalled(cluster.feature_level if cluster else 0, item.description)
-        reachable = leads or (item.id in managers.reachable and not stalled)
-        seat: Json = {"Leader": True} if leads else {"Stalled": stalled} if stalled else {}
-        seat["Reachability"] = "reachable" if reachable else "unreachable"
-        shown["ManagerStatus"] = {**seat, "Addr": item.manager_address}
-    return shown
+        is_leader = item.id == managers.leader
+        stalled = "" if is_leader else stall_reason(cluster.feature_level if cluster else 0, item.description)
+        reachable = is_leader or (item.id in managers.reachable and not stalled)
+        manager_status: Json = {"Leader": True} if is_leader else {"Stalled": stalled} if stalled else {}
+        manager_status["Reachability"] = "reachable" if reachable else "unreachable"
+        result["ManagerStatus"] = {**manager_status, "Addr": item.manager_address}
+    return result
 
 
 def _description(item: Node, cluster: Cluster | None) -> Json:
-    said = item.description
-    resources: Json = {"NanoCPUs": said.nano_cpus, "MemoryBytes": said.memory_bytes}
-    if said.generic:
-        resources["GenericResources"] = _generic(said.generic)
-    engine: Json = {"EngineVersion": said.engine_version}
-    if said.engine_labels:
-        engine["Labels"] = said.engine_labels
-    engine["Plugins"] = [{"Type": kind, "Name": name} for kind, name in said.plugins]
+    description = item.description
+    resources: Json = {"NanoCPUs": description.nano_cpus, "MemoryBytes": description.memory_bytes}
+    if description.generic:
+        resources["GenericResources"] = _generic_resources(description.generic)
+    engine: Json = {"EngineVersion": description.engine_version}
+    if description.engine_labels:
+        engine["Labels"] = description.engine_labels
+    engine["Plugins"] = [{"Type": kind, "Name": name} for kind, name in description.plugins]
     return {
-        "Hostname": said.hostname,
-        "Platform": {"Architecture": said.architecture, "OS": said.os},
+        "Hostname": description.hostname,
+        "Platform": {"Architecture": description.architecture, "OS": description.os},
         "Resources": resources,
         "Engine": engine,
-        "SwarmpyVersion": said.swarmpy_version,
+        "SwarmpyVersion": description.swarmpy_version,
         "TLSInfo": tls_info(cluster.root_cert) if cluster is not None and item.certificate else {},
     }
 
 
-def _generic(resources: Iterable[Resource]) -> list[Json]:
-    shown: list[Json] = []
-    for one in resources:
-        shown += [{"NamedResourceSpec": {"Kind": one.kind, "Value": name}} for name in one.names]
-        if not one.names:
-            shown.append({"DiscreteResourceSpec": {"Kind": one.kind, "Value": one.value}})
-    return shown
+def _generic_resources(resources: Iterable[Resource]) -> list[Json]:
+    result: list[Json] = []
+    for resource in resources:
+        result += [{"NamedResourceSpec": {"Kind": resource.kind, "Value": name}} for name in resource.names]
+        if not resource.names:
+            result.append({"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.value}})
+    return result
 
 
 # ---------------------------------------------------------------- the cluster
@@ -264,14 +277,14 @@ def _generic(resources: Iterable[Resource]) -> list[Json]:
 
 def cluster(item: Cluster) -> Json:
     """The cluster without its tokens and keys: what /info shows."""
-    shown = head(item)
-    shown["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
-    shown["TLSInfo"] = tls_info(item.root_cert)
-    shown["RootRotationInProgress"] = False
-    shown["DefaultAddrPool"] = list(item.address_pools)
-    shown["SubnetSize"] = item.subnet_size
-    shown["DataPathPort"] = item.data_path_port
-    return shown
+    result = object_meta(item)
+    result["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
+    result["TLSInfo"] = tls_info(item.root_cert)
+    result["RootRotationInProgress"] = False
+    result["DefaultAddrPool"] = list(item.address_pools)
+    result["SubnetSize"] = item.subnet_size
+    result["DataPathPort"] = item.data_path_port
+    return result
 
 
 def cluster_with_tokens(item: Cluster) -> Json:
@@ -296,25 +309,25 @@ _SWARM_DEFAULTS: Json = {
     "TaskDefaults": {},
     "EncryptionConfig": {"AutoLockManagers": False},
 }
-_SECRET_PARTS = ("SigningCACert", "SigningCAKey")
+_SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
 
 
 def _swarm_spec(spec: Json) -> Json:
     """The spec with Docker's defaults where it says nothing; Docker takes 0 for nothing here."""
-    shown: Json = dict(spec)
+    result: Json = dict(spec)
     for key, default in _SWARM_DEFAULTS.items():
         given = spec.get(key)
         if isinstance(default, Mapping) and isinstance(given, Mapping):
             parts = {name: given.get(name) for name in default}
-            kept = {name: item for name, item in given.items() if name not in _SECRET_PARTS}
+            retained = {name: item for name, item in given.items() if name not in _SECRET_FIELDS}
             filled = {
                 name: default[name] if part is None or (part == 0 and name in _ZERO_IS_UNSET) else part
                 for name, part in parts.items()
             }
-            shown[key] = {**kept, **filled}
+            result[key] = {**retained, **filled}
         else:
-            shown[key] = given or default
-    return shown
+            result[key] = given or default
+    return result
 
 
 _ZERO_IS_UNSET = frozenset(

@@ -19,27 +19,27 @@ from swarmpy.api.errors import HttpError
 
 T = TypeVar("T")
 
-MAX_BODY = 2 * 1024 * 1024
-MAX_AUTH = 64 * 1024
+MAX_BODY_BYTES = 2 * 1024 * 1024
+MAX_AUTH_BYTES = 64 * 1024
 MAX_DEPTH = 100
 """Objects and lists inside each other. Docker's deepest spec needs ten; readers walk them by recursion."""
 AUTH_HEADER = "X-Registry-Auth"
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
-_UINT64 = 2**64 - 1
+_UINT64_MAX = 2**64 - 1
 _INT64_MIN = -(2**63)
 
 
 async def read_object(request: web.Request) -> dict[str, Any]:
     """The JSON object in the request's body; an empty body is an empty object, as in Docker."""
     data = await request.read()
-    kind = request.headers.get("Content-Type", "")
-    if not data and not kind:
+    content_type = request.headers.get("Content-Type", "")
+    if not data and not content_type:
         return {}
-    mime = kind.split(";", 1)[0].strip().lower()
+    mime = content_type.split(";", 1)[0].strip().lower()
     if mime != "application/json":
-        raise HttpError(400, f"unsupported Content-Type header ({kind}): must be 'application/json'")
+        raise HttpError(400, f"unsupported Content-Type header ({content_type}): must be 'application/json'")
     if not data:
         return {}
     return parse_object(data)
@@ -60,12 +60,15 @@ def parse_object(data: bytes) -> dict[str, Any]:
     what is nested deeper than anybody means it."""
     try:
         value = json.loads(
-            data.decode("utf-8-sig"), parse_constant=_no_constant, parse_int=_int, parse_float=_float
+            data.decode("utf-8-sig"),
+            parse_constant=_reject_constant,
+            parse_int=_parse_int,
+            parse_float=_parse_float,
         )
     except (ValueError, UnicodeDecodeError) as error:
         raise HttpError(400, f"invalid JSON: {error}") from None
     except RecursionError:
-        raise _too_deep() from None
+        raise _too_deep_error() from None
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -78,18 +81,18 @@ def parse_object(data: bytes) -> dict[str, Any]:
     return value
 
 
-def _no_constant(name: str) -> Any:
+def _reject_constant(name: str) -> Any:
     raise ValueError(f"{name} is not a JSON value")
 
 
-def _int(text: str) -> int:
-    number = int(text) if len(text) <= 20 else _UINT64 + 1
-    if not _INT64_MIN <= number <= _UINT64:
+def _parse_int(text: str) -> int:
+    number = int(text) if len(text) <= 20 else _UINT64_MAX + 1
+    if not _INT64_MIN <= number <= _UINT64_MAX:
         raise ValueError(f"the number {text[:24]} does not fit into 64 bits")
     return number
 
 
-def _float(text: str) -> float:
+def _parse_float(text: str) -> float:
     number = float(text)
     if not math.isfinite(number):
         raise ValueError(f"the number {text[:24]} is too large")
@@ -101,18 +104,18 @@ def _check_depth(value: Any) -> None:
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         inner: list[Any] = []
-        for one in level:
-            if isinstance(one, dict):
-                inner.extend(one.values())
-            elif isinstance(one, list):
-                inner.extend(one)
+        for item in level:
+            if isinstance(item, dict):
+                inner.extend(item.values())
+            elif isinstance(item, list):
+                inner.extend(item)
         if not inner:
             return
         level = inner
-    raise _too_deep()
+    raise _too_deep_error()
 
 
-def _too_deep() -> HttpError:
+def _too_deep_error() -> HttpError:
     return HttpError(400, f"invalid JSON: nested too deeply (at most {MAX_DEPTH} levels)")
 
 
@@ -129,7 +132,7 @@ def version_index(request: web.Request, noun: str) -> int:
     text = request.query.get("version", "")
     if not (text.isascii() and text.isdigit()):
         problem = "invalid syntax"
-    elif len(text) > 20 or int(text) > _UINT64:
+    elif len(text) > 20 or int(text) > _UINT64_MAX:
         problem = "value out of range"
     else:
         return int(text)
@@ -154,21 +157,21 @@ def loose_flag(request: web.Request, name: str) -> bool:
 
 def registry_auth(request: web.Request) -> str:
     """The X-Registry-Auth header as sent ("" for none), checked to be base64 of a JSON object."""
-    return checked_auth(request.headers.get(AUTH_HEADER, ""))
+    return validate_auth(request.headers.get(AUTH_HEADER, ""))
 
 
-def checked_auth(text: str) -> str:
+def validate_auth(text: str) -> str:
     """A value of that header, unchanged. Raises HttpError."""
     if not text:
         return ""
-    refusal = HttpError(400, f"invalid {AUTH_HEADER} header: it must be base64url of a JSON object")
-    if len(text) > MAX_AUTH:
-        raise refusal
+    error = HttpError(400, f"invalid {AUTH_HEADER} header: it must be base64url of a JSON object")
+    if len(text) > MAX_AUTH_BYTES:
+        raise error
     try:
         raw = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_")
         value = json.loads(raw)
     except (binascii.Error, ValueError, RecursionError):
-        raise refusal from None
+        raise error from None
     if not isinstance(value, dict):
-        raise refusal
+        raise error
     return text

@@ -28,30 +28,30 @@ class Request(web.Request):
     match_info: dict[str, str] = None  # type: ignore[assignment]  # no handler is called without
 
 
-class Routes:
+class Router:
     """The table of all endpoints."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self.all = tuple(routes)
-        self._alike: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
+        self._index: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
         """Method, words of the path and handler, by the path's first word and how many there are."""
         for method, path, handler in self.all:
-            words = path[1:].split("/")
-            self._alike[words[0], len(words)].append((method, words, handler))
+            segments = path[1:].split("/")
+            self._index[segments[0], len(segments)].append((method, segments, handler))
 
     async def serve(self, request: Request) -> web.StreamResponse:
         """The answer of whoever serves such requests. Raises HTTPNotFound and HTTPMethodNotAllowed."""
-        words = [unquote(word) for word in request.rel_url.raw_path[1:].split("/")]
-        version = _VERSION.fullmatch(words[0])
+        segments = [unquote(segment) for segment in request.rel_url.raw_path[1:].split("/")]
+        version = _VERSION.fullmatch(segments[0])
         if version is not None:
-            del words[0]
+            del segments[0]
         allowed = set()
-        for method, pattern, handler in self._alike.get((words[0], len(words)), ()) if words else ():
-            found = _found(pattern, words)
-            if found is None:
+        for method, pattern, handler in self._index.get((segments[0], len(segments)), ()) if segments else ():
+            params = _match_pattern(pattern, segments)
+            if params is None:
                 continue
             if method == request.method:
-                request.match_info = found if version is None else found | {"version": version[1]}
+                request.match_info = params if version is None else params | {"version": version[1]}
                 if "Expect" in request.headers:  # a client that asks before it sends what is large
                     await request.writer.write(_CONTINUE)
                 return await handler(request)
@@ -59,12 +59,12 @@ class Routes:
         raise web.HTTPMethodNotAllowed(request.method, allowed) if allowed else web.HTTPNotFound
 
 
-def _found(pattern: list[str], words: list[str]) -> dict[str, str] | None:
+def _match_pattern(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
     """What stands where the pattern has a {name}; None where the rest differs."""
-    found = {}
-    for wanted, word in zip(pattern, words, strict=True):
-        if wanted[0] == "{" and word:
-            found[wanted[1:-1]] = word
-        elif wanted != word:
+    params = {}
+    for expected, segment in zip(pattern, segments, strict=True):
+        if expected[0] == "{" and segment:
+            params[expected[1:-1]] = segment
+        elif expected != segment:
             return None
-    return found
+    return params

@@ -14,42 +14,42 @@ from pathlib import Path
 
 from aiohttp import web
 
-from swarmpy.api.context import Route, Site
-from swarmpy.api.errors import ClientsFaults, refusals
-from swarmpy.api.proxy.containers import Containers
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
+from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.engine_client import EngineClient
-from swarmpy.api.proxy.passthrough import LINGER_SECONDS, MAX_HEAD, FrontDoor
+from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
-from swarmpy.api.request import MAX_BODY
-from swarmpy.api.resources.events import Events, SwarmEvents
-from swarmpy.api.resources.extensions import Own
-from swarmpy.api.resources.info import Info
-from swarmpy.api.resources.logs import Logs
-from swarmpy.api.resources.networks import Networks
-from swarmpy.api.resources.nodes import Nodes
-from swarmpy.api.resources.progress import Progress
-from swarmpy.api.resources.secrets_configs import Files
-from swarmpy.api.resources.services import Services
-from swarmpy.api.resources.stacks import Stacks
-from swarmpy.api.resources.swarm import Swarm
-from swarmpy.api.resources.system import System, versioned
-from swarmpy.api.resources.tasks import Tasks
-from swarmpy.api.routes import Request, Routes
+from swarmpy.api.request import MAX_BODY_BYTES
+from swarmpy.api.resources.events import EventHub, EventsApi
+from swarmpy.api.resources.extensions import ExtensionsApi
+from swarmpy.api.resources.info import InfoApi
+from swarmpy.api.resources.logs import LogsApi
+from swarmpy.api.resources.networks import NetworksApi
+from swarmpy.api.resources.nodes import NodesApi
+from swarmpy.api.resources.progress import ProgressApi
+from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
+from swarmpy.api.resources.services import ServicesApi
+from swarmpy.api.resources.stacks import StacksApi
+from swarmpy.api.resources.swarm import SwarmApi
+from swarmpy.api.resources.system import SystemApi, with_version_check
+from swarmpy.api.resources.tasks import TasksApi
+from swarmpy.api.routes import Request, Router
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 
 log = logging.getLogger("swarmpy.api")
 
 SOCKET_MODE = 0o660
-STOP_SECONDS = 2.0
-PROBE_SECONDS = 0.5
+SHUTDOWN_TIMEOUT = 2.0
+PROBE_TIMEOUT = 0.5
 
 
 class AddressInUseError(OSError):
     """Another server answers on the socket."""
 
 
-class _HangUp(asyncio.Protocol):
+class _RejectConnection(asyncio.Protocol):
     """For connections that arrive while the daemon stops."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -77,11 +77,11 @@ class ApiServer:
         state_dir: Path | None = None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
-        self._events = SwarmEvents()
-        self._site = Site(local, self._engine, clock, entropy, self._events.watch, state_dir)
+        self._events = EventHub()
+        self._context = ApiContext(local, self._engine, clock, entropy, self._events.watch, state_dir)
         self._http: web.Server | None = None
         self._read_only: web.Server | None = None
-        self._door: FrontDoor | None = None
+        self._connection_router: ConnectionRouter | None = None
         self._server: asyncio.AbstractServer | None = None
         self._path: Path | None = None
 
@@ -91,40 +91,40 @@ class ApiServer:
         Raises AddressInUseError where another server answers there, OSError where it cannot listen.
         """
         path = Path(socket_path)
-        _clear(path)
+        _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
-        self.routes = Routes(self._routes())
+        self.routes = Router(self._routes())
         http = web.Server(
-            partial(refusals, handler=self.routes.serve),
-            request_factory=partial(Request, loop=loop, client_max_size=MAX_BODY),
+            partial(error_middleware, handler=self.routes.serve),
+            request_factory=partial(Request, loop=loop, client_max_size=MAX_BODY_BYTES),
             handler_cancellation=True,
             access_log=None,
-            logger=ClientsFaults(log),
+            logger=ClientErrorLogAdapter(log),
             auto_decompress=False,  # as Docker: a compressed body is no JSON
-            max_line_size=MAX_HEAD,  # the front door bounds the head as a whole
-            max_field_size=MAX_HEAD,
-            lingering_time=LINGER_SECONDS,
+            max_line_size=MAX_HEAD_BYTES,  # the front door bounds the head as a whole
+            max_field_size=MAX_HEAD_BYTES,
+            lingering_time=LINGER_TIMEOUT,
             keepalive_timeout=0,  # a connection carries one request, which is there
             tcp_keepalive=False,
         )
         self._read_only = web.Server(
-            partial(refusals, handler=ReadOnlyApi(self._site, self.routes).serve),
+            partial(error_middleware, handler=ReadOnlyApi(self._context, self.routes).serve),
             request_factory=partial(Request, loop=loop),
             handler_cancellation=True,
             access_log=None,
-            logger=ClientsFaults(log),
+            logger=ClientErrorLogAdapter(log),
             auto_decompress=False,
         )
-        door = FrontDoor(self._engine.path, http)
-        self._server = await loop.create_unix_server(door, sock=_listen(path, group))
-        self._http, self._door, self._path = http, door, path
-        if self._site.local.control is not None:
-            self._events.watch(self._site.local.control)
+        connection_router = ConnectionRouter(self._engine.path, http)
+        self._server = await loop.create_unix_server(connection_router, sock=_listen(path, group))
+        self._http, self._connection_router, self._path = http, connection_router, path
+        if self._context.local.control is not None:
+            self._events.watch(self._context.local.control)
 
     def accept(self, access: str) -> asyncio.BaseProtocol:
         """The protocol for a connection to a task's socket. Unless `access` is "cluster", it is read-only."""
-        serve = self._door if access == CLUSTER else self._read_only
-        return serve() if serve is not None else _HangUp()
+        serve = self._connection_router if access == CLUSTER else self._read_only
+        return serve() if serve is not None else _RejectConnection()
 
     async def stop(self) -> None:
         """Stop listening, end all streams and tunnels, and remove the socket. Idempotent."""
@@ -135,37 +135,39 @@ class ApiServer:
             self._path.unlink(missing_ok=True)
             self._path = None
         await self._events.close()
-        if self._door is not None:
-            await self._door.close()
-            self._door = None
+        if self._connection_router is not None:
+            await self._connection_router.close()
+            self._connection_router = None
         if (read_only := self._read_only) is not None:
             self._read_only = None
-            await read_only.shutdown(STOP_SECONDS)
+            await read_only.shutdown(SHUTDOWN_TIMEOUT)
         if self._http is not None:
-            await self._http.shutdown(STOP_SECONDS)
+            await self._http.shutdown(SHUTDOWN_TIMEOUT)
             self._http = None
         await self._engine.close()
 
     def _routes(self) -> list[Route]:
-        site = self._site
+        context = self._context
         handlers = (
-            Swarm(site), Nodes(site), Services(site), Networks(site), Containers(site), Tasks(site),
-            Files(site, "secret"), Files(site, "config"), Stacks(site), Progress(site), Info(site),
-            System(site), Logs(site), Own(site),
+            SwarmApi(context), NodesApi(context), ServicesApi(context), NetworksApi(context), ContainerProxy(context), TasksApi(context),
+            SecretsConfigsApi(context, "secret"), SecretsConfigsApi(context, "config"), StacksApi(context), ProgressApi(context), InfoApi(context),
+            SystemApi(context), LogsApi(context), ExtensionsApi(context),
         )  # fmt: skip
-        routes = [route for one in handlers for route in one.routes()]
-        routes += Events(self._site, self._events).routes()
-        return [(method, path, versioned(self._site, handler)) for method, path, handler in routes]
+        routes = [route for handler in handlers for route in handler.routes()]
+        routes += EventsApi(self._context, self._events).routes()
+        return [
+            (method, path, with_version_check(self._context, handler)) for method, path, handler in routes
+        ]
 
 
-def _clear(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     """Make way for our socket: remove one that nobody serves, refuse where somebody does."""
     if not path.exists():
         return
     if not path.is_socket():
         raise AddressInUseError(f"{path} exists and is not a socket: remove it, or choose another path")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        probe.settimeout(PROBE_SECONDS)
+        probe.settimeout(PROBE_TIMEOUT)
         try:
             probe.connect(str(path))
         except OSError:
@@ -177,7 +179,7 @@ def _clear(path: Path) -> None:
 def _listen(path: Path, group: int | None) -> socket.socket:
     """A listening socket of which nobody outside owner and group ever had a chance to take hold."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    before = os.umask(0o777 & ~SOCKET_MODE)
+    old_umask = os.umask(0o777 & ~SOCKET_MODE)
     try:
         listener.bind(str(path))
         if group is not None:
@@ -186,7 +188,7 @@ def _listen(path: Path, group: int | None) -> socket.socket:
         listener.close()
         raise
     finally:
-        os.umask(before)
+        os.umask(old_umask)
     listener.listen(512)
     listener.setblocking(False)
     return listener

@@ -13,12 +13,12 @@ from http.client import HTTPException, HTTPResponse
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from swarmpy.cli.format.daemon_errors import own
+from swarmpy.cli.format.daemon_errors import rewrite_docker_commands
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.unixhttp import UnixHTTPConnection
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
-TIMEOUT = 60.0
+REQUEST_TIMEOUT = 60.0
 """Seconds to wait for an answer; the daemon itself gives up after 20 (a join may take the whole of it)."""
 START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 
@@ -27,14 +27,14 @@ class ApiError(CommandError):
     """The daemon refused: its HTTP status and its sentence (`text` as it was sent)."""
 
     def __init__(self, status: int, text: str, details: dict[str, Any] | None = None) -> None:
-        super().__init__(f"Error response from daemon: {own(text)}")
+        super().__init__(f"Error response from daemon: {rewrite_docker_commands(text)}")
         self.status = status
         self.text = text
         self.details = details or {}
         """The whole JSON body."""
 
 
-class Unreachable(CommandError):
+class DaemonUnreachableError(CommandError):
     """No daemon answers at that address."""
 
     def __init__(self, host: str) -> None:
@@ -43,7 +43,7 @@ class Unreachable(CommandError):
         )
 
 
-def daemon_host(flag: str) -> str:
+def resolve_host(flag: str) -> str:
     """The daemon's address: the flag, else SWARMPY_HOST, else the default."""
     return flag or os.environ.get("SWARMPY_HOST", "") or DEFAULT_HOST
 
@@ -65,8 +65,8 @@ class Client:
     """The daemon at an address. Not for use by several threads. `timeout`: in seconds, for long calls."""
 
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
-        self.host = daemon_host(host)
-        self._timeout = timeout or TIMEOUT
+        self.host = resolve_host(host)
+        self._timeout = timeout or REQUEST_TIMEOUT
         self._connection = UnixHTTPConnection(socket_path(self.host), self._timeout, "swarmpy")
 
     def close(self) -> None:
@@ -82,7 +82,7 @@ class Client:
     def ping(self) -> None:
         """Return if a daemon answers at all. Raises Unreachable, or CommandError where
         the socket does not speak HTTP."""
-        self._read(self._open("GET", "/_ping", None, None, None))
+        self._read_body(self._send_request("GET", "/_ping", None, None, None))
 
     def get(self, path: str, **query: str) -> Any:
         """GET and decode JSON."""
@@ -98,10 +98,10 @@ class Client:
         headers: dict[str, str] | None = None,
     ) -> Any:
         """One call. Returns the decoded JSON, or None for an empty answer. Raises ApiError, Unreachable."""
-        response = self._open(method, path, body, query, headers)
-        data = self._read(response)
+        response = self._send_request(method, path, body, query, headers)
+        data = self._read_body(response)
         if response.status >= 400:
-            raise ApiError(response.status, _sentence(data, response), _details(data))
+            raise ApiError(response.status, _error_message(data, response), _error_details(data))
         if not data.strip():
             return None
         try:
@@ -114,35 +114,35 @@ class Client:
 
     def stream(self, path: str, query: dict[str, str]) -> Iterator[bytes]:
         """The pieces of an endless answer, as they come."""
-        response = self._open("GET", path, None, query, None)
+        response = self._send_request("GET", path, None, query, None)
         if response.status >= 400:
-            raise ApiError(response.status, _sentence(self._read(response), response))
+            raise ApiError(response.status, _error_message(self._read_body(response), response))
         self._connection.disable_timeout()
         while True:
             try:
-                piece = response.read1(65536)
+                chunk = response.read1(65536)
             except (OSError, HTTPException) as error:
                 raise CommandError(
                     f"the daemon at {self.host} broke off: {error or type(error).__name__}"
                 ) from None
-            if not piece:
+            if not chunk:
                 return
-            yield piece
+            yield chunk
 
-    def _open(
+    def _send_request(
         self, method: str, path: str, body: Any, query: dict[str, str] | None, headers: dict[str, str] | None
     ) -> HTTPResponse:
         target = path + ("?" + urlencode(query) if query else "")
         data = None if body is None else json.dumps(body).encode()
-        sent = {"Content-Type": "application/json"} if data is not None else {}
-        sent.update(headers or {})
-        fresh = self._connection.sock is None
+        request_headers = {"Content-Type": "application/json"} if data is not None else {}
+        request_headers.update(headers or {})
+        is_new_connection = self._connection.sock is None
         try:
-            self._connection.request(method, target, data, sent)
+            self._connection.request(method, target, data, request_headers)
             return self._connection.getresponse()
         except (FileNotFoundError, ConnectionRefusedError):
             self._connection.close()
-            raise Unreachable(self.host) from None
+            raise DaemonUnreachableError(self.host) from None
         except PermissionError:
             raise CommandError(
                 f"permission denied while connecting to the swarmpy daemon at {self.host}: "
@@ -156,14 +156,14 @@ class Client:
             ) from None
         except (OSError, HTTPException) as error:
             self._connection.close()
-            if not fresh and method in ("GET", "HEAD"):
+            if not is_new_connection and method in ("GET", "HEAD"):
                 # The daemon closed the idle connection between two calls; reading again is harmless.
-                return self._open(method, path, body, query, headers)
+                return self._send_request(method, path, body, query, headers)
             raise CommandError(
                 f"the daemon at {self.host} broke off {method} {path}: {error or type(error).__name__}"
             ) from None
 
-    def _read(self, response: HTTPResponse) -> bytes:
+    def _read_body(self, response: HTTPResponse) -> bytes:
         try:
             return response.read()
         except (OSError, HTTPException) as error:
@@ -173,7 +173,7 @@ class Client:
             ) from None
 
 
-def _sentence(data: bytes, response: HTTPResponse) -> str:
+def _error_message(data: bytes, response: HTTPResponse) -> str:
     """The message in an error answer."""
     try:
         message = json.loads(data)["message"]
@@ -182,7 +182,7 @@ def _sentence(data: bytes, response: HTTPResponse) -> str:
     return str(message).strip() or f"{response.status} {response.reason}"
 
 
-def _details(data: bytes) -> dict[str, Any]:
+def _error_details(data: bytes) -> dict[str, Any]:
     try:
         body = json.loads(data)
     except ValueError:
@@ -190,7 +190,7 @@ def _details(data: bytes) -> dict[str, Any]:
     return body if isinstance(body, dict) else {}
 
 
-def segment(reference: str) -> str:
+def path_segment(reference: str) -> str:
     """A user's reference as one part of a path. Raises CommandError for an empty one, which would be another
     path."""
     if not reference:
@@ -198,7 +198,7 @@ def segment(reference: str) -> str:
     return quote(reference, safe="")
 
 
-def filters(pairs: list[tuple[str, str]]) -> dict[str, str]:
+def filter_query(pairs: list[tuple[str, str]]) -> dict[str, str]:
     """The query that carries --filter flags; empty without any."""
     if not pairs:
         return {}

@@ -17,7 +17,7 @@ from docker import auth, credentials, errors
 
 from swarmpy.cli.parser.definitions import CommandError
 
-VARIABLE = "DOCKER_AUTH_CONFIG"
+AUTH_CONFIG_ENV = "DOCKER_AUTH_CONFIG"
 _SECTIONS = {"auths": dict, "credHelpers": dict, "credsStore": str}
 _FIELDS = ("username", "password", "identitytoken", "registrytoken")
 
@@ -26,24 +26,24 @@ def auth_header(image: str) -> str:
     """X-Registry-Auth for an image. Raises CommandError if a source is malformed or a helper fails."""
     registry = auth.resolve_index_name(auth.split_repo_name(image)[0])
     path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
-    found: dict[str, str] = {}
-    source = f"${VARIABLE}"
+    auth_config: dict[str, str] = {}
+    source = f"${AUTH_CONFIG_ENV}"
     try:
-        if text := os.environ.get(VARIABLE):
-            found = _look_up(text, registry)
+        if text := os.environ.get(AUTH_CONFIG_ENV):
+            auth_config = _find_credentials(text, registry)
         source = str(path)
-        if not found and path.exists():
-            found = _look_up(path.read_text(encoding="utf-8-sig"), registry)
+        if not auth_config and path.exists():
+            auth_config = _find_credentials(path.read_text(encoding="utf-8-sig"), registry)
     except (OSError, ValueError, RecursionError, errors.DockerException) as error:
         raise CommandError(f"cannot read the registry credentials in {source}: {error}") from None
-    if found:
-        found["serveraddress"] = auth.INDEX_URL if registry == auth.INDEX_NAME else registry
-    return base64.urlsafe_b64encode(json.dumps(found).encode()).decode()
+    if auth_config:
+        auth_config["serveraddress"] = auth.INDEX_URL if registry == auth.INDEX_NAME else registry
+    return base64.urlsafe_b64encode(json.dumps(auth_config).encode()).decode()
 
 
-def _look_up(text: str, registry: str) -> dict[str, str]:
+def _find_credentials(text: str, registry: str) -> dict[str, str]:
     """The registry's credentials by a configuration's text; empty if it has none."""
-    config = _sections(json.loads(text))
+    config = _auth_sections(json.loads(text))
     # Only this registry's entry is decoded, so that a broken one for another does not matter.
     entries = {
         key: one for key, one in config.pop("auths", {}).items() if auth.resolve_index_name(key) == registry
@@ -58,17 +58,17 @@ def _look_up(text: str, registry: str) -> dict[str, str]:
     sources = auth.AuthConfig(config | {"auths": entries})
     try:
         with warnings.catch_warnings(action="ignore"):  # a missing helper is reported as an error, too
-            found = sources.resolve_authconfig(registry) or {}
+            auth_config = sources.resolve_authconfig(registry) or {}
     except (errors.DockerException, credentials.StoreError, ValueError, KeyError, TypeError) as error:
         helper = f"docker-credential-{sources.get_credential_store(registry)}"
         cause = " ".join(str(error.__cause__ or error).split())
         raise ValueError(
             f"the credential helper {helper} failed ({cause}); check it with `docker login`"
         ) from None
-    return {key.lower(): value for key, value in found.items() if value and key.lower() in _FIELDS}
+    return {key.lower(): value for key, value in auth_config.items() if value and key.lower() in _FIELDS}
 
 
-def _sections(config: Any) -> dict[str, Any]:
+def _auth_sections(config: Any) -> dict[str, Any]:
     """The parts that concern credentials. The SDK would take a malformed file for an empty one."""
     if not isinstance(config, dict):
         raise ValueError("it is not a JSON object")

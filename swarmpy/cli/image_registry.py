@@ -10,17 +10,17 @@ import re
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.commands.service.spec import Spec, section
-from swarmpy.cli.format.human import familiar_image, tagged
+from swarmpy.cli.commands.service.spec import Spec, ensure_section
+from swarmpy.cli.format.human import familiar_image, has_tag
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 
-_IMAGE = re.compile(
+_IMAGE_REFERENCE = re.compile(
     r"(?:(?:[a-zA-Z0-9.-]+|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?"
     r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*(?:/[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*)*"
     r"(?::[\w][\w.-]{0,127})?(?:@sha256:[0-9a-f]{64})?\Z"
 )
-UNRESOLVED = (
+UNRESOLVED_WARNING = (
     "image {image} could not be accessed on a registry to record\n"
     "its digest. Each node will access {image} independently,\n"
     "possibly leading to different nodes running different\n"
@@ -28,54 +28,54 @@ UNRESOLVED = (
 )
 
 
-def with_tag(image: str) -> str:
+def with_default_tag(image: str) -> str:
     """The image as people write it, with `:latest` where it has neither tag nor digest."""
     if "@" in image:
         return image
     name = familiar_image(image)
-    return name if tagged(name) else f"{name}:latest"
+    return name if has_tag(name) else f"{name}:latest"
 
 
-def resolve(client: Client, spec: Spec, auth: str, *, ask: bool) -> None:
+def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool) -> None:
     """Give the image its tag and, with `ask`, pin its digest and platforms. A registry that cannot be asked
     is a warning, not an error."""
-    container = section(spec, "TaskTemplate.ContainerSpec")
+    container = ensure_section(spec, "TaskTemplate.ContainerSpec")
     image = str(container.get("Image", ""))
-    if not _IMAGE.match(image):
+    if not _IMAGE_REFERENCE.match(image):
         return  # the daemon says what is wrong with it
-    image = container["Image"] = with_tag(image)
-    if not ask:
+    image = container["Image"] = with_default_tag(image)
+    if not query_registry:
         return
-    if (found := look_up(client, image, auth)) is None:
-        warn(UNRESOLVED.format(image=image))
+    if (resolved := lookup_digest(client, image, auth)) is None:
+        warn(UNRESOLVED_WARNING.format(image=image))
         return
-    container["Image"], platforms = found
+    container["Image"], platforms = resolved
     if platforms is not None:
-        section(spec, "TaskTemplate.Placement")["Platforms"] = platforms
+        ensure_section(spec, "TaskTemplate.Placement")["Platforms"] = platforms
 
 
 def is_reference(image: str) -> bool:
     """Whether the text is a valid image reference."""
-    return _IMAGE.match(image) is not None
+    return _IMAGE_REFERENCE.match(image) is not None
 
 
-def look_up(client: Client, image: str, auth: str) -> tuple[str, list[dict[str, str]] | None] | None:
+def lookup_digest(client: Client, image: str, auth: str) -> tuple[str, list[dict[str, str]] | None] | None:
     """The image with its digest, and its platforms if the registry lists any; None if it cannot be asked."""
     headers = {"X-Registry-Auth": auth} if auth else None
     try:
-        found = client.call("GET", f"/distribution/{image}/json", headers=headers) or {}
+        info = client.call("GET", f"/distribution/{image}/json", headers=headers) or {}
     except CommandError:
         return None
-    digest = (found.get("Descriptor") or {}).get("digest", "")
-    platforms = [_platform(one) for one in found.get("Platforms") or []]
+    digest = (info.get("Descriptor") or {}).get("digest", "")
+    platforms = [_normalize_platform(item) for item in info.get("Platforms") or []]
     pinned = f"{image}@{digest}" if digest and "@" not in image else image
-    return pinned, [one for one in platforms if one] if platforms else None
+    return pinned, [platform for platform in platforms if platform] if platforms else None
 
 
-def _platform(found: dict[str, Any]) -> dict[str, str]:
+def _normalize_platform(info: dict[str, Any]) -> dict[str, str]:
     """A platform as placement compares it: arm has too many variants to compare; unknown is none."""
-    architecture = found.get("architecture", "")
-    system = found.get("os", "")
+    architecture = info.get("architecture", "")
+    system = info.get("os", "")
     if "unknown" in (architecture, system):
         return {}
     if architecture.lower() == "arm":

@@ -15,134 +15,141 @@ from typing import TextIO
 
 from swarmpy.cli.parser import flags
 from swarmpy.cli.parser import registry as commands
-from swarmpy.cli.parser.definitions import CommandError, CountError, FlagError, Noun, Parsed, Verb
+from swarmpy.cli.parser.definitions import (
+    ArgumentCountError,
+    Command,
+    CommandError,
+    CommandGroup,
+    FlagError,
+    ParsedArgs,
+)
 
-BAD_FLAG = 125
-INTERRUPTED = 130
-BROKEN_PIPE = 141
+EXIT_BAD_FLAG = 125
+EXIT_INTERRUPTED = 130
+EXIT_BROKEN_PIPE = 141
 
 
 def main(argv: list[str] | None = None) -> int:
     """Run one command line; returns the exit code. Never raises for what a user can do."""
-    sys.stdout = sys.stdout or _nowhere()  # who closed them wants to read nothing
-    sys.stderr = sys.stderr or _nowhere()
+    sys.stdout = sys.stdout or _open_devnull()  # who closed them wants to read nothing
+    sys.stderr = sys.stderr or _open_devnull()
     if isinstance(sys.stdout, io.TextIOWrapper):  # users' text may not fit the locale's encoding
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         try:
-            code = _dispatch(_readable(list(sys.argv[1:] if argv is None else argv)))
+            code = _dispatch(_require_utf8(list(sys.argv[1:] if argv is None else argv)))
             sys.stdout.flush()
         except CommandError as error:
             sys.stdout.flush()
             sys.stderr.write(error.message + "\n")
             code = error.code
     except KeyboardInterrupt:
-        code = INTERRUPTED
+        code = EXIT_INTERRUPTED
     except BrokenPipeError:
         # The reader of our output (`| head`) went away; nothing more can be said to it.
-        _drop_output()
-        code = BROKEN_PIPE
+        _discard_stdout()
+        code = EXIT_BROKEN_PIPE
     except OSError as error:
-        _drop_output()
-        what = error.filename or "reading or writing failed, though what was asked for may be done"
-        sys.stderr.write(f"swarmpy: {what}: {error.strerror or error}\n")
+        _discard_stdout()
+        context = error.filename or "reading or writing failed, though what was asked for may be done"
+        sys.stderr.write(f"swarmpy: {context}: {error.strerror or error}\n")
         code = 1
     return code
 
 
-def _nowhere() -> TextIO:
+def _open_devnull() -> TextIO:
     return open(os.devnull, "w", encoding="utf-8")
 
 
-def _drop_output() -> None:
+def _discard_stdout() -> None:
     """What is still to be written is not tried again at the end of the process."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _readable(words: list[str]) -> list[str]:
+def _require_utf8(argv: list[str]) -> list[str]:
     """The words, which are UTF-8: no name that is not could be sent to the daemon. Raises CommandError."""
-    for word in words:
+    for arg in argv:
         try:
-            word.encode()
+            arg.encode()
         except UnicodeEncodeError:
-            shown = word.encode(errors="backslashreplace").decode()
-            raise CommandError(f'swarmpy: the argument "{shown}" is not valid UTF-8') from None
-    return words
+            display = arg.encode(errors="backslashreplace").decode()
+            raise CommandError(f'swarmpy: the argument "{display}" is not valid UTF-8') from None
+    return argv
 
 
-def _dispatch(words: list[str]) -> int:
-    whole = Verb("swarmpy", "", "", args="COMMAND", count=(0, -1), flags=commands.GLOBAL_FLAGS,
+def _dispatch(argv: list[str]) -> int:
+    root = Command("swarmpy", "", "", args="COMMAND", count=(0, -1), flags=commands.GLOBAL_FLAGS,
                  options_first=True)  # fmt: skip
-    top = Parsed("swarmpy", "")
+    global_args = ParsedArgs("swarmpy", "")
     try:
-        flags.parse(whole, words, top)
+        flags.parse(root, argv, global_args)
     except FlagError as error:
         raise CommandError(f"{error}\n\nUsage:  swarmpy [OPTIONS] COMMAND\n\n"
-                           "Run 'swarmpy --help' for more information", BAD_FLAG) from None  # fmt: skip
-    if top.on("version"):
+                           "Run 'swarmpy --help' for more information", EXIT_BAD_FLAG) from None  # fmt: skip
+    if global_args.get_bool("version"):
         from swarmpy import __version__
 
         print(f"swarmpy version {__version__}")
         return 0
-    rest = top.args
+    rest = global_args.args
     if rest and rest[0] == "help":
         rest = [*rest[1:], "--help"]
-    if top.on("help") or not rest or rest[0] in ("-h", "--help"):
-        from swarmpy.cli.parser.help_text import top_help
+    if global_args.get_bool("help") or not rest or rest[0] in ("-h", "--help"):
+        from swarmpy.cli.parser.help_text import root_help
 
-        print(top_help())
+        print(root_help())
         return 0
-    return _command(rest, top.text("host"))
+    return _dispatch_command(rest, global_args.get_str("host"))
 
 
-def _command(words: list[str], host: str) -> int:
-    word, rest = words[0], words[1:]
-    if word == "__complete":
+def _dispatch_command(argv: list[str], host: str) -> int:
+    name, rest = argv[0], argv[1:]
+    if name == "__complete":
         from swarmpy.cli.parser.completion import complete
 
         return complete(rest, host)
-    if word in commands.TOP:
-        return _verb(commands.top_verb(word), f"swarmpy {word}", rest, host)
-    if word in commands.LATER:
-        raise commands.refuse_later(word)
-    if word not in commands.NOUNS:
-        raise CommandError(f"swarmpy: unknown command: swarmpy {word}\n\n"
+    if name in commands.TOP_LEVEL:
+        return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, host)
+    if name in commands.UNSUPPORTED_GROUPS:
+        raise commands.unsupported_group_error(name)
+    if name not in commands.GROUPS:
+        raise CommandError(f"swarmpy: unknown command: swarmpy {name}\n\n"
                            "Run 'swarmpy --help' for more information")  # fmt: skip
-    return _noun(commands.noun(word), rest, host)
+    return _run_group(commands.load_group(name), rest, host)
 
 
-def _noun(noun: Noun, words: list[str], host: str) -> int:
-    path = f"swarmpy {noun.name}"
-    if not words or words[0] in ("-h", "--help"):
-        from swarmpy.cli.parser.help_text import noun_help
+def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
+    path = f"swarmpy {group.name}"
+    if not argv or argv[0] in ("-h", "--help"):
+        from swarmpy.cli.parser.help_text import group_help
 
-        print(noun_help(noun))
+        print(group_help(group))
         return 0
-    if words[0].startswith("-"):
-        raise CommandError(f"unknown flag: {words[0]}\n\nUsage:  {path} COMMAND\n\n"
-                           f"Run '{path} --help' for more information", BAD_FLAG)  # fmt: skip
-    verb = noun.find(words[0])
-    if verb is None:
-        raise CommandError(f"swarmpy: unknown command: {path} {words[0]}\n\n"
+    if argv[0].startswith("-"):
+        raise CommandError(f"unknown flag: {argv[0]}\n\nUsage:  {path} COMMAND\n\n"
+                           f"Run '{path} --help' for more information", EXIT_BAD_FLAG)  # fmt: skip
+    command = group.find(argv[0])
+    if command is None:
+        raise CommandError(f"swarmpy: unknown command: {path} {argv[0]}\n\n"
                            f"Usage:  {path}\n\nRun '{path} --help' for more information")  # fmt: skip
-    return _verb(verb, f"{path} {verb.name}", words[1:], host)
+    return _run_command(command, f"{path} {command.name}", argv[1:], host)
 
 
-def _verb(verb: Verb, path: str, words: list[str], host: str) -> int:
-    parsed = Parsed(path, host)
-    usage = f"\n\nUsage:  {verb.usage(path)}\n\nRun '{path} --help' for more information"
+def _run_command(command: Command, path: str, argv: list[str], host: str) -> int:
+    parsed = ParsedArgs(path, host)
+    usage = f"\n\nUsage:  {command.usage(path)}\n\nRun '{path} --help' for more information"
     try:
-        flags.parse(verb, words, parsed)
+        flags.parse(command, argv, parsed)
     except FlagError as error:
-        raise CommandError(f"{error}{usage}", BAD_FLAG) from None
-    except CountError as error:
+        raise CommandError(f"{error}{usage}", EXIT_BAD_FLAG) from None
+    except ArgumentCountError as error:
         raise CommandError(f"swarmpy: {error}{usage}") from None
-    if parsed.on("help"):
-        from swarmpy.cli.parser.help_text import verb_help
+    if parsed.get_bool("help"):
+        from swarmpy.cli.parser.help_text import command_help
 
-        print(verb_help(verb, path))
+        print(command_help(command, path))
         return 0
-    module, _, function = verb.run.partition(":")
+    module, _, function = command.handler.partition(":")
     code: int = getattr(import_module(module), function)(parsed)
     return code
 

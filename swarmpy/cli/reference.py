@@ -9,9 +9,9 @@ import os
 import subprocess
 import sys
 
-from swarmpy.cli.format.output import out
+from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
-from swarmpy.cli.parser.definitions import Verb
+from swarmpy.cli.parser.definitions import Command
 from swarmpy.cli.parser.help_text import flag_help
 
 _INTRODUCTION = """# The `swarmpy` command
@@ -42,47 +42,47 @@ A field that does not exist is an error; one that is empty, or a label that is n
 """
 
 
-def _verb(verb: Verb, path: str) -> list[str]:
-    lines = [f"## {path}", "", f"{verb.help}.", "", f"    {verb.usage(path)}", ""]
-    if verb.aliases:
-        lines += [f"Also: {', '.join(verb.aliases)}.", ""]
-    if verb.flags:
+def _command_section(command: Command, path: str) -> list[str]:
+    lines = [f"## {path}", "", f"{command.help}.", "", f"    {command.usage(path)}", ""]
+    if command.aliases:
+        lines += [f"Also: {', '.join(command.aliases)}.", ""]
+    if command.flags:
         lines += ["| Flag | Value | Meaning |", "|---|---|---|"]
-        for flag in sorted(verb.flags, key=lambda one: one.name):
+        for flag in sorted(command.flags, key=lambda item: item.name):
             short = f"`-{flag.short}`, " if flag.short else ""
             text = flag_help(flag).replace("|", "\\|")
-            lines.append(f"| {short}`--{flag.name}` | {flag.kind.word} | {text.replace('<', '&lt;')} |")
+            lines.append(f"| {short}`--{flag.name}` | {flag.kind.metavar} | {text.replace('<', '&lt;')} |")
         lines.append("")
     return lines
 
 
-def _help(word: str) -> str:
-    command = [sys.executable, "-m", "swarmpy", word, "--help"]
-    done = subprocess.run(
+def _capture_help(name: str) -> str:
+    command = [sys.executable, "-m", "swarmpy", name, "--help"]
+    result = subprocess.run(
         command, env={**os.environ, "COLUMNS": "110"}, capture_output=True, text=True, check=True
     )
-    return done.stdout.strip()
+    return result.stdout.strip()
 
 
-def page() -> str:
+def render_page() -> str:
     """The whole page."""
     lines = [_INTRODUCTION]
-    for word in commands.TOP:
-        lines += _verb(commands.top_verb(word), f"swarmpy {word}")
-        if word in ("daemon", "lab", "sim"):  # they speak for themselves
-            lines += ["```", _help(word), "```", ""]
-    for word in commands.NOUNS:
-        for verb in commands.noun(word).verbs:
-            lines += _verb(verb, f"swarmpy {word} {verb.name}")
+    for name in commands.TOP_LEVEL:
+        lines += _command_section(commands.load_top_level(name), f"swarmpy {name}")
+        if name in ("daemon", "lab", "sim"):  # they speak for themselves
+            lines += ["```", _capture_help(name), "```", ""]
+    for name in commands.GROUPS:
+        for command in commands.load_group(name).commands:
+            lines += _command_section(command, f"swarmpy {name} {command.name}")
     return "\n".join(lines).rstrip() + "\n"
 
 
 def main(arguments: list[str]) -> int:
     """Write the page to the file named, or print it."""
     if not arguments:
-        out(page().rstrip("\n"))
+        echo(render_page().rstrip("\n"))
         return 0
-    text = page()
+    text = render_page()
     with open(arguments[0], "w", encoding="utf-8") as file:
         file.write(text)
     return 0

@@ -120,7 +120,7 @@ def _override_service(base: Section, override: Section, context: Context) -> Sec
     if base.get("volumes") and "volumes" not in override.tags:
         # Docker sorts merged mounts. A different order would restart tasks when the other tool deploys.
         result["volumes"] = sorted(
-            result["volumes"], key=lambda one: one if isinstance(one, str) else one["target"]
+            result["volumes"], key=lambda item: item if isinstance(item, str) else item["target"]
         )
     return result
 

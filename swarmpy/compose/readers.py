@@ -108,13 +108,13 @@ def choice(*words: str, fold: bool = False) -> Reader:
 
 
 def _duration(text: str) -> str:
-    if durations.duration(text) < 0:
+    if durations.parse_duration(text) < 0:
         raise ValueError(text)
     return text
 
 
 def _cpus(text: str) -> str:
-    if text and grammar.nano_cpus(text) < 0:
+    if text and grammar.parse_nano_cpus(text) < 0:
         raise ValueError(text)
     return text
 
@@ -127,7 +127,7 @@ def _ratio(text: str) -> float:
 
 boolean = parsed(lambda text: _BOOLEANS[text.lower()], "use true or false")
 duration = parsed(_duration, "use a duration with a unit, such as 30s or 1m30s")
-size = parsed(grammar.size, "use a size such as 512M or 1.5G")
+size = parsed(grammar.parse_size, "use a size such as 512M or 1.5G")
 cpus = parsed(_cpus, "use a number of CPUs such as 0.5")
 ratio = parsed(_ratio, "use a number from 0 to 1")
 

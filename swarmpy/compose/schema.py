@@ -81,7 +81,7 @@ _long_port = record(
         "published": parsed(shortforms.port_range, "use a port up to 65535, or a range such as 8000-8010"),
         "protocol": choice("tcp", "udp", "sctp", fold=True),
         "mode": choice("ingress", "host"),
-        "host_ip": parsed(lambda text: text and grammar.host_address(text), "use an IP address"),
+        "host_ip": parsed(lambda text: text and grammar.parse_host_address(text), "use an IP address"),
         **ignored("name app_protocol", "it only describes the port"),
     },
     "target",

@@ -25,7 +25,7 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
         Placement=omit_empty(
             Constraints=list(placement.get("constraints", ())),
             Preferences=[
-                {"Spread": {"SpreadDescriptor": one["spread"]}} for one in placement.get("preferences", ())
+                {"Spread": {"SpreadDescriptor": item["spread"]}} for item in placement.get("preferences", ())
             ],
             MaxReplicas=placement.get("max_replicas_per_node"),
         ),
@@ -54,11 +54,11 @@ def _driver(name: str | None, options: Json | None) -> Json:
 
 
 def _nanoseconds(text: str | None) -> int | None:
-    return None if text is None else durations.duration(text)
+    return None if text is None else durations.parse_duration(text)
 
 
 def _container(service: Section, scope: Scope) -> Json:
-    add, drop = grammar.capabilities(service.get("cap_add", []), service.get("cap_drop", []))
+    add, drop = grammar.merge_capabilities(service.get("cap_add", []), service.get("cap_drop", []))
     environment = service.get("environment", {})
     hosts = (entry.partition(":") for entry in service.get("extra_hosts", ()))
     return omit_empty(
@@ -190,7 +190,7 @@ def _references(service: Section, kind: str, name_field: str, scope: Scope) -> l
             },
             name_field: scope.name(source, scope.definition(kind, source, reference.where)),
         }
-    return sorted(by_target.values(), key=lambda one: one[name_field])
+    return sorted(by_target.values(), key=lambda item: item[name_field])
 
 
 def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
@@ -201,7 +201,7 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
         result.append(
             omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))
         )
-    return sorted(result, key=lambda one: one.get("Target", ""))
+    return sorted(result, key=lambda item: item.get("Target", ""))
 
 
 def _ports(service: Section) -> list[Json]:
@@ -222,7 +222,7 @@ def _resources(service: Section, resources: Json) -> Json:
 
     def amount(section: str, key: str, shortcut: str = "") -> int:
         values = {resources.get(section, {}).get(key), service.get(shortcut)} - {None, ""}
-        amounts = {grammar.nano_cpus(value) if key == "cpus" else max(value, 0) for value in values}
+        amounts = {grammar.parse_nano_cpus(value) if key == "cpus" else max(value, 0) for value in values}
         if len(amounts) > 1:
             raise ComposeError(
                 service.at(shortcut), f"{shortcut} and deploy.resources.{section}.{key} differ; keep one"
@@ -230,8 +230,8 @@ def _resources(service: Section, resources: Json) -> Json:
         return max(amounts, default=0)
 
     generic = (
-        one["discrete_resource_spec"]
-        for one in resources.get("reservations", {}).get("generic_resources", ())
+        item["discrete_resource_spec"]
+        for item in resources.get("reservations", {}).get("generic_resources", ())
     )
     limits = omit_empty(
         NanoCPUs=amount("limits", "cpus", "cpus"),
@@ -242,7 +242,7 @@ def _resources(service: Section, resources: Json) -> Json:
         NanoCPUs=amount("reservations", "cpus"),
         MemoryBytes=amount("reservations", "memory", "mem_reservation"),
         GenericResources=[
-            {"DiscreteResourceSpec": omit_empty(Kind=one["kind"], Value=one["value"])} for one in generic
+            {"DiscreteResourceSpec": omit_empty(Kind=item["kind"], Value=item["value"])} for item in generic
         ],
     )
     return omit_none(

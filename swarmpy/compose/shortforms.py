@@ -27,13 +27,13 @@ def port(node: Node, path: str, context: Context) -> list[Any]:
     if is_unresolved(text, node, context):
         return [text]
     try:
-        ports = grammar.short_port(text)
+        ports = grammar.parse_short_port(text)
     except ValueError as error:
         raise ComposeError(
             node.where, f"{path}: {str(error)[:200]}; write [[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]"
         ) from None
-    ports.sort(key=lambda one: f"{one['TargetPort']}/")  # Docker orders a range as text
-    return [Section(node.where, **{_PORT_KEYS[key]: value for key, value in one.items()}) for one in ports]
+    ports.sort(key=lambda item: f"{item['TargetPort']}/")  # Docker orders a range as text
+    return [Section(node.where, **{_PORT_KEYS[key]: value for key, value in item.items()}) for item in ports]
 
 
 def port_range(text: str) -> range:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarmpy.lab.errors import LabError
 
-TREE = Path("/sys/fs/cgroup")
+CGROUP_ROOT = Path("/sys/fs/cgroup")
 LEAF = "init"
 """Version 2 only: a group with children holds no process, so the node's own processes live in this leaf."""
 
@@ -28,82 +28,82 @@ class Hierarchy:
     version: int
     options: str
 
-    def home(self, group: str) -> Path:
+    def process_dir(self, group: str) -> Path:
         """Where the group's own processes are listed."""
         return self.mount / group / LEAF if self.version == 2 else self.mount / group
 
 
-def hierarchies() -> list[Hierarchy]:
+def list_hierarchies() -> list[Hierarchy]:
     """What this machine has mounted under /sys/fs/cgroup."""
     found = {}
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         left, _, right = line.partition(" - ")
-        where = Path(left.split()[4])
+        mount_point = Path(left.split()[4])
         kind, _, options = right.split(" ", 2)
-        if where != TREE and TREE not in where.parents:
+        if mount_point != CGROUP_ROOT and CGROUP_ROOT not in mount_point.parents:
             continue
         if kind == "cgroup2":
-            found[where] = Hierarchy(where, 2, "")
+            found[mount_point] = Hierarchy(mount_point, 2, "")
         elif kind == "cgroup":
-            found[where] = Hierarchy(where, 1, _naming_options(options))
+            found[mount_point] = Hierarchy(mount_point, 1, _hierarchy_options(options))
     if not found:
         raise LabError(
-            f"no control groups are mounted under {TREE}, and Docker cannot run without them; "
+            f"no control groups are mounted under {CGROUP_ROOT}, and Docker cannot run without them; "
             "on a machine without systemd, the package cgroupfs-mount mounts them"
         )
     return list(found.values())
 
 
-def _naming_options(options: str) -> str:
+def _hierarchy_options(options: str) -> str:
     """Of a version 1 mount's options, those that say which hierarchy it is."""
-    words = options.split(",")
-    name = [word for word in words if word.startswith("name=")]
+    parts = options.split(",")
+    name = [option for option in parts if option.startswith("name=")]
     if name:
         return f"none,{name[0]}"
-    known = {line.split()[0] for line in Path("/proc/cgroups").read_text().splitlines()[1:]}
-    return ",".join(word for word in words if word in known)
+    controllers = {line.split()[0] for line in Path("/proc/cgroups").read_text().splitlines()[1:]}
+    return ",".join(option for option in parts if option in controllers)
 
 
-def make(group: str) -> None:
+def create(group: str) -> None:
     """Make a node's group in every hierarchy, with all controllers delegated to it. Existing is fine."""
-    for hierarchy in hierarchies():
+    for hierarchy in list_hierarchies():
         path = hierarchy.mount
         for part in group.split("/"):
             if hierarchy.version == 2:
-                _delegate(path)
+                _delegate_controllers(path)
             path /= part
             path.mkdir(exist_ok=True)
             if hierarchy.version == 1:
                 _inherit_cpuset(path)
-        hierarchy.home(group).mkdir(exist_ok=True)
+        hierarchy.process_dir(group).mkdir(exist_ok=True)
 
 
 def enter(group: str) -> None:
     """Move the calling process into the node's group itself (not yet the leaf): see `settle`."""
-    for hierarchy in hierarchies():
+    for hierarchy in list_hierarchies():
         (hierarchy.mount / group / "cgroup.procs").write_text("0")
 
 
-def settle(group: str) -> None:
+def enter_leaf(group: str) -> None:
     """After the cgroup namespace was made: move on into the leaf, and let children have controllers."""
-    for hierarchy in hierarchies():
+    for hierarchy in list_hierarchies():
         if hierarchy.version == 2:
-            (hierarchy.home(group) / "cgroup.procs").write_text("0")
-            _delegate(hierarchy.mount / group)
+            (hierarchy.process_dir(group) / "cgroup.procs").write_text("0")
+            _delegate_controllers(hierarchy.mount / group)
 
 
-def procs(group: str) -> list[Path]:
+def procs_files(group: str) -> list[Path]:
     """The files to write 0 to, for a process of this machine that is about to run inside the node."""
-    return [hierarchy.home(group) / "cgroup.procs" for hierarchy in hierarchies()]
+    return [hierarchy.process_dir(group) / "cgroup.procs" for hierarchy in list_hierarchies()]
 
 
 def remove(group: str) -> bool:
     """Remove the group and all below it, everywhere; whether nothing is left of it."""
     clean = True
-    for hierarchy in hierarchies():
-        for folder, _, _ in os.walk(hierarchy.mount / group, topdown=False):
+    for hierarchy in list_hierarchies():
+        for directory, _, _ in os.walk(hierarchy.mount / group, topdown=False):
             try:
-                Path(folder).rmdir()
+                Path(directory).rmdir()
             except FileNotFoundError:
                 continue
             except OSError:  # EBUSY: a dying process is still in it
@@ -113,19 +113,19 @@ def remove(group: str) -> bool:
 
 def remove_parent(group: str) -> None:
     """Remove the group that held all labs, where it is empty."""
-    for hierarchy in hierarchies():
+    for hierarchy in list_hierarchies():
         try:
             (hierarchy.mount / group).parent.rmdir()
         except OSError:
             continue  # another lab is in it, or it is gone
 
 
-def _delegate(path: Path) -> None:
+def _delegate_controllers(path: Path) -> None:
     """Version 2: hand every controller that `path` has to its children."""
-    offered = (path / "cgroup.controllers").read_text().split()
-    given = (path / "cgroup.subtree_control").read_text().split()
-    for controller in offered:
-        if controller in given:
+    available = (path / "cgroup.controllers").read_text().split()
+    enabled = (path / "cgroup.subtree_control").read_text().split()
+    for controller in available:
+        if controller in enabled:
             continue
         try:
             (path / "cgroup.subtree_control").write_text(f"+{controller}")
@@ -140,6 +140,6 @@ def _delegate(path: Path) -> None:
 def _inherit_cpuset(path: Path) -> None:
     """Version 1: a new cpuset is empty and admits no process until it is given processors and memory."""
     for name in ("cpuset.cpus", "cpuset.mems"):
-        own = path / name
-        if own.exists() and not own.read_text().strip():
-            own.write_text((path.parent / name).read_text())
+        setting = path / name
+        if setting.exists() and not setting.read_text().strip():
+            setting.write_text((path.parent / name).read_text())

@@ -23,15 +23,15 @@ from swarmpy.lab import interrupts, layout
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, Lab
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 
 NAME = "demo"
 REPLICAS = 5
 IMAGE, NEW_IMAGE = "registry:5000/web:1", "registry:5000/web:2"
 PORT = 8080
 SAMPLE_STACK = Path(__file__).parents[2] / "deploy/stacks/hello/compose.yaml"
-_ASK = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).read().decode())"
-_BEGAN = time.monotonic()
+_HTTP_GET_SCRIPT = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).read().decode())"
+_STARTED = time.monotonic()
 
 
 def main(argv: list[str]) -> int:
@@ -44,37 +44,39 @@ def main(argv: list[str]) -> int:
             "demo: it makes namespaces and network links, so it needs root: sudo make demo", file=sys.stderr
         )
         return 1
-    interrupts.once()
+    interrupts.install_handlers()
     try:
-        _alone()
-        lab = labs.up(NAME, _say, managers=3, workers=2)
+        _require_no_previous_demo()
+        lab = labs.up(NAME, _log, managers=3, workers=2)
     except LabError as error:
         print(f"demo: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return _interrupted()
     try:
-        _story(lab)
+        _run_demo(lab)
     except KeyboardInterrupt:
-        labs.down(NAME, _say)  # in peace: there is no second interruption
+        labs.down(NAME, _log)  # in peace: there is no second interruption
         return _interrupted()
     except LabError as error:
-        print(f"demo: {error}; the lab is left for a look, `{_removes()}` removes it", file=sys.stderr)
+        print(
+            f"demo: {error}; the lab is left for a look, `{_cleanup_command()}` removes it", file=sys.stderr
+        )
         return 1
     if args.down:
         try:
-            labs.down_whole(NAME, _say)
+            labs.down_uninterrupted(NAME, _log)
         except KeyboardInterrupt:
             return _interrupted()
     else:
-        _farewell(lab)
+        _print_next_steps(lab)
     return 0
 
 
-def _alone() -> None:
+def _require_no_previous_demo() -> None:
     """Raises LabError while the cluster of an earlier demo is there: it may be in use."""
-    if layout.folder_of(NAME).exists():
-        raise LabError(f"the cluster of an earlier demo is still there; `{_removes()}` removes it")
+    if layout.lab_dir(NAME).exists():
+        raise LabError(f"the cluster of an earlier demo is still there; `{_cleanup_command()}` removes it")
 
 
 def _interrupted() -> int:
@@ -82,115 +84,133 @@ def _interrupted() -> int:
     return 130
 
 
-def _story(lab: Lab) -> None:
-    _say(f"a service with {REPLICAS} replicas, published on port {PORT} of every node")
-    words = ["--name", "web", "--replicas", str(REPLICAS), "--publish", f"{PORT}:80", IMAGE]
-    _show(lab, "m1", "service", "create", "-d", *words)
-    _await(f"all {REPLICAS} replicas run", lambda: len(_where(lab, "m1")) == REPLICAS)
-    _show(lab, "m1", "node", "ls")
-    _show(lab, "m1", "service", "ps", "web")
-    _mesh(lab)
-    _rolling(lab)
+def _run_demo(lab: Lab) -> None:
+    _log(f"a service with {REPLICAS} replicas, published on port {PORT} of every node")
+    args = ["--name", "web", "--replicas", str(REPLICAS), "--publish", f"{PORT}:80", IMAGE]
+    _run_and_print(lab, "m1", "service", "create", "-d", *args)
+    _wait_for(f"all {REPLICAS} replicas run", lambda: len(_replica_nodes(lab, "m1")) == REPLICAS)
+    _run_and_print(lab, "m1", "node", "ls")
+    _run_and_print(lab, "m1", "service", "ps", "web")
+    _demo_routing_mesh(lab)
+    _demo_rolling_update(lab)
 
-    leader = _leader(lab, "m1")
-    living = [node.name for node in lab.members if node.name not in ("w2", leader)]
-    load = Requests(lab, living)
-    _say(f"requests from outside to {', '.join(living)} go on")
-    _say("now worker w2 loses its power: kill -9, no goodbye")
+    leader = _find_leader(lab, "m1")
+    survivors = [node.name for node in lab.members if node.name not in ("w2", leader)]
+    load = LoadProcess(lab, survivors)
+    _log(f"requests from outside to {', '.join(survivors)} go on")
+    _log("now worker w2 loses its power: kill -9, no goodbye")
     labs.kill(lab, lab.node("w2"), "node")
-    _await("the cluster has noticed", lambda: _rows(lab, "m1", "node", "ls")["w2"]["Status"] == "Down")
-    _await("its replica runs elsewhere", lambda: "w2" not in _healthy(lab, "m1", without="w2"))
-    _show(lab, "m1", "node", "ls")
-    _show(lab, "m1", "service", "ps", "web")
+    _wait_for(
+        "the cluster has noticed", lambda: _list_rows(lab, "m1", "node", "ls")["w2"]["Status"] == "Down"
+    )
+    _wait_for("its replica runs elsewhere", lambda: "w2" not in _converged_nodes(lab, "m1", dead_node="w2"))
+    _run_and_print(lab, "m1", "node", "ls")
+    _run_and_print(lab, "m1", "service", "ps", "web")
 
     other = next(node.name for node in lab.members if node.role == "manager" and node.name != leader)
-    _say(f"and now the leader, {leader}: kill -9 of the whole machine")
+    _log(f"and now the leader, {leader}: kill -9 of the whole machine")
     labs.kill(lab, lab.node(leader), "node")
-    _await("another manager leads, and takes writes", lambda: _writes(lab, other))
-    away = {"w2", leader}
-    _await(f"{REPLICAS} replicas run elsewhere", lambda: not away & _healthy(lab, other, without=leader))
-    _show(lab, other, "node", "ls")
-    _show(lab, other, "service", "ps", "web")
+    _wait_for("another manager leads, and takes writes", lambda: _accepts_writes(lab, other))
+    killed = {"w2", leader}
+    _wait_for(
+        f"{REPLICAS} replicas run elsewhere",
+        lambda: not killed & _converged_nodes(lab, other, dead_node=leader),
+    )
+    _run_and_print(lab, other, "node", "ls")
+    _run_and_print(lab, other, "service", "ps", "web")
 
-    load.end()
+    load.stop()
 
-    _say("power again for both")
+    _log("power again for both")
     for name in ("w2", leader):
         labs.start(lab, lab.node(name), "node")
-    _await("all nodes are Ready", lambda: _all_ready(lab, other))
-    _show(lab, other, "node", "ls")
-    _stack(lab, other)
+    _wait_for("all nodes are Ready", lambda: _all_ready(lab, other))
+    _run_and_print(lab, other, "node", "ls")
+    _demo_stack(lab, other)
 
 
-def _stack(lab: Lab, manager: str) -> None:
+def _demo_stack(lab: Lab, manager: str) -> None:
     """Deploy the sample stack, which only a checkout of the repository has."""
     if not SAMPLE_STACK.exists():
         return
-    _say("a stack from a Compose file: a web service with a config and a secret, and a job that checks it")
+    _log("a stack from a Compose file: a web service with a config and a secret, and a job that checks it")
     variables = lab.folder / "hello.env"
     variables.write_text(f"IMAGE=registry:5000/busybox\nGREETING_PASSWORD={secrets.token_hex(8)}\n")
     files = ["-c", os.path.relpath(SAMPLE_STACK), "--env-file", str(variables)]
-    _show(lab, manager, "stack", "deploy", *files, "hello")
-    _show(lab, manager, "stack", "services", "hello")
+    _run_and_print(lab, manager, "stack", "deploy", *files, "hello")
+    _run_and_print(lab, manager, "stack", "services", "hello")
 
 
-def _mesh(lab: Lab) -> None:
+def _demo_routing_mesh(lab: Lab) -> None:
     """Any node answers, whoever runs the replica, and the replica sees who asked."""
     client = lab.node(CLIENT)
-    _say(f"a client outside the cluster, {client.address}, asks every node in turn")
+    _log(f"a client outside the cluster, {client.address}, asks every node in turn")
     for node in lab.members:
         answers: set[str] = set()
 
-        def asks(address: str = node.address, found: set[str] = answers) -> bool:
-            found.add(_get(lab, address))
+        def has_multiple_backends(address: str = node.address, found: set[str] = answers) -> bool:
+            found.add(_http_get(lab, address))
             return len(found - {""}) > 1
 
-        until(asks, 20, f"port {PORT} of {node.name} is not answered by different replicas")
+        wait_until(
+            has_multiple_backends, 20, f"port {PORT} of {node.name} is not answered by different replicas"
+        )
         for answer in sorted(answers - {""}):
             print(f"          {node.name:3} {node.address}:{PORT}  ->  {answer}", flush=True)
 
 
-def _rolling(lab: Lab) -> None:
+def _demo_rolling_update(lab: Lab) -> None:
     """Scaling and a rolling update under load."""
     names = [node.name for node in lab.members]
-    load = Requests(lab, names)
-    _say(
+    load = LoadProcess(lab, names)
+    _log(
         "requests from outside go on, while the service is scaled to 8 and back, and updated to another image"
     )
     for count in (8, REPLICAS):
-        _show(lab, "m1", "service", "scale", "-d", f"web={count}")
-        _await(f"{count} replicas run", partial(_runs, lab, count))
-    _show(lab, "m1", "service", "update", "-d", "--update-parallelism", "2", "--image", NEW_IMAGE, "web")
-    _await("all replicas run the new image", lambda: _images(lab, "m1") == [NEW_IMAGE] * REPLICAS)
-    if load.end():
+        _run_and_print(lab, "m1", "service", "scale", "-d", f"web={count}")
+        _wait_for(f"{count} replicas run", partial(_has_replicas, lab, count))
+    _run_and_print(
+        lab, "m1", "service", "update", "-d", "--update-parallelism", "2", "--image", NEW_IMAGE, "web"
+    )
+    _wait_for("all replicas run the new image", lambda: _replica_images(lab, "m1") == [NEW_IMAGE] * REPLICAS)
+    if load.stop():
         raise LabError("requests failed, though nothing did: please report it")
 
 
-class Requests:
+class LoadProcess:
     """The load generator on the client node."""
 
     def __init__(self, lab: Lab, names: list[str]) -> None:
-        line = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
-        line += [sys.executable, "-m", "swarmpy.lab.load", "--until-eof", "--rate", "40", "--timeout", "10"]
-        line += [f"{lab.node(name).address}:{PORT}" for name in names]
+        command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
+        command += [
+            sys.executable,
+            "-m",
+            "swarmpy.lab.load",
+            "--until-eof",
+            "--rate",
+            "40",
+            "--timeout",
+            "10",
+        ]
+        command += [f"{lab.node(name).address}:{PORT}" for name in names]
         pipe = subprocess.PIPE
-        self._process = subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
-    def end(self) -> int:
+    def stop(self) -> int:
         """Stop, and say what came of it; how many failed."""
         out, err = self._process.communicate(timeout=60)
         lines = out.splitlines()
         if len(lines) < 2:
             raise LabError(f"the load generator failed: {err.strip()}")
-        told = json.loads(lines[-1])
-        _say(f"{told['sent']} requests were sent meanwhile, {told['failed']} failed")
-        for failure in told["failures"][:5]:
+        summary = json.loads(lines[-1])
+        _log(f"{summary['sent']} requests were sent meanwhile, {summary['failed']} failed")
+        for failure in summary["failures"][:5]:
             print(f"          {failure['target']}: {failure['error']}", flush=True)
-        return int(told["failed"])
+        return int(summary["failed"])
 
 
-def _farewell(lab: Lab) -> None:
-    exe = shlex.quote(_program())
+def _print_next_steps(lab: Lab) -> None:
+    exe = shlex.quote(_executable())
     print(
         f"""
 The cluster is yours now. What to try next:
@@ -205,7 +225,7 @@ The cluster is yours now. What to try next:
 
 It goes away, without a trace, with:
 
-  {_removes()}
+  {_cleanup_command()}
 """
     )
 
@@ -213,100 +233,102 @@ It goes away, without a trace, with:
 # ---------------------------------------------------------------- words
 
 
-def _say(line: str) -> None:
-    print(f"[{time.monotonic() - _BEGAN:6.1f}s] {line}", flush=True)
+def _log(line: str) -> None:
+    print(f"[{time.monotonic() - _STARTED:6.1f}s] {line}", flush=True)
 
 
-def _show(lab: Lab, node: str, *words: str) -> None:
-    _say(f"{node}$ swarmpy {shlex.join(words)}")
-    done = _swarmpy(lab, node, *words)
-    for line in (done.stdout + done.stderr).splitlines():
+def _run_and_print(lab: Lab, node: str, *args: str) -> None:
+    _log(f"{node}$ swarmpy {shlex.join(args)}")
+    result = _run_swarmpy(lab, node, *args)
+    for line in (result.stdout + result.stderr).splitlines():
         print(f"          {line}", flush=True)
-    if done.returncode:
-        raise LabError(f"`swarmpy {shlex.join(words)}` on {node} was refused")
+    if result.returncode:
+        raise LabError(f"`swarmpy {shlex.join(args)}` on {node} was refused")
 
 
-def _await(what: str, condition: Callable[[], bool]) -> None:
-    began = time.monotonic()
-    until(condition, 60, f"this did not come true: {what}")
-    _say(f"{what} (after {time.monotonic() - began:.1f} s)")
+def _wait_for(description: str, condition: Callable[[], bool]) -> None:
+    started = time.monotonic()
+    wait_until(condition, 60, f"this did not come true: {description}")
+    _log(f"{description} (after {time.monotonic() - started:.1f} s)")
 
 
 # ---------------------------------------------------------------- questions
 
 
-def _program() -> str:
+def _executable() -> str:
     """How the reader calls swarmpy: by its path where the shell would not find it."""
-    folder = os.path.dirname(sys.executable)
-    return "swarmpy" if folder in os.get_exec_path() else os.path.join(folder, "swarmpy")
+    directory = os.path.dirname(sys.executable)
+    return "swarmpy" if directory in os.get_exec_path() else os.path.join(directory, "swarmpy")
 
 
-def _removes() -> str:
+def _cleanup_command() -> str:
     """The command that removes the demo's cluster."""
-    return f"{shlex.quote(_program())} lab down --name {NAME}"
+    return f"{shlex.quote(_executable())} lab down --name {NAME}"
 
 
-def _answer(line: list[str], seconds: float) -> subprocess.CompletedProcess[str]:
+def _run_with_timeout(command: list[str], seconds: float) -> subprocess.CompletedProcess[str]:
     """What a program said; one that takes longer has failed."""
     try:
-        return subprocess.run(line, check=False, capture_output=True, text=True, timeout=seconds)
+        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=seconds)
     except subprocess.TimeoutExpired:
-        return subprocess.CompletedProcess(line, 1, "", f"no answer for {seconds:g} s")
+        return subprocess.CompletedProcess(command, 1, "", f"no answer for {seconds:g} s")
 
 
-def _swarmpy(lab: Lab, node: str, *words: str) -> subprocess.CompletedProcess[str]:
-    host = labs.exports(lab, lab.node(node))["SWARMPY_HOST"]
-    line = [sys.executable, "-m", "swarmpy", "--host", host, *words]
-    return _answer(line, 60)
+def _run_swarmpy(lab: Lab, node: str, *args: str) -> subprocess.CompletedProcess[str]:
+    host = labs.shell_exports(lab, lab.node(node))["SWARMPY_HOST"]
+    command = [sys.executable, "-m", "swarmpy", "--host", host, *args]
+    return _run_with_timeout(command, 60)
 
 
-def _rows(lab: Lab, node: str, *words: str) -> dict[str, dict[str, str]]:
+def _list_rows(lab: Lab, node: str, *args: str) -> dict[str, dict[str, str]]:
     """Rows of a list, by the hostname of a node or the id of a task; none while nobody can answer."""
-    done = _swarmpy(lab, node, *words, "--format", "json")
-    rows = [json.loads(line) for line in done.stdout.splitlines()] if not done.returncode else []
+    result = _run_swarmpy(lab, node, *args, "--format", "json")
+    rows = [json.loads(line) for line in result.stdout.splitlines()] if not result.returncode else []
     return {row.get("Hostname") or row["ID"]: row for row in rows}
 
 
-def _leader(lab: Lab, asked: str) -> str:
-    rows = _rows(lab, asked, "node", "ls")
+def _find_leader(lab: Lab, via: str) -> str:
+    rows = _list_rows(lab, via, "node", "ls")
     return next(name for name, row in rows.items() if row["ManagerStatus"] == "Leader")
 
 
-def _where(lab: Lab, asked: str) -> list[str]:
+def _replica_nodes(lab: Lab, via: str) -> list[str]:
     """The nodes of the replicas that run and shall run."""
-    rows = _rows(lab, asked, "service", "ps", "web", "--filter", "desired-state=running").values()
+    rows = _list_rows(lab, via, "service", "ps", "web", "--filter", "desired-state=running").values()
     return [row["Node"] for row in rows if row["CurrentState"].startswith("Running")]
 
 
-def _runs(lab: Lab, count: int) -> bool:
-    return len(_where(lab, "m1")) == count
+def _has_replicas(lab: Lab, count: int) -> bool:
+    return len(_replica_nodes(lab, "m1")) == count
 
 
-def _images(lab: Lab, asked: str) -> list[str]:
+def _replica_images(lab: Lab, via: str) -> list[str]:
     """The images of the replicas that run and shall run."""
-    rows = _rows(lab, asked, "service", "ps", "web", "--filter", "desired-state=running").values()
+    rows = _list_rows(lab, via, "service", "ps", "web", "--filter", "desired-state=running").values()
     return [row["Image"].partition("@")[0] for row in rows if row["CurrentState"].startswith("Running")]
 
 
-def _get(lab: Lab, address: str) -> str:
+def _http_get(lab: Lab, address: str) -> str:
     """What the port of a node answers the client outside; "" where it does not."""
-    line = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
-    line += [sys.executable, "-c", _ASK, f"http://{address}:{PORT}/"]
-    return _answer(line, 30).stdout.strip()
+    command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
+    command += [sys.executable, "-c", _HTTP_GET_SCRIPT, f"http://{address}:{PORT}/"]
+    return _run_with_timeout(command, 30).stdout.strip()
 
 
-def _healthy(lab: Lab, asked: str, *, without: str) -> set[str]:
+def _converged_nodes(lab: Lab, via: str, *, dead_node: str) -> set[str]:
     """The nodes of the replicas once all run; until then, as if one still were on the dead node."""
-    where = _where(lab, asked)
-    return set(where) if len(where) == REPLICAS else {without}
+    replica_nodes = _replica_nodes(lab, via)
+    return set(replica_nodes) if len(replica_nodes) == REPLICAS else {dead_node}
 
 
-def _writes(lab: Lab, asked: str) -> bool:
-    return _swarmpy(lab, asked, "service", "update", "-d", "--label-add", "led=again", "web").returncode == 0
+def _accepts_writes(lab: Lab, via: str) -> bool:
+    return (
+        _run_swarmpy(lab, via, "service", "update", "-d", "--label-add", "led=again", "web").returncode == 0
+    )
 
 
-def _all_ready(lab: Lab, asked: str) -> bool:
-    return all(row["Status"] == "Ready" for row in _rows(lab, asked, "node", "ls").values())
+def _all_ready(lab: Lab, via: str) -> bool:
+    return all(row["Status"] == "Ready" for row in _list_rows(lab, via, "node", "ls").values())
 
 
 if __name__ == "__main__":

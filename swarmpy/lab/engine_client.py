@@ -13,13 +13,13 @@ from typing import IO
 from urllib.parse import quote
 
 from swarmpy.lab.errors import LabError
-from swarmpy.lab.processes import patience
+from swarmpy.lab.processes import timeout_scale
 from swarmpy.unixhttp import UnixHTTPConnection
 
 NO_AUTH = base64.urlsafe_b64encode(b"{}").decode()
 
 
-def answers(path: Path) -> bool:
+def ping(path: Path) -> bool:
     """Whether something on the socket answers GET /_ping with 200."""
     try:
         return request(path, "GET", "/_ping", timeout=5)[0] == 200
@@ -38,7 +38,7 @@ def request(
 ) -> tuple[int, bytes]:
     """One request; (status, body). `timeout` in seconds, times `patience`. Raises OSError or
     http.client.HTTPException."""
-    connection = UnixHTTPConnection(path, timeout * patience())
+    connection = UnixHTTPConnection(path, timeout * timeout_scale())
     try:
         connection.request(method, target, body=body, headers=headers or {})
         reply = connection.getresponse()
@@ -47,34 +47,36 @@ def request(
         connection.close()
 
 
-def command(path: Path, method: str, target: str, body: bytes | None = None, *, kind: str = "json") -> None:
+def checked_request(
+    path: Path, method: str, target: str, body: bytes | None = None, *, kind: str = "json"
+) -> None:
     """One request that must succeed, also where the failure is told in the stream. Raises LabError."""
     headers = {"X-Registry-Auth": NO_AUTH, "Content-Type": f"application/{kind}"}
     status, reply = request(path, method, target, body, headers=headers)
-    said = reply.decode(errors="replace").strip()
-    trouble = status >= 400
-    for line in said.splitlines():
+    output = reply.decode(errors="replace").strip()
+    failed = status >= 400
+    for line in output.splitlines():
         if line.startswith("{") and "error" in json.loads(line):
-            trouble = True
-    if trouble:
-        raise LabError(f"the Engine refused {method} {target}: {said.splitlines()[-1:]}")
+            failed = True
+    if failed:
+        raise LabError(f"the Engine refused {method} {target}: {output.splitlines()[-1:]}")
 
 
-def load(path: Path, archive: bytes) -> None:
+def load_image(path: Path, archive: bytes) -> None:
     """Load an image archive into the Engine."""
-    command(path, "POST", "/images/load?quiet=1", archive, kind="x-tar")
+    checked_request(path, "POST", "/images/load?quiet=1", archive, kind="x-tar")
 
 
-def push(path: Path, image: str, repository: str) -> None:
+def push_image(path: Path, image: str, repository: str) -> None:
     """Push `image` (NAME:TAG) under another repository name, without leaving that name in the Engine."""
     name, _, tag = image.rpartition(":")
-    where = f"{repository}/{name}"
-    command(path, "POST", f"/images/{quote(image)}/tag?repo={quote(where)}&tag={tag}")
-    command(path, "POST", f"/images/{quote(where)}/push?tag={tag}")
-    command(path, "DELETE", f"/images/{quote(where)}:{tag}?noprune=1")
+    remote_name = f"{repository}/{name}"
+    checked_request(path, "POST", f"/images/{quote(image)}/tag?repo={quote(remote_name)}&tag={tag}")
+    checked_request(path, "POST", f"/images/{quote(remote_name)}/push?tag={tag}")
+    checked_request(path, "DELETE", f"/images/{quote(remote_name)}:{tag}?noprune=1")
 
 
-def pull(path: Path, image: str) -> None:
+def pull_image(path: Path, image: str) -> None:
     """Pull NAME:TAG from where the Engine is told to look."""
     name, _, tag = image.rpartition(":")
-    command(path, "POST", f"/images/create?fromImage={quote(name)}&tag={tag}")
+    checked_request(path, "POST", f"/images/create?fromImage={quote(name)}&tag={tag}")

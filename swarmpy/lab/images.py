@@ -23,7 +23,7 @@ from pathlib import Path
 
 _PLATFORMS = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "riscv64": "riscv64"}
 
-_SERVE = """#!/bin/sh
+_SERVE_SCRIPT = """#!/bin/sh
 # Serves until told to stop; then takes no new connection, and ends when the last answer is out.
 httpd -f -p "${PORT:-80}" -h /www &
 server=$!
@@ -31,7 +31,7 @@ trap 'kill $server; while pidof httpd index.cgi >/dev/null; do usleep 20000; don
 wait $server
 """
 
-_PAGE = """#!/bin/sh
+_CGI_SCRIPT = """#!/bin/sh
 case "$QUERY_STRING" in delay=*) sleep "${QUERY_STRING#delay=}";; esac
 client=${REMOTE_ADDR#[}  # an IPv4 client of the IPv6 socket is [::ffff:ADDRESS]
 client=${client%]}
@@ -39,7 +39,7 @@ printf 'Content-Type: text/plain\\r\\n\\r\\nversion=%s host=%s client=%s\\n' \
     "$VERSION" "$(hostname)" "${client#::ffff:}"
 """
 
-_SLEEP = """#!/bin/sh
+_SLEEP_SCRIPT = """#!/bin/sh
 trap 'exit 0' TERM INT
 sleep 1000000000 &
 wait $!
@@ -62,11 +62,11 @@ def references() -> list[str]:
     return ["busybox:latest", "sleeper:latest", "web:1", "web:2"]
 
 
-def archive(busybox: Path) -> bytes:
+def build_archive(busybox: Path) -> bytes:
     """All images in the form that `docker load` reads."""
     base = _base_layer(busybox)
-    sleeper = _layer({"bin/sleeper": _SLEEP})
-    web = _layer({"bin/serve": _SERVE, "www/cgi-bin/index.cgi": _PAGE})
+    sleeper = _script_layer({"bin/sleeper": _SLEEP_SCRIPT})
+    web = _script_layer({"bin/serve": _SERVE_SCRIPT, "www/cgi-bin/index.cgi": _CGI_SCRIPT})
     images = [
         Image("busybox:latest", (base,), ("sh",)),
         Image("sleeper:latest", (base, sleeper), ("/bin/sleeper",)),
@@ -94,20 +94,20 @@ def _bundle(images: list[Image]) -> bytes:
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         for name, data in files.items():
-            tar.addfile(_entry(name, size=len(data)), io.BytesIO(data))
+            tar.addfile(_tar_entry(name, size=len(data)), io.BytesIO(data))
     return out.getvalue()
 
 
 def _config(image: Image) -> dict[str, object]:
     path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-    run: dict[str, object] = {"Env": [path, *image.env], "Cmd": list(image.command)}
+    runtime_config: dict[str, object] = {"Env": [path, *image.env], "Cmd": list(image.command)}
     if image.port:
-        run["ExposedPorts"] = {f"{image.port}/tcp": {}}
+        runtime_config["ExposedPorts"] = {f"{image.port}/tcp": {}}
     return {
         "architecture": _PLATFORMS.get(platform.machine(), platform.machine()),
         "os": "linux",
         "created": "2024-01-01T00:00:00Z",
-        "config": run,
+        "config": runtime_config,
         "rootfs": {
             "type": "layers",
             "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in image.layers],
@@ -120,34 +120,34 @@ def _base_layer(busybox: Path) -> bytes:
     applets = subprocess.run([busybox, "--list"], check=True, capture_output=True, text=True).stdout.split()
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
-        for folder in ("bin", "etc", "usr", "usr/bin", "sbin", "root", "proc", "sys", "dev", "var"):
-            tar.addfile(_entry(folder, kind=tarfile.DIRTYPE))
-        tmp = _entry("tmp", kind=tarfile.DIRTYPE)
+        for directory in ("bin", "etc", "usr", "usr/bin", "sbin", "root", "proc", "sys", "dev", "var"):
+            tar.addfile(_tar_entry(directory, kind=tarfile.DIRTYPE))
+        tmp = _tar_entry("tmp", kind=tarfile.DIRTYPE)
         tmp.mode = 0o1777
         tar.addfile(tmp)
         program = busybox.read_bytes()
-        tar.addfile(_entry("bin/busybox", size=len(program)), io.BytesIO(program))
+        tar.addfile(_tar_entry("bin/busybox", size=len(program)), io.BytesIO(program))
         for applet in sorted(set(applets) - {"busybox"}):
-            link = _entry(f"bin/{applet}", kind=tarfile.SYMTYPE)
+            link = _tar_entry(f"bin/{applet}", kind=tarfile.SYMTYPE)
             link.linkname = "busybox"
             tar.addfile(link)
         users = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n"
-        tar.addfile(_entry("etc/passwd", size=len(users)), io.BytesIO(users))
+        tar.addfile(_tar_entry("etc/passwd", size=len(users)), io.BytesIO(users))
         groups = b"root:x:0:\nnogroup:x:65534:\n"
-        tar.addfile(_entry("etc/group", size=len(groups)), io.BytesIO(groups))
+        tar.addfile(_tar_entry("etc/group", size=len(groups)), io.BytesIO(groups))
     return out.getvalue()
 
 
-def _layer(scripts: dict[str, str]) -> bytes:
+def _script_layer(scripts: dict[str, str]) -> bytes:
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         for name, text in scripts.items():
             data = text.encode()
-            tar.addfile(_entry(name, size=len(data)), io.BytesIO(data))
+            tar.addfile(_tar_entry(name, size=len(data)), io.BytesIO(data))
     return out.getvalue()
 
 
-def _entry(name: str, *, size: int = 0, kind: bytes = tarfile.REGTYPE) -> tarfile.TarInfo:
+def _tar_entry(name: str, *, size: int = 0, kind: bytes = tarfile.REGTYPE) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
     entry.size, entry.type, entry.mode = size, kind, 0o755
     return entry

@@ -26,16 +26,16 @@ from swarmpy.lab.errors import LabError
 
 DEFAULT_NAME = "lab"
 REGISTRY_PORT = 5000
-LOCKED_REGISTRY_PORT = 5001
-LOCKED_REGISTRY_USER = "lab"
-LOCKED_REGISTRY_PASSWORD = "lab-password"  # noqa: S105 - a lab's credential, meant to be known
+AUTH_REGISTRY_PORT = 5001
+AUTH_REGISTRY_USER = "lab"
+AUTH_REGISTRY_PASSWORD = "lab-password"  # noqa: S105 - a lab's credential, meant to be known
 BALANCERS = ("auto", "nftables", "ipvs")
 """As `swarmpy daemon --balancer` takes them."""
 SWITCH = "switch"
 REGISTRY = "r1"
 CLIENT = "c1"
-MOST_MANAGERS = 49
-MOST_WORKERS = 149
+MAX_MANAGERS = 49
+MAX_WORKERS = 149
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,18}[a-z0-9])?")
 
 
@@ -82,7 +82,7 @@ class Lab:
         known = ", ".join(node.name for node in self.nodes)
         raise LabError(f"lab {self.name} has no node {name!r}; it has {known}")
 
-    def home(self, node: Node) -> Path:
+    def node_dir(self, node: Node) -> Path:
         """The node's folder on this machine."""
         return self.folder / node.name
 
@@ -102,16 +102,16 @@ class Lab:
         return f"swarmpy-lab/{self.name}"
 
 
-def root() -> Path:
+def root_dir() -> Path:
     """Where labs live: $SWARMPY_LAB_DIR, or /var/lib/swarmpy-lab."""
     return Path(os.environ.get("SWARMPY_LAB_DIR") or "/var/lib/swarmpy-lab").absolute()
 
 
-def folder_of(name: str) -> Path:
+def lab_dir(name: str) -> Path:
     """Where the lab `name` lives or would live. Raises LabError for what cannot name one: `..` above all."""
     if not _NAME.fullmatch(name):
         raise LabError(f"{name!r} cannot name a lab: use 1 to 20 lower-case letters, digits and inner dashes")
-    return root() / name
+    return root_dir() / name
 
 
 def plan(
@@ -120,20 +120,20 @@ def plan(
     """The plan of a new lab. Raises LabError for a name or a size that cannot be."""
     if not _NAME.fullmatch(name):
         raise LabError(f"{name!r} cannot name a lab: use 1 to 20 lower-case letters, digits and inner dashes")
-    if not 1 <= managers <= MOST_MANAGERS:
-        raise LabError(f"a lab has 1 to {MOST_MANAGERS} managers, not {managers}")
-    if not 0 <= workers <= MOST_WORKERS:
-        raise LabError(f"a lab has 0 to {MOST_WORKERS} workers, not {workers}")
-    places = [(SWITCH, "switch", 254), (REGISTRY, "registry", 250), (CLIENT, "client", 251)]
-    places += [(f"m{i}", "manager", i) for i in range(1, managers + 1)]
-    places += [(f"w{i}", "worker", 50 + i) for i in range(1, workers + 1)]
+    if not 1 <= managers <= MAX_MANAGERS:
+        raise LabError(f"a lab has 1 to {MAX_MANAGERS} managers, not {managers}")
+    if not 0 <= workers <= MAX_WORKERS:
+        raise LabError(f"a lab has 0 to {MAX_WORKERS} workers, not {workers}")
+    entries = [(SWITCH, "switch", 254), (REGISTRY, "registry", 250), (CLIENT, "client", 251)]
+    entries += [(f"m{i}", "manager", i) for i in range(1, managers + 1)]
+    entries += [(f"w{i}", "worker", 50 + i) for i in range(1, workers + 1)]
     nodes = tuple(
         # A fixed MAC, so that a node which comes back is found under its old ARP entries.
         Node(label, role, f"10.99.{subnet}.{host}", f"02:99:00:00:{subnet:02x}:{host:02x}")
-        for label, role, host in places
+        for label, role, host in entries
     )
-    lab = Lab(name, root() / name, subnet, nodes, cluster, balancer)
-    longest = max(len(str(lab.home(node))) for node in nodes) + len("/sockets/swarmpy/swarmpy.sock")
+    lab = Lab(name, root_dir() / name, subnet, nodes, cluster, balancer)
+    longest = max(len(str(lab.node_dir(node))) for node in nodes) + len("/sockets/swarmpy/swarmpy.sock")
     if longest > 107:  # sizeof(sun_path) - 1
         raise LabError(
             f"the folder {lab.folder} is too long for unix sockets inside it; "
@@ -158,13 +158,13 @@ def create(
 ) -> Lab:
     """Plan a lab, take its name and a free subnet, and save it. Raises LabError when the name is taken."""
     plan(name, managers, workers, subnet=0, cluster=cluster)
-    with _whole_root() as base:
+    with _locked_root() as base:
         if (base / name).exists():
             raise LabError(
                 f"there is a lab {name} already: see `swarmpy lab status --name {name}`, remove it "
                 f"with `swarmpy lab down --name {name}`, or choose another --name"
             )
-        taken = {lab.subnet for lab in everyone()}
+        taken = {lab.subnet for lab in list_labs()}
         free = [number for number in range(256) if number not in taken]
         if not free:
             raise LabError("256 labs are up already; take one down first")
@@ -183,7 +183,7 @@ def create(
 
 def load(name: str) -> Lab:
     """The lab called `name`. Raises LabError when there is none, or only the ruins of one."""
-    path = folder_of(name) / "lab.json"
+    path = lab_dir(name) / "lab.json"
     try:
         return _decode(path.read_text())
     except FileNotFoundError:
@@ -191,16 +191,16 @@ def load(name: str) -> Lab:
             raise LabError(
                 f"lab {name} is only half there; remove it with `swarmpy lab down --name {name}`"
             ) from None
-        others = ", ".join(lab.name for lab in everyone()) or "none"
+        others = ", ".join(lab.name for lab in list_labs()) or "none"
         raise LabError(
             f"there is no lab {name} (there are: {others}); make one with `swarmpy lab up --name {name}`"
         ) from None
 
 
-def everyone() -> list[Lab]:
+def list_labs() -> list[Lab]:
     """All labs on this machine, by name."""
     labs = []
-    for path in sorted(root().glob("*/lab.json")):
+    for path in sorted(root_dir().glob("*/lab.json")):
         with suppress(FileNotFoundError):  # taken down meanwhile
             labs.append(_decode(path.read_text()))
     return labs
@@ -213,38 +213,38 @@ def _decode(text: str) -> Lab:
     return Lab(**(record | {"nodes": nodes, "folder": Path(record["folder"]), "owner": owner}))
 
 
-def borrow(points: Sequence[str]) -> None:
+def create_mount_points(points: Sequence[str]) -> None:
     """Make the mount points that this machine lacks, and note them for `leave_root`."""
-    with _whole_root() as base:
-        note = base / "made"
-        made = note.read_text().split() if note.exists() else []
+    with _locked_root() as base:
+        record_file = base / "made"
+        created = record_file.read_text().split() if record_file.exists() else []
         for point in points:
             if not Path(point).exists():
                 Path(point).mkdir(parents=True, mode=0o711)
-                made.append(point)
-        note.write_text("\n".join(made))
+                created.append(point)
+        record_file.write_text("\n".join(created))
 
 
-def leave_root() -> None:
+def clean_up_root() -> None:
     """After a lab is gone: where it was the last one, remove what all of them shared on this machine."""
-    with _whole_root() as base:
-        if everyone():
+    with _locked_root() as base:
+        if list_labs():
             return
-        note = base / "made"
-        for point in note.read_text().split() if note.exists() else []:
+        record_file = base / "made"
+        for point in record_file.read_text().split() if record_file.exists() else []:
             try:
                 Path(point).rmdir()
             except OSError:
                 continue  # in use by now, so it is not ours any more
-        note.unlink(missing_ok=True)
+        record_file.unlink(missing_ok=True)
         with suppress(OSError):  # a mount point, or files of somebody else
             base.rmdir()
 
 
 @contextmanager
-def _whole_root() -> Iterator[Path]:
+def _locked_root() -> Iterator[Path]:
     """The folder of all labs, made where missing, locked against other `lab up`s."""
-    base = root()
+    base = root_dir()
     while True:
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
         with locked(base):
@@ -256,9 +256,9 @@ def _whole_root() -> Iterator[Path]:
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Hold an exclusive lock on a file or folder, waiting for it. Released when the process dies."""
-    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        fcntl.flock(handle, fcntl.LOCK_EX)
+        fcntl.flock(fd, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(handle)
+        os.close(fd)

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from swarmpy.cli.parser.argparse_errors import Parser
+from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.lab import interrupts, layout, network, nodes, preflight
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
@@ -28,7 +28,7 @@ On a slow machine everything is waited for longer; SWARMPY_LAB_PATIENCE=10 makes
 
 def main(argv: list[str]) -> int:
     """Run one lab command; returns the exit status."""
-    parser = _parser()
+    parser = _build_parser()
     args = parser.parse_args(argv)
     if args.verb is None:
         parser.error("the following arguments are required: VERB")
@@ -40,7 +40,7 @@ def main(argv: list[str]) -> int:
         return 1
     except PermissionError as error:
         print(
-            f"swarmpy lab: {error.filename} is closed to you: labs belong to root; {preflight.AS_ROOT}",
+            f"swarmpy lab: {error.filename} is closed to you: labs belong to root; {preflight.SUDO_HINT}",
             file=sys.stderr,
         )
         return 1
@@ -49,7 +49,7 @@ def main(argv: list[str]) -> int:
         return 130
 
 
-class _Help(argparse.RawDescriptionHelpFormatter):
+class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
     """Gives the longest verb its room, as Python does by itself from 3.13 on."""
 
     def __init__(self, prog: str) -> None:
@@ -57,18 +57,18 @@ class _Help(argparse.RawDescriptionHelpFormatter):
         self._action_max_length = len("    partition")
 
 
-def _parser() -> Parser:
-    parser = Parser(
+def _build_parser() -> DockerStyleParser:
+    parser = DockerStyleParser(
         prog="swarmpy lab",
         description="Whole clusters on this machine, for trying things out and for tests.",
         epilog=_EPILOG,
-        formatter_class=_Help,
+        formatter_class=_HelpFormatter,
     )
     parser.set_defaults(verb=None)  # required, but a wrong flag before it is what is to be said first
-    verbs = parser.add_subparsers(metavar="VERB")
+    subparsers = parser.add_subparsers(metavar="VERB")
 
     def add(name: str, verb: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
-        sub = verbs.add_parser(name, help=text, description=text)
+        sub = subparsers.add_parser(name, help=text, description=text)
         sub.add_argument("--name", default=layout.DEFAULT_NAME, help="which lab (default: %(default)s)")
         sub.set_defaults(verb=verb)
         return sub
@@ -100,9 +100,9 @@ def _parser() -> Parser:
         sub.add_argument(
             "--what", choices=("node", *nodes.PROGRAMS), default="node", help="default: %(default)s"
         )
-    cut = add("partition", _partition, "cut nodes off from others")
-    cut.add_argument("nodes", nargs="+", metavar="NODE")
-    cut.add_argument(
+    partition = add("partition", _partition, "cut nodes off from others")
+    partition.add_argument("nodes", nargs="+", metavar="NODE")
+    partition.add_argument(
         "--from",
         dest="others",
         nargs="+",
@@ -110,27 +110,27 @@ def _parser() -> Parser:
         metavar="NODE",
         help="from whom (default: all other managers and workers)",
     )
-    cut.add_argument("--one-way", action="store_true", help="lose only what the first named send")
+    partition.add_argument("--one-way", action="store_true", help="lose only what the first named send")
     add("heal", _heal, "undo all partitions")
     return parser
 
 
-def _teller() -> Callable[[str], None]:
-    began = time.monotonic()
+def _progress_printer() -> Callable[[str], None]:
+    started = time.monotonic()
     lock = threading.Lock()
 
-    def tell(line: str) -> None:
+    def report(line: str) -> None:
         with lock:
-            print(f"[{time.monotonic() - began:5.1f}s] {line}", file=sys.stderr, flush=True)
+            print(f"[{time.monotonic() - started:5.1f}s] {line}", file=sys.stderr, flush=True)
 
-    return tell
+    return report
 
 
 def _up(args: argparse.Namespace) -> int:
-    interrupts.once()
+    interrupts.install_handlers()
     lab = labs.up(
         args.name,
-        _teller(),
+        _progress_printer(),
         managers=args.managers,
         workers=args.workers,
         with_cluster=not args.no_cluster,
@@ -147,7 +147,7 @@ def _up(args: argparse.Namespace) -> int:
 
 
 def _down(args: argparse.Namespace) -> int:
-    labs.down(args.name, _teller())
+    labs.down(args.name, _progress_printer())
     return 0
 
 
@@ -157,28 +157,28 @@ def _status(args: argparse.Namespace) -> int:
     print("".join(f"{column.upper():<14}" for column in columns).rstrip())
     for row in labs.status(lab):
         print("".join(f"{row[column]:<14}" for column in columns).rstrip())
-    for near, far in network.cuts(lab):
-        print(f"cut: {near} -> {far}")
+    for source, target in network.blocked_paths(lab):
+        print(f"cut: {source} -> {target}")
     return 0
 
 
 def _exec(args: argparse.Namespace) -> int:
-    words = args.command[1:] if args.command[:1] == ["--"] else args.command
-    if not words:
+    argv = args.command[1:] if args.command[:1] == ["--"] else args.command
+    if not argv:
         raise LabError("say what to run: swarmpy lab exec NODE -- CMD...")
-    if words[0].startswith("-"):
+    if argv[0].startswith("-"):
         raise LabError(
-            f"{words[0]} would be run in the node; flags go before it: exec --name LAB NODE -- CMD..."
+            f"{argv[0]} would be run in the node; flags go before it: exec --name LAB NODE -- CMD..."
         )
     lab = layout.load(args.name)
-    line = labs.command_in(lab, lab.node(args.node), words)
+    command = labs.node_command(lab, lab.node(args.node), argv)
     sys.stdout.flush()
-    os.execvpe(line[0], line, nodes.environment())  # noqa: S606 - terminal and signals reach the command
+    os.execvpe(command[0], command, nodes.environment())  # noqa: S606 - terminal and signals reach the command
 
 
 def _env(args: argparse.Namespace) -> int:
     lab = layout.load(args.name)
-    for key, value in labs.exports(lab, lab.node(args.node)).items():
+    for key, value in labs.shell_exports(lab, lab.node(args.node)).items():
         print(f"export {key}={shlex.quote(value)}")
     return 0
 
@@ -197,8 +197,8 @@ def _start(args: argparse.Namespace) -> int:
 
 def _partition(args: argparse.Namespace) -> int:
     lab = layout.load(args.name)
-    for near, far in labs.partition(lab, args.nodes, args.others, one_way=args.one_way):
-        print(f"cut: {near} -> {far}")
+    for source, target in labs.partition(lab, args.nodes, args.others, one_way=args.one_way):
+        print(f"cut: {source} -> {target}")
     return 0
 
 

@@ -18,11 +18,11 @@ from pathlib import Path
 from swarmpy.lab.layout import SWITCH, Lab, Node, locked
 from swarmpy.lab.processes import Process, run
 
-Cut = tuple[str, str]
+BlockedPath = tuple[str, str]
 """Frames from the first node's port to the second's are dropped."""
 
 
-def raise_switch(init: Process, gateway: Node) -> None:
+def create_switch(init: Process, gateway: Node) -> None:
     """Make the bridge. It is everybody's default route and answers at once that nothing is out there."""
     _ip(
         init,
@@ -32,10 +32,10 @@ def raise_switch(init: Process, gateway: Node) -> None:
         "link set br0 up",
         "route add unreachable default",
     )
-    _inside(init, "sysctl", "-qw", "net.ipv4.ip_forward=1")
+    _run_in_netns(init, "sysctl", "-qw", "net.ipv4.ip_forward=1")
     if has_ipv6():
         _ip(init, f"addr add {gateway.address6}/64 dev br0 nodad", "route add unreachable ::/0")
-        _inside(init, "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
+        _run_in_netns(init, "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
 
 
 def has_ipv6() -> bool:
@@ -43,9 +43,9 @@ def has_ipv6() -> bool:
     return Path("/proc/sys/net/ipv6").exists()
 
 
-def plug(lab: Lab, node: Node, init: Process, switch: Process) -> None:
+def attach_node(lab: Lab, node: Node, init: Process, switch: Process) -> None:
     """Lay the node's cable and give it its address. A cable of the node's former life is replaced."""
-    remove_cable(node, switch)
+    remove_veth(node, switch)
     peer = f"peer name eth0 address {node.mac} netns {init.pid}"
     _ip(
         switch,
@@ -67,17 +67,17 @@ def plug(lab: Lab, node: Node, init: Process, switch: Process) -> None:
         )
 
 
-def pull(node: Node, switch: Process) -> None:
+def detach_node(node: Node, switch: Process) -> None:
     """Take the node's cable out of the switch: nothing it still sends arrives, not even a goodbye."""
     _ip(switch, f"link set {node.name} nomaster", force=True)
 
 
-def remove_cable(node: Node, switch: Process) -> None:
+def remove_veth(node: Node, switch: Process) -> None:
     """Remove what is left of a dead node's cable; the kernel does so by itself, but not at once."""
     _ip(switch, f"link del {node.name}", force=True)
 
 
-def host_link(lab: Lab, switch: Process) -> str:
+def create_host_link(lab: Lab, switch: Process) -> str:
     """A cable from this machine itself to the switch; returns the name of its end here."""
     name = f"lab{lab.subnet}"
     _ip(switch, f"link add host type veth peer name {name} netns 1", "link set host master br0 up")
@@ -86,64 +86,66 @@ def host_link(lab: Lab, switch: Process) -> str:
     return name
 
 
-def cuts(lab: Lab) -> list[Cut]:
+def blocked_paths(lab: Lab) -> list[BlockedPath]:
     """What is cut now."""
     path = lab.folder / "cuts.json"
     return [(a, b) for a, b in json.loads(path.read_text())] if path.exists() else []
 
 
-def cut(
+def partition(
     lab: Lab, switch: Process, nodes: Sequence[str], others: Sequence[str], *, one_way: bool
-) -> list[Cut]:
+) -> list[BlockedPath]:
     """Cut `nodes` off from `others`; with one_way only what `nodes` send is lost. Returns all cuts."""
     with locked(lab.folder / "lab.json"):
-        wanted = set(cuts(lab))
-        for near in nodes:
-            for far in others:
-                wanted.add((near, far))
+        blocked = set(blocked_paths(lab))
+        for source in nodes:
+            for target in others:
+                blocked.add((source, target))
                 if not one_way:
-                    wanted.add((far, near))
-        _enforce(lab, switch, sorted(wanted), losses(lab))
-    return cuts(lab)
+                    blocked.add((target, source))
+        _apply_faults(lab, switch, sorted(blocked), loss_rates(lab))
+    return blocked_paths(lab)
 
 
-def losses(lab: Lab) -> dict[str, float]:
+def loss_rates(lab: Lab) -> dict[str, float]:
     """Per cent of the frames that are lost now in each direction of a node's cable, by the node's name."""
     path = lab.folder / "losses.json"
     return dict(json.loads(path.read_text())) if path.exists() else {}
 
 
-def lose(lab: Lab, switch: Process, nodes: Sequence[str], percent: float) -> None:
+def set_packet_loss(lab: Lab, switch: Process, nodes: Sequence[str], percent: float) -> None:
     """From now on lose so many of the frames to and from `nodes`, each by chance of its own."""
     with locked(lab.folder / "lab.json"):
-        _enforce(lab, switch, cuts(lab), losses(lab) | dict.fromkeys(nodes, percent))
+        _apply_faults(lab, switch, blocked_paths(lab), loss_rates(lab) | dict.fromkeys(nodes, percent))
 
 
-def mend(lab: Lab, switch: Process) -> None:
+def heal(lab: Lab, switch: Process) -> None:
     """Undo all cuts and losses."""
     with locked(lab.folder / "lab.json"):
-        _enforce(lab, switch, [], {})
+        _apply_faults(lab, switch, [], {})
 
 
-def _enforce(lab: Lab, switch: Process, wanted: Sequence[Cut], lost: Mapping[str, float]) -> None:
-    rules = [f'iifname "{near}" oifname "{far}" drop' for near, far in wanted]
-    for node, percent in lost.items():
-        chance = f"numgen random mod 1000 < {round(10 * percent)} drop"
-        rules += [f'{side} "{node}" {chance}' for side in ("iifname", "oifname")]
+def _apply_faults(
+    lab: Lab, switch: Process, blocked: Sequence[BlockedPath], loss_percent: Mapping[str, float]
+) -> None:
+    rules = [f'iifname "{source}" oifname "{target}" drop' for source, target in blocked]
+    for node, percent in loss_percent.items():
+        random_drop = f"numgen random mod 1000 < {round(10 * percent)} drop"
+        rules += [f'{side} "{node}" {random_drop}' for side in ("iifname", "oifname")]
     lines = "\n".join(rules)
     table = (
         "table bridge lab\ndelete table bridge lab\ntable bridge lab {\nchain cuts {\n"
         f"type filter hook forward priority 0;\n{lines}\n}}\n}}\n"
     )
     run(["nsenter", "-t", str(switch.pid), "-n", "nft", "-f", "-"], text=table)
-    _save(lab.folder / "cuts.json", list(wanted))
-    _save(lab.folder / "losses.json", dict(lost))
+    _save_json(lab.folder / "cuts.json", list(blocked))
+    _save_json(lab.folder / "losses.json", dict(loss_percent))
 
 
-def _save(path: Path, wanted: object) -> None:
-    aside = path.with_suffix(".new")
-    aside.write_text(json.dumps(wanted))
-    aside.rename(path)
+def _save_json(path: Path, data: object) -> None:
+    temp_path = path.with_suffix(".new")
+    temp_path.write_text(json.dumps(data))
+    temp_path.rename(path)
 
 
 def _ip(init: Process, *lines: str, force: bool = False) -> None:
@@ -154,5 +156,5 @@ def _ip(init: Process, *lines: str, force: bool = False) -> None:
     run(command, text="\n".join(lines) + "\n")
 
 
-def _inside(init: Process, *command: str) -> None:
+def _run_in_netns(init: Process, *command: str) -> None:
     run(["nsenter", "-t", str(init.pid), "-n", "-m", *command])

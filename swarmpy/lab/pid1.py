@@ -21,10 +21,10 @@ from typing import NoReturn
 
 from swarmpy.lab import cgroups
 from swarmpy.lab.errors import LabError
-from swarmpy.lab.processes import identify, remember
+from swarmpy.lab.processes import identify, write_pid_file
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_SPACES = {
+_CLONE_FLAGS = {
     "mount": 0x00020000,
     "cgroup": 0x02000000,
     "uts": 0x04000000,
@@ -32,19 +32,19 @@ _SPACES = {
     "pid": 0x20000000,
     "net": 0x40000000,
 }
-_BIND, _REC, _SLAVE = 0x1000, 0x4000, 0x80000
+_MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
 
 
-def main(folder: Path) -> int:
+def main(directory: Path) -> int:
     """Become the parent of a node. Returns 0 once the node is ready."""
-    boot = json.loads((folder / "boot.json").read_text())
-    cgroups.make(boot["cgroup"])
+    boot = json.loads((directory / "boot.json").read_text())
+    cgroups.create(boot["cgroup"])
     cgroups.enter(boot["cgroup"])
-    for name, flag in _SPACES.items():
+    for name, flag in _CLONE_FLAGS.items():
         if _LIBC.unshare(flag) != 0:
             reason = os.strerror(ctypes.get_errno())
             raise LabError(f"the kernel refuses a new {name} namespace ({reason}); the lab needs one")
-    cgroups.settle(boot["cgroup"])
+    cgroups.enter_leaf(boot["cgroup"])
     go_read, go_write = os.pipe()
     ready_read, ready_write = os.pipe()
     child = os.fork()
@@ -53,38 +53,38 @@ def main(folder: Path) -> int:
         os.close(ready_read)
         if os.read(go_read, 1) != b"g":  # the parent died before it wrote down who we are
             os._exit(1)
-        _begin(boot, ready_write)
+        _run_init(boot, ready_write)
     os.close(go_read)
     os.close(ready_write)
-    remember(folder / "pid", identify(child))
+    write_pid_file(directory / "pid", identify(child))
     os.write(go_write, b"g")
-    answer = b"".join(iter(lambda: os.read(ready_read, 4096), b""))
-    if answer != b"ready":
-        raise LabError(answer.decode() or "the node's first process died while it set the node up")
+    status = b"".join(iter(lambda: os.read(ready_read, 4096), b""))
+    if status != b"ready":
+        raise LabError(status.decode() or "the node's first process died while it set the node up")
     return 0
 
 
-def _begin(boot: dict[str, object], ready: int) -> NoReturn:
+def _run_init(boot: dict[str, object], ready: int) -> NoReturn:
     """Set the node up, say so, and reap for ever. Any failure is said through `ready`, and ends the node."""
     os.setsid()
     try:
-        _mounts(boot)
+        _set_up_mounts(boot)
         socket.sethostname(str(boot["hostname"]))
     except (LabError, OSError) as error:
         os.write(ready, str(error).encode())
         os._exit(1)
     os.chdir("/")
-    _let_go_of_the_caller()
+    _detach_stdio()
     os.write(ready, b"ready")
     os.close(ready)
     _reap()
 
 
-def _let_go_of_the_caller() -> None:
+def _detach_stdio() -> None:
     """Whoever reads our parent's output must see its end when the parent returns, not when the node dies."""
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for standard in (0, 1, 2):
-        os.dup2(nothing, standard)
+    devnull = os.open(os.devnull, os.O_RDWR)
+    for fd in (0, 1, 2):
+        os.dup2(devnull, fd)
 
 
 def _reap() -> NoReturn:
@@ -97,18 +97,18 @@ def _reap() -> NoReturn:
             signal.sigwait({signal.SIGCHLD})
 
 
-def _mounts(boot: dict[str, object]) -> None:
+def _set_up_mounts(boot: dict[str, object]) -> None:
     """The node's own /proc, /run, /sys, /etc and data folders, over what it shares with the machine."""
-    trees = cgroups.hierarchies()
+    hierarchies = cgroups.list_hierarchies()
     # Nothing that is mounted here reaches the machine. What the machine unmounts goes here, too: otherwise a
     # disk that it ejects would be in use until the lab is gone.
-    _mount("none", "/", "", _REC | _SLAVE)
+    _mount("none", "/", "", _MS_REC | _MS_SLAVE)
     _mount("proc", "/proc", "proc")
     binds = boot["binds"]
     assert isinstance(binds, list)
     for source, target in binds:
         if not target.startswith("/run/"):
-            _mount(source, target, "", _BIND)
+            _mount(source, target, "", _MS_BIND)
     # Binds into /run need their sources before the new /run hides nothing of theirs: layout.plan sees to it
     # that no lab lives below /run.
     _mount("tmpfs", "/run", "tmpfs", data="mode=755")
@@ -116,18 +116,18 @@ def _mounts(boot: dict[str, object]) -> None:
     for source, target in binds:
         if target.startswith("/run/"):
             Path(target).mkdir(parents=True, exist_ok=True)
-            _mount(source, target, "", _BIND)
+            _mount(source, target, "", _MS_BIND)
     _mount("sysfs", "/sys", "sysfs")  # /sys/class/net follows the network namespace it was mounted in
-    if trees[0].mount != cgroups.TREE:
-        _mount("tmpfs", str(cgroups.TREE), "tmpfs", data="mode=755")
-    for tree in trees:
-        tree.mount.mkdir(exist_ok=True)
-        kind = "cgroup2" if tree.version == 2 else "cgroup"
-        _mount("cgroup", str(tree.mount), kind, data=tree.options)
-        for controller in tree.options.split(","):  # cpu,cpuacct is also known as cpu and as cpuacct
-            alias = tree.mount.parent / controller
-            if "," in tree.mount.name and "=" not in controller and not alias.exists():
-                alias.symlink_to(tree.mount.name)
+    if hierarchies[0].mount != cgroups.CGROUP_ROOT:
+        _mount("tmpfs", str(cgroups.CGROUP_ROOT), "tmpfs", data="mode=755")
+    for hierarchy in hierarchies:
+        hierarchy.mount.mkdir(exist_ok=True)
+        kind = "cgroup2" if hierarchy.version == 2 else "cgroup"
+        _mount("cgroup", str(hierarchy.mount), kind, data=hierarchy.options)
+        for controller in hierarchy.options.split(","):  # cpu,cpuacct is also known as cpu and as cpuacct
+            alias = hierarchy.mount.parent / controller
+            if "," in hierarchy.mount.name and "=" not in controller and not alias.exists():
+                alias.symlink_to(hierarchy.mount.name)
 
 
 def _mount(source: str, target: str, kind: str, flags: int = 0, data: str = "") -> None:
@@ -140,5 +140,5 @@ def _mount(source: str, target: str, kind: str, flags: int = 0, data: str = "") 
 if __name__ == "__main__":
     try:
         sys.exit(main(Path(sys.argv[1])))
-    except (LabError, OSError) as problem:
-        sys.exit(str(problem))
+    except (LabError, OSError) as failure:
+        sys.exit(str(failure))

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from swarmpy.adapters.ipvs import kernel
 from swarmpy.lab.errors import LabError
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
-_PROGRAMS = {
+_REQUIRED_PROGRAMS = {
     "dockerd": "docker.io",
     "containerd": "containerd",
     "runc": "runc",
@@ -30,38 +30,38 @@ _PROGRAMS = {
     "setsid": "util-linux",
     "sysctl": "procps",
 }
-_SYSTEM = "/usr/sbin:/sbin:/usr/bin:/bin"
+_SYSTEM_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"
 SWARMPY = shlex.quote(str(Path(sys.executable).parent / "swarmpy"))
 """The command by its whole path: sudo has a path of its own, which holds no virtual environment."""
-AS_ROOT = f"run it with sudo: sudo {SWARMPY} lab ..."
+SUDO_HINT = f"run it with sudo: sudo {SWARMPY} lab ..."
 
 
-def require() -> None:
+def check_host() -> None:
     """Raise LabError with everything that stands in the way of a lab here."""
     if os.geteuid() != 0:
-        raise LabError(f"the lab makes namespaces and network links, so it needs root; {AS_ROOT}")
-    os.environ["PATH"] = f"{os.environ.get('PATH', '')}:{_SYSTEM}"  # sudo and cron give short ones
-    missing = sorted({pkg for name, pkg in _PROGRAMS.items() if shutil.which(name) is None})
-    if "busybox-static" not in missing and not is_static(busybox()):
+        raise LabError(f"the lab makes namespaces and network links, so it needs root; {SUDO_HINT}")
+    os.environ["PATH"] = f"{os.environ.get('PATH', '')}:{_SYSTEM_PATH}"  # sudo and cron give short ones
+    missing = sorted({pkg for name, pkg in _REQUIRED_PROGRAMS.items() if shutil.which(name) is None})
+    if "busybox-static" not in missing and not is_static(find_busybox()):
         missing.append("busybox-static")
     if missing:
         raise LabError(
             f"the lab needs what these packages bring: {' '.join(missing)}; "
             f"`make setup` installs them, or: apt-get install {' '.join(missing)}"
         )
-    for kind, what in (("bridge", "bridges"), ("veth", "virtual cables"), ("vxlan", "VXLAN")):
-        _try_link(kind, what)
+    for kind, description in (("bridge", "bridges"), ("veth", "virtual cables"), ("vxlan", "VXLAN")):
+        _check_link_type(kind, description)
 
 
-def require_ipvs() -> None:
+def check_ipvs() -> None:
     """Load IPVS for all nodes. Raises LabError where this machine's kernel has none."""
     try:
-        kernel.load()
-    except FabricError as error:
+        kernel.load_modules()
+    except NetworkError as error:
         raise LabError(f"--balancer ipvs cannot be: {error}") from None
 
 
-def busybox() -> Path:
+def find_busybox() -> Path:
     """This machine's busybox."""
     found = shutil.which("busybox")
     if found is None:
@@ -74,25 +74,25 @@ def is_static(program: Path) -> bool:
     head = program.read_bytes()[:4096]
     if head[:4] != b"\x7fELF":
         return False
-    wide, order = head[4] == 2, "<" if head[5] == 1 else ">"
-    offset = struct.unpack_from(order + ("Q" if wide else "I"), head, 32 if wide else 28)[0]
-    size, count = struct.unpack_from(order + "HH", head, 54 if wide else 42)
+    is_64bit, order = head[4] == 2, "<" if head[5] == 1 else ">"
+    offset = struct.unpack_from(order + ("Q" if is_64bit else "I"), head, 32 if is_64bit else 28)[0]
+    size, count = struct.unpack_from(order + "HH", head, 54 if is_64bit else 42)
     kinds = [struct.unpack_from(order + "I", head, offset + i * size)[0] for i in range(count)]
     return 3 not in kinds  # PT_INTERP
 
 
-def _try_link(kind: str, what: str) -> None:
+def _check_link_type(kind: str, description: str) -> None:
     """Make a link of this kind in a namespace that is gone at once."""
     extra = ["id", "1", "dstport", "4789"] if kind == "vxlan" else []
-    line = ["unshare", "-n", "ip", "link", "add", "probe0", "type", kind, *extra]
-    done = subprocess.run(line, check=False, capture_output=True, text=True)
-    if done.stderr.startswith("unshare:"):
+    command = ["unshare", "-n", "ip", "link", "add", "probe0", "type", kind, *extra]
+    result = subprocess.run(command, check=False, capture_output=True, text=True)
+    if result.stderr.startswith("unshare:"):
         raise LabError(
-            f"root may not make namespaces here ({done.stderr.strip()}); "
+            f"root may not make namespaces here ({result.stderr.strip()}); "
             "in a container a lab needs --privileged"
         )
-    if done.returncode:
+    if result.returncode:
         raise LabError(
-            f"this kernel gives the lab no {what} (`ip link add type {kind}`: {done.stderr.strip()}); "
+            f"this kernel gives the lab no {description} (`ip link add type {kind}`: {result.stderr.strip()}); "
             f"load the module {kind}, or use a kernel that has it"
         )

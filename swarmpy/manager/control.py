@@ -16,41 +16,41 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy import __version__
-from swarmpy.manager.diagnostics import NetDoctor
-from swarmpy.manager.leader_client import Leader
+from swarmpy.manager.diagnostics import NetworkDiagnostics
+from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.logs import LogBroker
-from swarmpy.manager.membership.roles import UNSEATED
+from swarmpy.manager.membership.roles import NOT_RAFT_MEMBER
 from swarmpy.manager.store import Store, Watcher
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import AnyCommand, Result, decode_command
-from swarmpy.model.diagnostics import Held
-from swarmpy.model.errors import Ambiguous, Refusal, Unavailable, refusal_from
-from swarmpy.model.ids import fresh, node_of
+from swarmpy.model.diagnostics import NetworkSyncStatus
+from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
+from swarmpy.model.ids import node_id_of, random_id
 from swarmpy.plan.explain import explain
 from swarmpy.ports import (
     Body,
+    Diagnosis,
     Entropy,
-    Examination,
-    Log,
-    LogError,
     LogQuery,
-    LogRole,
     ManagersView,
     Peer,
-    RefusedError,
+    RaftError,
+    RaftRole,
+    RemoteError,
+    ReplicatedLog,
     TaskLogFrame,
-    WireError,
+    TransportError,
 )
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 T = TypeVar("T")
 
-PATIENCE = 10.0
+LEADER_WAIT_TIMEOUT = 10.0
 """Seconds for which a call looks for a leader before it gives up."""
-DEADLINE = 20.0
+REQUEST_TIMEOUT = 20.0
 """Seconds after which any call is answered, whatever machine has gone silent (Swarm: 20 s too)."""
-PAUSE = 0.05
+LEADER_POLL_INTERVAL = 0.05
 """Seconds between two looks for a leader while nothing else wakes the caller."""
 
 NO_LEADER = (
@@ -64,75 +64,75 @@ class ManagerControl:
 
     def __init__(
         self,
-        log: Log,
+        log: ReplicatedLog,
         store: Store,
         writer: Writer,
-        leader: Leader,
+        leader: LeaderClient,
         entropy: Entropy,
         broker: LogBroker,
-        doctor: NetDoctor,
+        diagnostics: NetworkDiagnostics,
     ) -> None:
         self._log, self._store, self._writer = log, store, writer
-        self._leader, self._entropy, self._broker, self._doctor = leader, entropy, broker, doctor
+        self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
 
     # ------------------------------------------------------------ ports.Control
 
-    async def world(self) -> Snapshot:
+    async def read_state(self) -> ClusterState:
         """A linearizable read."""
-        return (await self.world_and_managers())[0]
+        return (await self.read_state_and_managers())[0]
 
     async def submit(self, command: AnyCommand) -> Result:
         """Have the leader commit the command; returns once this manager has applied it."""
         if not command.request_id:
-            command = replace(command, request_id=fresh(self._entropy.token))
-        tried = False
+            command = replace(command, request_id=random_id(self._entropy.token))
+        maybe_applied = False
 
         async def attempt() -> Result:
-            nonlocal tried
+            nonlocal maybe_applied
             try:
-                if self._log.status().role is LogRole.LEADER:
+                if self._log.status().role is RaftRole.LEADER:
                     return await self._writer.submit(command)
                 body = {"command": codec.encode(command)}
-                reply = await self._leader.call("control.submit", body, timeout=PATIENCE)
+                reply = await self._leader.call("control.submit", body, timeout=LEADER_WAIT_TIMEOUT)
                 return codec.decode(Result, bytes(reply["result"]))
-            except (WireError, Ambiguous, asyncio.CancelledError):
-                tried = True
+            except (TransportError, Ambiguous, asyncio.CancelledError):
+                maybe_applied = True
                 raise
-            except RefusedError as refused:
-                tried |= refused.code == Ambiguous.__name__
+            except RemoteError as remote_error:
+                maybe_applied |= remote_error.code == Ambiguous.__name__
                 raise
 
         try:
-            async with asyncio.timeout(DEADLINE):
-                result = await self._try(attempt)
+            async with asyncio.timeout(REQUEST_TIMEOUT):
+                result = await self._with_retries(attempt)
         except Ambiguous:
             raise
         except (Unavailable, TimeoutError) as error:
-            if tried:
+            if maybe_applied:
                 raise Ambiguous(
                     "the outcome is unknown: the leader was lost while it carried the request out; "
                     "look at the object before trying again"
                 ) from None
             if isinstance(error, Unavailable):
                 raise
-            raise Unavailable(f"{NO_LEADER} (no answer within {DEADLINE:g} s)") from None
+            raise Unavailable(f"{NO_LEADER} (no answer within {REQUEST_TIMEOUT:g} s)") from None
         # It is carried out: a manager that is cut off from now on must not report a failure. What it shows
         # next is proved anew by the leader in any case.
         with suppress(Unavailable):
-            await self._applied(result.index)
+            await self._wait_applied(result.index)
         return result
 
     async def managers(self) -> ManagersView:
         """Leader and reachability, as the leader sees them."""
-        return (await self.world_and_managers())[1]
+        return (await self.read_state_and_managers())[1]
 
-    async def world_and_managers(self) -> tuple[Snapshot, ManagersView]:
+    async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
         """Both, asked at once."""
-        return await self._try(self._read)  # which ends within DEADLINE by itself
+        return await self._with_retries(self._linearizable_read)  # which ends within DEADLINE by itself
 
-    async def changed(self, since: int, *, timeout: float = 30.0) -> Snapshot:
+    async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
         """This manager's world once its version is above `since`."""
-        return await self._store.changed(since, timeout=timeout)
+        return await self._store.wait_changed(since, timeout=timeout)
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
         """Call `watcher` at each step of this manager's world."""
@@ -142,18 +142,18 @@ class ManagerControl:
         """Merged output of tasks."""
         return self._broker.read(tasks, query)
 
-    def explain(self, world: Snapshot, reference: str) -> Mapping[str, Any]:
+    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
         """Why tasks run where they run or do not."""
-        result: Mapping[str, Any] = msgspec.to_builtins(explain(world, reference))
+        result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference))
         return result
 
-    async def examine(self, networks: tuple[str, ...]) -> Examination:
+    async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
         """Have the nodes look at their networks."""
-        return await self._doctor.examine(self.world, networks)
+        return await self._diagnostics.diagnose(self.read_state, networks)
 
-    async def told(self, network_id: str) -> Mapping[str, Held]:
+    async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         """How far each node follows a network."""
-        return await self._doctor.told(network_id)
+        return await self._diagnostics.sync_status(network_id)
 
     # ------------------------------------------------------------ served to other managers
 
@@ -163,7 +163,7 @@ class ManagerControl:
             command = decode_command(bytes(body["command"]))
             result = await self._writer.submit(command)
         except (KeyError, TypeError, codec.CodecError) as error:
-            raise RefusedError(
+            raise RemoteError(
                 "InvalidArgument",
                 f"the leader runs swarmpy {__version__}, which does not know this request: upgrade it first "
                 f"({error})",
@@ -172,58 +172,62 @@ class ManagerControl:
 
     # ------------------------------------------------------------ one attempt
 
-    def _unseated(self) -> bool:
-        return self._log.status().role is LogRole.REMOVED
+    def _is_removed(self) -> bool:
+        return self._log.status().role is RaftRole.REMOVED
 
-    async def _read(self) -> tuple[Snapshot, ManagersView]:
+    async def _linearizable_read(self) -> tuple[ClusterState, ManagersView]:
         try:
-            latest = await self._log.latest()
-        except LogError:
+            read_index = await self._log.leader_read_index()
+        except RaftError:
             raise Unavailable(NO_LEADER) from None
-        await self._applied(latest.index)
-        reachable = frozenset(node_of(seat) for seat in latest.reachable)
-        return self._store.world, ManagersView(node_of(latest.leader), reachable)
+        await self._wait_applied(read_index.index)
+        reachable = frozenset(node_id_of(member_id) for member_id in read_index.reachable)
+        return self._store.state, ManagersView(node_id_of(read_index.leader), reachable)
 
-    async def _applied(self, index: int) -> None:
+    async def _wait_applied(self, index: int) -> None:
         try:
             await self._log.wait_applied(index)
-        except LogError:
+        except RaftError:
             raise Unavailable("this manager lags behind the leader; try again or ask another one") from None
 
-    async def _try(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + PATIENCE
+        deadline = loop.time() + LEADER_WAIT_TIMEOUT
         while True:
             try:
                 return await attempt()
-            except RefusedError as refused:
-                refusal = _refusal(refused)
-            except WireError as error:
-                refusal = Unavailable(f"{NO_LEADER} ({error})")
+            except RemoteError as remote_error:
+                failure = _from_remote_error(remote_error)
+            except TransportError as error:
+                failure = Unavailable(f"{NO_LEADER} ({error})")
             except Unavailable as error:
-                refusal = error
-            if not isinstance(refusal, Unavailable):
-                raise refusal
-            hopeless = self._log.failure or self._log.hindrance or (UNSEATED if self._unseated() else None)
-            if hopeless is not None:  # who asks hears why at once: it needs hands, not patience
-                raise Unavailable(hopeless)
+                failure = error
+            if not isinstance(failure, Unavailable):
+                raise failure
+            fatal_reason = (
+                self._log.failure
+                or self._log.catch_up_error
+                or (NOT_RAFT_MEMBER if self._is_removed() else None)
+            )
+            if fatal_reason is not None:  # who asks hears why at once: it needs hands, not patience
+                raise Unavailable(fatal_reason)
             if loop.time() > deadline:
-                raise refusal
-            await self._look_again()
+                raise failure
+            await self._wait_status_change()
 
-    async def _look_again(self) -> None:
+    async def _wait_status_change(self) -> None:
         """Wait until the log's view changes, but not long."""
         try:
-            async with asyncio.timeout(PAUSE):
+            async with asyncio.timeout(LEADER_POLL_INTERVAL):
                 await self._log.wait_status(self._log.status())
         except TimeoutError:
             return
-        except LogError:  # this manager's log stopped; it may run again soon
-            await asyncio.sleep(PAUSE)
+        except RaftError:  # this manager's log stopped; it may run again soon
+            await asyncio.sleep(LEADER_POLL_INTERVAL)
 
 
-def _refusal(refused: RefusedError) -> Refusal:
+def _from_remote_error(remote_error: RemoteError) -> ClusterError:
     """What another manager's refusal means here: one that leads no more is only asked too late."""
-    if refused.code == "NotLeader":
+    if remote_error.code == "NotLeader":
         return Unavailable(NO_LEADER)
-    return refusal_from(refused.code, refused.message)
+    return error_from_name(remote_error.code, remote_error.message)

@@ -15,29 +15,29 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.manager.dispatcher.notifier import Messenger
+from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
-from swarmpy.model.ids import fresh
+from swarmpy.model.ids import random_id
 from swarmpy.ports import (
     Body,
     Channel,
     Entropy,
     LogQuery,
     Peer,
-    RefusedError,
+    RemoteError,
     TaskLogFrame,
-    WireError,
+    TransportError,
 )
 
 logger = logging.getLogger(__name__)
 
-BUFFER = 256
+MAX_BUFFERED_FRAMES = 256
 """Frames held per subscription before agents are slowed down."""
-ANSWER = 10.0
+SUBSCRIBE_TIMEOUT = 10.0
 """Seconds within which the leader must pass a subscription on, and agents that were asked must dial back."""
-AGAIN = 0.2
+RETRY_INTERVAL = 0.2
 """Seconds between attempts to have a leader pass a subscription on."""
 
 
@@ -47,27 +47,27 @@ class _Subscription:
 
     nodes: dict[str, tuple[str, ...]]
     frames: asyncio.Queue[TaskLogFrame | None]
-    waiting: set[str] = field(default_factory=set)
-    dialled: set[str] = field(default_factory=set)
-    over: bool = False
+    pending: set[str] = field(default_factory=set)
+    connected: set[str] = field(default_factory=set)
+    closed: bool = False
     """Whether nobody reads any more."""
     complete: set[str] = field(default_factory=set)
     """Nodes that said that they have sent everything."""
     channels: set[Channel] = field(default_factory=set)
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Nobody reads any more: what waits for room goes on, and finds its channel closed."""
-        self.over = True
-        self._make_room()
+        self.closed = True
+        self._drain_if_closed()
 
     async def put(self, frame: TaskLogFrame | None) -> None:
         """Hand the reader a frame, waiting for room while there is a reader."""
-        if not self.over:
+        if not self.closed:
             await self.frames.put(frame)
-            self._make_room()  # the reader may have left meanwhile, and others wait for this place, too
+            self._drain_if_closed()  # the reader may have left meanwhile, and others wait for this place, too
 
-    def _make_room(self) -> None:
-        while self.over and not self.frames.empty():
+    def _drain_if_closed(self) -> None:
+        while self.closed and not self.frames.empty():
             self.frames.get_nowait()
 
 
@@ -80,54 +80,54 @@ class LogBroker:
         entropy: Entropy,
         address: Callable[[], str],
         call_leader: CallLeader,
-        messenger: Messenger,
+        notifier: AgentNotifier,
     ) -> None:
         self._store, self._entropy, self._address = store, entropy, address
-        self._call_leader, self._messenger = call_leader, messenger
-        self._open: dict[str, _Subscription] = {}
+        self._call_leader, self._notifier = call_leader, notifier
+        self._subscriptions: dict[str, _Subscription] = {}
         self._background: set[asyncio.Future[Any]] = set()
 
     # ------------------------------------------------------------ the reader's half
 
     async def read(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
         """Frames of all tasks as they come; ends when every node has answered (or never, following)."""
-        world = self._store.world
+        state = self._store.state
         nodes: dict[str, list[str]] = {}
         for task_id in tasks:
-            task = world.tasks.get(task_id)
+            task = state.tasks.get(task_id)
             if task is not None and task.node_id:
                 nodes.setdefault(task.node_id, []).append(task_id)
         if not nodes:
             return
-        key = fresh(self._entropy.token)
+        key = random_id(self._entropy.token)
         subscription = _Subscription(
-            {node: tuple(ids) for node, ids in nodes.items()}, asyncio.Queue(BUFFER), set(nodes)
+            {node: tuple(ids) for node, ids in nodes.items()}, asyncio.Queue(MAX_BUFFERED_FRAMES), set(nodes)
         )
-        self._open[key] = subscription
-        watchdog = asyncio.create_task(self._ask(key, subscription, query))
+        self._subscriptions[key] = subscription
+        watchdog = asyncio.create_task(self._request_logs(key, subscription, query))
         try:
             while (frame := await subscription.frames.get()) is not None:
                 yield frame
         finally:
             watchdog.cancel()
-            del self._open[key]
-            subscription.end()
+            del self._subscriptions[key]
+            subscription.close()
             channels = [channel.close() for channel in subscription.channels]
             await asyncio.gather(*channels, return_exceptions=True)
             # In the background: whoever reads must not wait for a leader's machine that is gone.
-            self._later(self._unsubscribe({"done": key, "nodes": sorted(nodes)}))
+            self._spawn(self._unsubscribe({"done": key, "nodes": sorted(nodes)}))
 
-    def _later(self, work: Awaitable[None]) -> asyncio.Future[None]:
+    def _spawn(self, work: Awaitable[None]) -> asyncio.Future[None]:
         job = asyncio.ensure_future(work)
         self._background.add(job)
         job.add_done_callback(self._background.discard)
         return job
 
     async def _unsubscribe(self, body: Body) -> None:
-        with suppress(WireError, RefusedError):
+        with suppress(TransportError, RemoteError):
             await self._call_leader("logs.subscribe", body)
 
-    async def _ask(self, key: str, subscription: _Subscription, query: LogQuery) -> None:
+    async def _request_logs(self, key: str, subscription: _Subscription, query: LogQuery) -> None:
         """Have the agents asked, and name those that do not answer."""
         body = {
             "subscription": key,
@@ -142,73 +142,73 @@ class LogBroker:
                 "timestamps": query.timestamps,
             },
         }
-        missing = await self._pass_on(body)
-        lost = set(subscription.nodes) if missing is None else missing
-        for node in sorted(lost - subscription.dialled):
-            await self._give_up(subscription, node)
-        await asyncio.sleep(ANSWER)
-        for node in sorted(subscription.waiting - subscription.dialled):
-            await self._give_up(subscription, node)
+        missing = await self._forward_to_leader(body)
+        unreachable = set(subscription.nodes) if missing is None else missing
+        for node in sorted(unreachable - subscription.connected):
+            await self._mark_unavailable(subscription, node)
+        await asyncio.sleep(SUBSCRIBE_TIMEOUT)
+        for node in sorted(subscription.pending - subscription.connected):
+            await self._mark_unavailable(subscription, node)
 
-    async def _pass_on(self, body: Body) -> set[str] | None:
+    async def _forward_to_leader(self, body: Body) -> set[str] | None:
         """Have a leader ask the agents, waiting a while for one: who is missing; None without a leader."""
         try:
-            async with asyncio.timeout(ANSWER):
+            async with asyncio.timeout(SUBSCRIBE_TIMEOUT):
                 while True:
                     try:
                         reply = await self._call_leader("logs.subscribe", body)
                         return {str(node) for node in reply.get("missing", ())}
-                    except (WireError, RefusedError) as error:
+                    except (TransportError, RemoteError) as error:
                         logger.info("log subscription not passed on yet: %s", error)
-                    await asyncio.sleep(AGAIN)
+                    await asyncio.sleep(RETRY_INTERVAL)
         except TimeoutError:
             return None
 
-    async def _give_up(self, subscription: _Subscription, node: str) -> None:
-        subscription.dialled.add(node)  # a follower asks it anew: what came late would come twice
+    async def _mark_unavailable(self, subscription: _Subscription, node: str) -> None:
+        subscription.connected.add(node)  # a follower asks it anew: what came late would come twice
         problem = f"node {node} is not available"
         for task_id in subscription.nodes.get(node, ()):
             service = self._service_of(task_id)
             await subscription.put(
-                TaskLogFrame(task_id, node, service, "stderr", b"", problem=problem, lost=True)
+                TaskLogFrame(task_id, node, service, "stderr", b"", problem=problem, node_unreachable=True)
             )
-        await self._finished(subscription, node)
+        await self._mark_finished(subscription, node)
 
-    async def _finished(self, subscription: _Subscription, node: str) -> None:
-        if node in subscription.waiting:
-            subscription.waiting.discard(node)
-            if not subscription.waiting:
+    async def _mark_finished(self, subscription: _Subscription, node: str) -> None:
+        if node in subscription.pending:
+            subscription.pending.discard(node)
+            if not subscription.pending:
                 await subscription.put(None)
 
     async def serve_publish(self, channel: Channel, hello: Body) -> None:
         """`logs.publish`: an agent delivers."""
-        subscription = self._open.get(str(hello.get("subscription", "")))
+        subscription = self._subscriptions.get(str(hello.get("subscription", "")))
         node = channel.peer.node_id
         if subscription is None or node not in subscription.nodes:
-            raise RefusedError("NotFound", "nobody reads that subscription")
-        if node in subscription.dialled:
-            raise RefusedError("AlreadyExists", "this node has delivered to that subscription")
+            raise RemoteError("NotFound", "nobody reads that subscription")
+        if node in subscription.connected:
+            raise RemoteError("AlreadyExists", "this node has delivered to that subscription")
         subscription.channels.add(channel)
-        subscription.dialled.add(node)
+        subscription.connected.add(node)
         allowed = set(subscription.nodes[node])
         try:
             while True:
                 body = await channel.recv()
                 if body.get("end") is True:
                     subscription.complete.add(node)
-                frame = self._frame(node, body, allowed)
+                frame = self._parse_frame(node, body, allowed)
                 if frame is not None:
                     await subscription.put(frame)
-        except WireError:
+        except TransportError:
             logger.debug("node %s has sent its logs", node)
         finally:
             subscription.channels.discard(channel)
             if node in subscription.complete:
-                await self._finished(subscription, node)
+                await self._mark_finished(subscription, node)
             else:  # it broke off in the middle: what is missing must not look like the end
-                await self._give_up(subscription, node)
+                await self._mark_unavailable(subscription, node)
 
-    def _frame(self, node: str, body: Body, allowed: set[str]) -> TaskLogFrame | None:
+    def _parse_frame(self, node: str, body: Body, allowed: set[str]) -> TaskLogFrame | None:
         """A frame of a task that was asked for; None for anything else (such as the marks of an end)."""
         task_id, data, problem = body.get("task"), body.get("data", b""), str(body.get("problem", ""))
         if task_id not in allowed or not isinstance(data, bytes) or not (data or problem):
@@ -224,7 +224,7 @@ class LogBroker:
         )
 
     def _service_of(self, task_id: str) -> str:
-        task = self._store.world.tasks.get(task_id)
+        task = self._store.state.tasks.get(task_id)
         return task.service_id if task else ""
 
     # ------------------------------------------------------------ the leader's half
@@ -232,11 +232,11 @@ class LogBroker:
     async def serve_subscribe(self, _peer: Peer, body: Body) -> Body:
         """`logs.subscribe`: pass a subscription, or its end, to the agents; answers who is missing."""
         if "done" in body:
-            done = m.LogsDone(subscription=str(body["done"]))
-            await self._messenger.tell({str(node): done for node in body.get("nodes", ())})
+            done = m.LogsUnsubscribe(subscription=str(body["done"]))
+            await self._notifier.notify({str(node): done for node in body.get("nodes", ())})
             return {}
-        wanted: dict[str, m.Down] = {
-            str(node): m.LogsWanted(
+        messages: dict[str, m.LeaderMessage] = {
+            str(node): m.LogsSubscribe(
                 subscription=str(body["subscription"]),
                 address=str(body["address"]),
                 tasks=tuple(str(task) for task in tasks),
@@ -244,4 +244,4 @@ class LogBroker:
             )
             for node, tasks in body["nodes"].items()
         }
-        return {"missing": await self._messenger.tell(wanted)}
+        return {"missing": await self._notifier.notify(messages)}

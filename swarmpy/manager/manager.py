@@ -10,22 +10,22 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from swarmpy.manager.attachments import GuestService
+from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.control import ManagerControl
-from swarmpy.manager.diagnostics import NetDoctor
+from swarmpy.manager.diagnostics import NetworkDiagnostics
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
-from swarmpy.manager.dispatcher.notifier import Messenger
-from swarmpy.manager.dispatcher.tcp_probes import Machines
-from swarmpy.manager.leader_client import Leader
+from swarmpy.manager.dispatcher.notifier import AgentNotifier
+from swarmpy.manager.dispatcher.tcp_probes import TcpProber
+from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
-from swarmpy.manager.membership.reachability import Reach
-from swarmpy.manager.membership.roles import RoleService
+from swarmpy.manager.membership.reachability import ReachabilityChecker
+from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m
-from swarmpy.model.commands import DaemonEnds, Leave
-from swarmpy.model.ids import node_of
+from swarmpy.model.commands import DaemonStopping, LeaveCluster
+from swarmpy.model.ids import node_id_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.ports import (
     Body,
@@ -34,26 +34,26 @@ from swarmpy.ports import (
     ChannelHandler,
     Clock,
     Entropy,
-    Log,
-    LogError,
-    LogRole,
-    LogStatus,
     Peer,
-    RefusedError,
-    Wire,
+    RaftError,
+    RaftRole,
+    RaftStatus,
+    RemoteError,
+    ReplicatedLog,
+    RpcTransport,
 )
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
 
-AGAIN = 0.2
+LEADER_RETRY_INTERVAL = 0.2
 """Seconds before the leader's services are taken up again after one of them failed."""
-RESTART = 2.0
+LOG_RESTART_INTERVAL = 2.0
 """Seconds between attempts to start a log that stopped by itself."""
-RESTART_DAMAGED = 30.0
+CORRUPT_LOG_RESTART_INTERVAL = 30.0
 """The same for a log that is damaged: it reads all of it each time, and only people can mend it."""
 
-UNBEGUN = (
+INIT_INCOMPLETE = (
     "This swarm was never begun: the daemon ended in the middle of 'swarm init'. Leave with --force, then "
     "begin it again."
 )
@@ -67,47 +67,47 @@ class Manager:
         self,
         seat: str,
         address: Callable[[], str],
-        log: Log,
+        log: ReplicatedLog,
         store: Store,
-        wire: Wire,
+        transport: RpcTransport,
         clock: Clock,
         entropy: Entropy,
-        on_stalled: Callable[[str], None] = lambda _why: None,
+        on_stalled: Callable[[str], None] = lambda _reason: None,
     ) -> None:
         self._on_stalled = on_stalled
-        self._log, self._store, self._wire = log, store, wire
-        self._calls: dict[str, CallHandler] = {}
-        self.leader = Leader(seat, address, log, wire, self._calls)
+        self._log, self._store, self._transport = log, store, transport
+        self._handlers: dict[str, CallHandler] = {}
+        self.leader = LeaderClient(seat, address, log, transport, self._handlers)
         self._writer = Writer(log, store, clock)
         submit = self._writer.submit
-        machines = Machines(wire, submit, self._world, self._writer.now)
-        self._dispatcher = Dispatcher(submit, self._world, clock, log, machines)
-        self._reach = Reach(seat, log, wire)
-        self._roles = RoleService(seat, log, store, self._reach, submit)
-        self._certificates = CertificateService(submit, self._world, clock)
-        self._guests = GuestService(submit, self._world)
-        messenger = Messenger(lambda: self._dispatcher.sessions)
-        self._broker = LogBroker(store, entropy, address, self.leader.call, messenger)
-        self._doctor = NetDoctor(entropy, address, self.leader.call, messenger)
+        prober = TcpProber(transport, submit, self._state, self._writer.now)
+        self._dispatcher = Dispatcher(submit, self._state, clock, log, prober)
+        self._reachability = ReachabilityChecker(seat, log, transport)
+        self._roles = RoleManager(seat, log, store, self._reachability, submit)
+        self._certificates = CertificateService(submit, self._state, clock)
+        self._attachments = AttachmentService(submit, self._state)
+        notifier = AgentNotifier(lambda: self._dispatcher.sessions)
+        self._broker = LogBroker(store, entropy, address, self.leader.call, notifier)
+        self._diagnostics = NetworkDiagnostics(entropy, address, self.leader.call, notifier)
         self.control = ManagerControl(
-            log, store, self._writer, self.leader, entropy, self._broker, self._doctor
+            log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics
         )
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
-        self._was_led = False
+        self._had_leader = False
         """Whether anybody led since this daemon began."""
 
     @property
-    def log(self) -> Log:
+    def log(self) -> ReplicatedLog:
         """The replicated log."""
         return self._log
 
     @property
     def problem(self) -> str | None:
         """Why this manager does not do its part; None where it does."""
-        unbegun = self._resumed and self._writer.opened.is_set() and self._store.world.cluster is None
-        return self._log.failure or self._log.hindrance or (UNBEGUN if unbegun else None)
+        init_incomplete = self._resumed and self._writer.ready.is_set() and self._store.state.cluster is None
+        return self._log.failure or self._log.catch_up_error or (INIT_INCOMPLETE if init_incomplete else None)
 
     @property
     def store(self) -> Store:
@@ -118,47 +118,47 @@ class Manager:
         """Serve the manager's methods; must be called before the wire starts listening."""
 
         def on_call(method: str, handler: CallHandler) -> None:
-            self._calls[method] = handler
-            self._wire.on_call(method, handler)
+            self._handlers[method] = handler
+            self._transport.on_call(method, handler)
 
-        on_channel = self._wire.on_channel
-        on_call("ca.bundle", self._bundle)
-        on_call("join", self._leading(self._certificates.join))
-        on_call("ca.renew", self._leading(self._certificates.renew))
-        on_call("control.submit", self._for_managers(self.control.serve_submit))
-        on_call("control.join_raft", self._for_managers(self._roles.join_raft))
-        on_call("logs.subscribe", self._for_managers(self._broker.serve_subscribe))
-        on_call("net.examine", self._leading(self._doctor.serve_examine))
-        on_call("net.told", self._leading(self._doctor.serve_told))
-        on_call("net.report", self._doctor.serve_report)
-        on_call("cluster.managers", self._managers)
-        on_call("node.attach", self._leading(self._guests.attach))
-        on_call("node.detach", self._leading(self._guests.detach))
-        on_call("node.leave", self._leading(self._leave))
-        on_call("node.ends", self._leading(self._ends))
-        on_call("node.probe", self._reach.serve)
-        on_channel("session", self._leading_channel(self._dispatcher.serve))
+        on_channel = self._transport.on_channel
+        on_call("ca.bundle", self._serve_ca_bundle)
+        on_call("join", self._leader_only(self._certificates.join))
+        on_call("ca.renew", self._leader_only(self._certificates.renew))
+        on_call("control.submit", self._managers_only(self.control.serve_submit))
+        on_call("control.join_raft", self._managers_only(self._roles.join_raft))
+        on_call("logs.subscribe", self._managers_only(self._broker.serve_subscribe))
+        on_call("net.examine", self._leader_only(self._diagnostics.serve_diagnose))
+        on_call("net.told", self._leader_only(self._diagnostics.serve_sync_status))
+        on_call("net.report", self._diagnostics.serve_report)
+        on_call("cluster.managers", self._serve_managers)
+        on_call("node.attach", self._leader_only(self._attachments.attach))
+        on_call("node.detach", self._leader_only(self._attachments.detach))
+        on_call("node.leave", self._leader_only(self._serve_leave))
+        on_call("node.ends", self._leader_only(self._serve_shutdown))
+        on_call("node.probe", self._reachability.serve)
+        on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
 
-    async def start(self, *, patient: bool = False) -> None:
+    async def start(self, *, retry: bool = False) -> None:
         """Recover the log and take part. Raises what the log's start raises; `patient` tries again in the
         background instead, and the log's `failure` says why it does not run yet."""
-        self._resumed = patient
-        self._unwatch = self._store.watch(self._dispatcher.moved)
+        self._resumed = retry
+        self._unwatch = self._store.watch(self._dispatcher.on_state_change)
         try:
             await self._log.start()
         except (OSError, ValueError):
-            if not patient:
+            if not retry:
                 raise
         self._task = asyncio.create_task(self._follow_leadership(), name="leadership")
 
-    async def recover_alone(self) -> None:
+    async def force_new_cluster(self) -> None:
         """Begin anew with this manager as the only one. Raises LogError where there is nothing to keep."""
         await self.stop()
         try:
-            await self._log.recover_alone()
+            await self._log.force_new_cluster()
         finally:
-            await self.start(patient=True)
+            await self.start(retry=True)
 
     async def stop(self) -> None:
         """Stop leading and stop the log."""
@@ -177,7 +177,7 @@ class Manager:
         while True:
             try:
                 await self._follow_log()
-            except LogError as error:
+            except RaftError as error:
                 logger.warning("this manager does not take part: %s", error)
                 self._on_stalled(str(error) if self._log.outdated else "")
                 try:
@@ -189,89 +189,93 @@ class Manager:
         """Follow the leadership until the log stops. Raises LogError then."""
         while True:
             status = self._log.status()
-            while status.role is not LogRole.LEADER:
-                self._was_led = self._was_led or status.leader is not None
+            while status.role is not RaftRole.LEADER:
+                self._had_leader = self._had_leader or status.leader is not None
                 status = await self._log.wait_status(status)
             logger.info("leading in term %d", status.term)
-            reign = asyncio.create_task(self._reign(first=not self._was_led), name=f"reign-{status.term}")
-            self._was_led = True
+            leader_task = asyncio.create_task(
+                self._run_leader_services(first=not self._had_leader), name=f"reign-{status.term}"
+            )
+            self._had_leader = True
             try:
-                await self._while_leading(status, reign)
-                if reign.done():  # it failed while this manager leads: not again in the same instant
-                    await asyncio.sleep(AGAIN)
+                await self._wait_while_leader(status, leader_task)
+                if leader_task.done():  # it failed while this manager leads: not again in the same instant
+                    await asyncio.sleep(LEADER_RETRY_INTERVAL)
             finally:
-                reign.cancel()
-                await asyncio.gather(reign, return_exceptions=True)
+                leader_task.cancel()
+                await asyncio.gather(leader_task, return_exceptions=True)
                 logger.info("no longer leading in term %d", status.term)
 
-    async def _while_leading(self, status: LogStatus, reign: asyncio.Task[None]) -> None:
+    async def _wait_while_leader(self, status: RaftStatus, leader_task: asyncio.Task[None]) -> None:
         term = status.term
-        while status.role is LogRole.LEADER and status.term == term and not reign.done():
+        while status.role is RaftRole.LEADER and status.term == term and not leader_task.done():
             changed = asyncio.ensure_future(self._log.wait_status(status))
-            await asyncio.wait({changed, reign}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({changed, leader_task}, return_when=asyncio.FIRST_COMPLETED)
             if changed.done():
                 status = changed.result()
             else:
                 changed.cancel()
                 await asyncio.gather(changed, return_exceptions=True)
 
-    async def _restart_log(self, told: str) -> None:
+    async def _restart_log(self, last_logged: str) -> None:
         """Start the log again as soon as that works: a full disk has space again, for instance."""
-        pause = RESTART
+        delay = LOG_RESTART_INTERVAL
         while True:
-            await asyncio.sleep(pause)
+            await asyncio.sleep(delay)
             if self._log.outdated:
                 continue  # it stores and votes, until it stops for another reason: a full disk, say
             try:
                 await self._log.stop()
                 await self._log.start()
             except Exception as error:  # whatever it is: nobody else starts the log again
-                pause = RESTART_DAMAGED if isinstance(error, ValueError) else RESTART
-                if str(error) != told:
-                    told = str(error)
-                    if isinstance(error, (OSError, ValueError, LogError, MemoryError)):
-                        logger.warning("the log of this manager cannot be started yet: %s", told)
+                delay = (
+                    CORRUPT_LOG_RESTART_INTERVAL if isinstance(error, ValueError) else LOG_RESTART_INTERVAL
+                )
+                if str(error) != last_logged:
+                    last_logged = str(error)
+                    if isinstance(error, (OSError, ValueError, RaftError, MemoryError)):
+                        logger.warning("the log of this manager cannot be started yet: %s", last_logged)
                     else:
                         logger.exception("the log of this manager cannot be started yet")
             else:
                 logger.info("the log of this manager runs again")
                 return
 
-    async def _reign(self, *, first: bool) -> None:
+    async def _run_leader_services(self, *, first: bool) -> None:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._writer.lead(first=first), name="writer")
-                await self._writer.opened.wait()
+                await self._writer.ready.wait()
                 group.create_task(self._dispatcher.run(), name="dispatcher")
                 group.create_task(self._roles.run(), name="roles")
-                group.create_task(self._reach.watch(), name="reach")
-        except* LogError as lost:
-            logger.info("leadership ended: %s", lost.exceptions[0])
+                group.create_task(self._reachability.run(), name="reach")
+        except* RaftError as errors:
+            logger.info("leadership ended: %s", errors.exceptions[0])
         except* Exception:
             logger.exception("a service of the leader failed; leadership is taken up anew")
 
     # ------------------------------------------------------------ small handlers
 
-    def _world(self) -> Snapshot:
-        return self._store.world
+    def _state(self) -> ClusterState:
+        return self._store.state
 
-    def _not_leading(self) -> RefusedError | None:
-        if self._writer.opened.is_set():
+    def _not_leader_error(self) -> RemoteError | None:
+        if self._writer.ready.is_set():
             return None
-        return RefusedError("NotLeader", "this manager is not the leader", {"leader": self.leader.address()})
+        return RemoteError("NotLeader", "this manager is not the leader", {"leader": self.leader.address()})
 
-    def _leading(self, handler: CallHandler) -> CallHandler:
+    def _leader_only(self, handler: CallHandler) -> CallHandler:
         """The handler, for leaders only: others point to the leader."""
 
         async def serve(peer: Peer, body: Body) -> Body:
-            refusal = self._not_leading()
-            if refusal is not None:
-                raise refusal
+            error = self._not_leader_error()
+            if error is not None:
+                raise error
             return await handler(peer, body)
 
         return serve
 
-    def _for_managers(self, handler: CallHandler) -> CallHandler:
+    def _managers_only(self, handler: CallHandler) -> CallHandler:
         """The handler, on the leader, for nodes that are managers now.
 
         A certificate says what its node was when it was issued: that of a demoted manager is in time for
@@ -280,39 +284,41 @@ class Manager:
         """
 
         async def serve(peer: Peer, body: Body) -> Body:
-            node = self._store.world.nodes.get(peer.node_id)
+            node = self._store.state.nodes.get(peer.node_id)
             if node is None or node.role is not Role.MANAGER:
-                raise RefusedError(
+                raise RemoteError(
                     "PermissionDenied",
                     f"node {peer.node_id} is no manager of this cluster (any more): promote it first",
                 )
             return await handler(peer, body)
 
-        return self._leading(serve)
+        return self._leader_only(serve)
 
-    def _leading_channel(self, handler: ChannelHandler) -> ChannelHandler:
+    def _leader_only_channel(self, handler: ChannelHandler) -> ChannelHandler:
         async def serve(channel: Channel, hello: Body) -> None:
-            refusal = self._not_leading()
-            if refusal is not None:
-                raise refusal
+            error = self._not_leader_error()
+            if error is not None:
+                raise error
             await handler(channel, hello)
 
         return serve
 
-    async def _bundle(self, _peer: Peer, _body: Body) -> Body:
-        cluster = self._store.world.cluster
+    async def _serve_ca_bundle(self, _peer: Peer, _body: Body) -> Body:
+        cluster = self._store.state.cluster
         if cluster is None:
-            raise RefusedError("Unavailable", "the cluster is still being initialised; try again")
+            raise RemoteError("Unavailable", "the cluster is still being initialised; try again")
         return {"bundle": cluster.root_cert.encode()}
 
-    async def _managers(self, _peer: Peer, _body: Body) -> Body:
-        leader = node_of(self._log.status().leader or "")
-        return {"leader": leader, "managers": [m.to_body(one) for one in managers_of(self._store.world)]}
+    async def _serve_managers(self, _peer: Peer, _body: Body) -> Body:
+        leader = node_id_of(self._log.status().leader or "")
+        return {"leader": leader, "managers": [m.to_body(item) for item in managers_of(self._store.state)]}
 
-    async def _leave(self, peer: Peer, _body: Body) -> Body:
-        await self._writer.submit(Leave(node=peer.node_id))
+    async def _serve_leave(self, peer: Peer, _body: Body) -> Body:
+        await self._writer.submit(LeaveCluster(node=peer.node_id))
         return {}
 
-    async def _ends(self, peer: Peer, body: Body) -> Body:
-        await self._writer.submit(DaemonEnds(node=peer.node_id, machine=body.get("machine") is True))
+    async def _serve_shutdown(self, peer: Peer, body: Body) -> Body:
+        await self._writer.submit(
+            DaemonStopping(node=peer.node_id, host_shutdown=body.get("machine") is True)
+        )
         return {}

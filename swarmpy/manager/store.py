@@ -11,14 +11,14 @@ from collections.abc import Callable
 
 from swarmpy import __version__
 from swarmpy.model import codec
-from swarmpy.ports import Image, UnreadableError
+from swarmpy.ports import SnapshotData, UnreadableEntryError
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import load, save
-from swarmpy.state.snapshot import Snapshot, apply
+from swarmpy.state.snapshot import ClusterState, apply
 
-NEWER = f"a newer swarmpy than {__version__} wrote it; install that one here, too"
+NEWER_VERSION_HINT = f"a newer swarmpy than {__version__} wrote it; install that one here, too"
 
-Watcher = Callable[[Snapshot, Snapshot], None]
+Watcher = Callable[[ClusterState, ClusterState], None]
 """Called with (old, new) after each accepted batch, in order, within the event loop's turn."""
 
 
@@ -26,66 +26,70 @@ class Store:
     """ports.Machine over the immutable Snapshot."""
 
     def __init__(self) -> None:
-        self.world = Snapshot()
-        self._read: tuple[bytes, Batch] | None = None
+        self.state = ClusterState()
+        self._last_encoded: tuple[bytes, Batch] | None = None
         self._watchers: list[Watcher] = []
-        self._moved: asyncio.Event = asyncio.Event()
+        self._change_event: asyncio.Event = asyncio.Event()
 
-    def entry(self, batch: Batch) -> bytes:
+    def encode_entry(self, batch: Batch) -> bytes:
         """The batch for the log. Raises CodecError where it could not be read again: once committed, such an
         entry would stop every manager."""
         entry = codec.encode(batch)
-        self._read = entry, codec.decode(Batch, entry)
+        self._last_encoded = entry, codec.decode(Batch, entry)
         return entry
 
     def apply(self, index: int, entry: bytes) -> bool:
         """Apply a committed entry; whether it was accepted. A refused one changes nothing, on any replica.
         Raises UnreadableError."""
-        before, read, self._read = self.world, self._read, None
+        before, cached, self._last_encoded = self.state, self._last_encoded, None
         try:
-            batch = read[1] if read is not None and read[0] == entry else codec.decode(Batch, entry)
+            batch = cached[1] if cached is not None and cached[0] == entry else codec.decode(Batch, entry)
         except codec.CodecError as error:
-            raise UnreadableError(f"this manager cannot read entry {index}: {NEWER} ({error})") from None
-        self.world, accepted = apply(before, batch, index)
+            raise UnreadableEntryError(
+                f"this manager cannot read entry {index}: {NEWER_VERSION_HINT} ({error})"
+            ) from None
+        self.state, accepted = apply(before, batch, index)
         if accepted:
-            self._wake(before)
+            self._notify(before)
         return accepted
 
-    def save(self) -> Callable[[], Image]:
+    def save(self) -> Callable[[], SnapshotData]:
         """Capture the world now; the returned function encodes it (it shares nothing that changes)."""
-        world = self.world
-        return lambda: save(world)
+        state = self.state
+        return lambda: save(state)
 
-    def load(self, image: Image) -> Callable[[], None]:
+    def load(self, snapshot: SnapshotData) -> Callable[[], None]:
         """Decode a saved world; the returned function takes it over. Raises ValueError when it is not one."""
         try:
-            world = load(image)
+            state = load(snapshot)
         except codec.CodecError as error:  # the log has checked that the bytes are those that were written
-            raise ValueError(f"this manager cannot read its saved state: {NEWER} ({error})") from None
+            raise ValueError(
+                f"this manager cannot read its saved state: {NEWER_VERSION_HINT} ({error})"
+            ) from None
 
-        def take() -> None:
-            before, self.world = self.world, world
-            self._wake(before)
+        def install() -> None:
+            before, self.state = self.state, state
+            self._notify(before)
 
-        return take
+        return install
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
         """Call `watcher` after each change; returns what ends that."""
         self._watchers.append(watcher)
         return lambda: self._watchers.remove(watcher)
 
-    async def changed(self, since: int, *, timeout: float) -> Snapshot:
+    async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
         """The world as soon as its version is above `since`, or as it is after `timeout` seconds."""
         try:
             async with asyncio.timeout(timeout):
-                while self.world.version <= since:
-                    await self._moved.wait()
+                while self.state.version <= since:
+                    await self._change_event.wait()
         except TimeoutError:
-            return self.world
-        return self.world
+            return self.state
+        return self.state
 
-    def _wake(self, before: Snapshot) -> None:
-        moved, self._moved = self._moved, asyncio.Event()
-        moved.set()
+    def _notify(self, before: ClusterState) -> None:
+        event, self._change_event = self._change_event, asyncio.Event()
+        event.set()
         for watcher in tuple(self._watchers):
-            watcher(before, self.world)
+            watcher(before, self.state)

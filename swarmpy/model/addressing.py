@@ -21,37 +21,39 @@ def parse(subnet: str) -> AnyNetwork:
     return ip_network(subnet)
 
 
-def advice(subnet: str) -> str:
+def subnet_hint(subnet: str) -> str:
     """What to write instead of a subnet that `parse` refuses."""
     try:
-        return f"{bare(subnet)} is an address inside of {ip_network(subnet, strict=False)}; write that"
+        return (
+            f"{strip_prefix(subnet)} is an address inside of {ip_network(subnet, strict=False)}; write that"
+        )
     except ValueError:
         return "it should be an address and a length, like 10.20.0.0/24 or fd00:20::/64"
 
 
-def bare(cidr: str) -> str:
+def strip_prefix(cidr: str) -> str:
     """The address without its prefix length."""
     return cidr.partition("/")[0]
 
 
-def overlaps(one: str, other: str) -> bool:
+def overlaps(left: str, right: str) -> bool:
     """Whether two subnets share an address."""
-    first, second = parse(one), parse(other)
+    first, second = parse(left), parse(right)
     # Of different versions: nothing to compare.
     return first.version == second.version and first.overlaps(second)
 
 
 @lru_cache(maxsize=20_000)
-def inside(address: str, subnet: str) -> bool:
+def in_subnet(address: str, subnet: str) -> bool:
     """Whether the address (with or without prefix length) lies in the subnet."""
-    one = ip_interface(address).ip
+    ip = ip_interface(address).ip
     net = parse(subnet)
-    return one.version == net.version and one in net
+    return ip.version == net.version and ip in net
 
 
-def is_interface(place: str) -> bool:
+def is_interface(name: str) -> bool:
     """Whether that is a network interface's name, and neither an address nor a mistyped one."""
-    return _INTERFACE.fullmatch(place) is not None
+    return _INTERFACE.fullmatch(name) is not None
 
 
 def offset(address: str, subnet: str) -> int:

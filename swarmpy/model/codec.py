@@ -25,7 +25,7 @@ class CodecError(ValueError):
     """The bytes are not what they should be; the text names the path."""
 
 
-class Whole(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+class StrictStruct(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """Base of what is read whole or not at all: with a field that this version does not know, it cannot be
     read. A field that has its default is not written, so versions without that field can read the rest. That
     is why a new field has an empty default, and why no default ever changes (tests/state/test_stored_fields.py)."""
@@ -53,33 +53,36 @@ def decode_any(kind: Any, data: bytes | memoryview) -> Any:
         raise CodecError(f"cannot decode {getattr(kind, '__name__', kind)}: {error}") from None
 
 
-def heard(kind: Any, body: Any) -> Any:
+def decode_lenient(kind: Any, body: Any) -> Any:
     """What another node said, as `kind`. It may run a later version: fields that this one does not know are
     left out. Raises ValueError with the path of what is wrong."""
     try:
         return msgspec.convert(body, kind)
     except msgspec.ValidationError:
-        return msgspec.convert(_known(_described(kind), body), kind)
+        return msgspec.convert(_drop_unknown_fields(_type_info(kind), body), kind)
 
 
 @cache
-def _described(kind: Any) -> inspect.Type:
+def _type_info(kind: Any) -> inspect.Type:
     return inspect.type_info(kind)
 
 
-def _known(kind: inspect.Type, value: Any) -> Any:
+def _drop_unknown_fields(kind: inspect.Type, value: Any) -> Any:
     """The value without fields that its type does not have."""
     if isinstance(kind, inspect.UnionType) and isinstance(value, dict):
-        structs = (one for one in kind.types if isinstance(one, inspect.StructType))
-        kind = next((one for one in structs if one.tag is None or value.get(one.tag_field) == one.tag), kind)
+        structs = (item for item in kind.types if isinstance(item, inspect.StructType))
+        kind = next(
+            (struct for struct in structs if struct.tag is None or value.get(struct.tag_field) == struct.tag),
+            kind,
+        )
     if isinstance(kind, inspect.StructType) and isinstance(value, dict):
-        fields = {one.encode_name: one.type for one in kind.fields}
-        return {name: _known(fields[name], item) if name in fields else item
+        fields = {field.encode_name: field.type for field in kind.fields}
+        return {name: _drop_unknown_fields(fields[name], item) if name in fields else item
                 for name, item in value.items() if name in fields or name == kind.tag_field}  # fmt: skip
     if isinstance(kind, inspect.VarTupleType | inspect.ListType) and isinstance(value, list | tuple):
-        return [_known(kind.item_type, item) for item in value]
+        return [_drop_unknown_fields(kind.item_type, item) for item in value]
     if isinstance(kind, inspect.TupleType) and isinstance(value, list | tuple):
-        return [_known(one, item) for one, item in zip(kind.item_types, value, strict=False)]
+        return [_drop_unknown_fields(one, item) for one, item in zip(kind.item_types, value, strict=False)]
     if isinstance(kind, inspect.DictType) and isinstance(value, dict):
-        return {key: _known(kind.value_type, item) for key, item in value.items()}
+        return {key: _drop_unknown_fields(kind.value_type, item) for key, item in value.items()}
     return value

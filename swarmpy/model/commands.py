@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Attachment, Cluster, Description, TaskStatus
+from swarmpy.model.objects import Attachment, Cluster, NodeDescription, TaskStatus
 
 
-class Command(codec.Whole, frozen=True, kw_only=True):
+class Command(codec.StrictStruct, frozen=True, kw_only=True):
     """Base. `request_id` makes retries apply once ("" for commands that are naturally idempotent)."""
 
     request_id: str = ""
@@ -30,7 +30,7 @@ class InitCluster(Command, frozen=True, kw_only=True, tag="init-cluster"):
     address: str
     manager_address: str
     certificate: str
-    description: Description
+    description: NodeDescription
     availability: str = "active"
     data_address: str = ""
     """Address of its VXLAN endpoint, "" for `address`."""
@@ -208,12 +208,12 @@ class ObserveNode(Command, frozen=True, kw_only=True, tag="observe-node"):
     state: NodeState
     message: str = ""
     address: str = ""
-    description: Description | None = None
+    description: NodeDescription | None = None
     silent_ns: int = 0
     """For how long the node had not been heard when this was seen: the state began that much earlier."""
 
 
-class ObserveMachine(Command, frozen=True, kw_only=True, tag="observe-machine"):
+class ObserveHostAlive(Command, frozen=True, kw_only=True, tag="observe-machine"):
     """The machine of a silent node answered the leader just now."""
 
     node: str
@@ -226,17 +226,17 @@ class ReportTasks(Command, frozen=True, kw_only=True, tag="report-tasks"):
     statuses: tuple[tuple[str, TaskStatus], ...]
 
 
-class Leave(Command, frozen=True, kw_only=True, tag="leave"):
+class LeaveCluster(Command, frozen=True, kw_only=True, tag="leave"):
     """A node said goodbye: it is down at once."""
 
     node: str
 
 
-class DaemonEnds(Command, frozen=True, kw_only=True, tag="daemon-ends"):
+class DaemonStopping(Command, frozen=True, kw_only=True, tag="daemon-ends"):
     """A node's daemon ends because it was told to; `machine`: because the machine shuts down."""
 
     node: str
-    machine: bool = False
+    host_shutdown: bool = msgspec.field(default=False, name="machine")
 
 
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer
@@ -248,9 +248,9 @@ NodeCommand = (
     | RenewCertificate
     | SetRole
     | ObserveNode
-    | ObserveMachine
-    | Leave
-    | DaemonEnds
+    | ObserveHostAlive
+    | LeaveCluster
+    | DaemonStopping
 )
 
 AnyCommand = (

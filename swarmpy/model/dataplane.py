@@ -27,7 +27,7 @@ class Link:
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Neighbour:
+class Neighbor:
     """A station of the network on another node: frames for `mac` go to `vtep`, and requests for its
     addresses are answered with `mac`."""
 
@@ -37,7 +37,7 @@ class Neighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class Plug:
+class VethPort:
     """One end of a pair of links: the other end is a port of the network's bridge. `endpoint_id` is the
     Engine's endpoint, `task_id` whose it is ("" if nobody's)."""
 
@@ -49,14 +49,14 @@ class Plug:
 
 
 @dataclass(frozen=True, slots=True)
-class LinkSeen:
+class ObservedLink:
     """A network's links as the kernel has them. `link` is None where they are not whole (made again then).
     `neighbours` by MAC; `plugs` are the endpoint ids with a port in the bridge."""
 
     network_id: str
     link: Link | None
-    neighbours: Mapping[str, Neighbour] = field(default_factory=dict)
-    plugs: Mapping[str, Plug] = field(default_factory=dict)
+    neighbours: Mapping[str, Neighbor] = field(default_factory=dict)
+    plugs: Mapping[str, VethPort] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -81,7 +81,7 @@ class MeshPort:
     snat: bool = False
     elsewhere: tuple[tuple[str, int], ...] = ()
 
-    def places(self) -> dict[str, int]:
+    def backend_ports(self) -> dict[str, int]:
         """The port of each backend."""
         return dict.fromkeys(self.backends, self.target) | dict(self.elsewhere)
 
@@ -123,7 +123,7 @@ class MeshTable:
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Station:
+class L2Endpoint:
     """Somebody in a network: a container, or a node's own end of the ingress network."""
 
     mac: str
@@ -131,7 +131,7 @@ class Station:
 
 
 @dataclass(frozen=True, slots=True)
-class GuardTable:
+class FirewallTable:
     """Who may speak to this node's VXLAN ports: `peers`, the other nodes' addresses (sorted). `local` is its
     own. `sealed` is the port of encrypted networks, 0 where the node has none: only what came encrypted gets
     there."""
@@ -143,7 +143,7 @@ class GuardTable:
 
 
 @dataclass(frozen=True, slots=True)
-class Secret:
+class IpsecKey:
     """A key from which nodes make those of their pairs; the number tells which one it is."""
 
     number: int
@@ -151,7 +151,7 @@ class Secret:
 
 
 @dataclass(frozen=True, slots=True)
-class CipherTable:
+class IpsecTable:
     """What is encrypted between this node (`local`) and its `peers`: everything to the UDP port `port`. What
     is sent is encrypted with the secret that has the number `sending`, what is received may be with any of
     `secrets`. Without secrets nothing passes but what the kernel could pass already."""
@@ -160,11 +160,11 @@ class CipherTable:
     port: int
     peers: tuple[str, ...] = ()
     sending: int = 0
-    secrets: tuple[Secret, ...] = ()
+    secrets: tuple[IpsecKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class DnsQuery:
     """A name asked for: lower case, without the final dot. `kind`: A, AAAA, PTR or another type's name.
     `client` is the address it was asked from."""
 
@@ -175,7 +175,7 @@ class Question:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class DnsAnswer:
     """What we know of a name: `addresses` (of the kind that was asked; () for a name that exists without
     such), or `name` for PTR. `upstream`: ask these servers instead (() for the node's own)."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 
-class Path(msgspec.Struct, frozen=True):
+class UnderlayPath(msgspec.Struct, frozen=True):
     """The underlay's way to a peer: whether it passes small datagrams, and those of `size` bytes whole."""
 
     peer: str
@@ -18,7 +18,7 @@ class Path(msgspec.Struct, frozen=True):
     full: bool
 
 
-class Crossing(msgspec.Struct, frozen=True):
+class OverlayPath(msgspec.Struct, frozen=True):
     """The way through a network to a task (or node, in the ingress network) on another node."""
 
     network_id: str
@@ -28,7 +28,7 @@ class Crossing(msgspec.Struct, frozen=True):
     full: bool
 
 
-class Mended(msgspec.Struct, frozen=True):
+class RepairRecord(msgspec.Struct, frozen=True):
     """Something that others had changed in the kernel and that the agent put right, `ago` seconds ago."""
 
     network_id: str
@@ -36,7 +36,7 @@ class Mended(msgspec.Struct, frozen=True):
     ago: float = 0.0
 
 
-class Wrong(msgspec.Struct, frozen=True):
+class NetworkProblem(msgspec.Struct, frozen=True):
     """What is not as it should be and could not be mended."""
 
     network_id: str
@@ -51,12 +51,12 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     node_id: str
     digests: dict[str, str] = {}
-    wrong: tuple[Wrong, ...] = ()
-    mended: tuple[Mended, ...] = ()
-    paths: tuple[Path, ...] = ()
-    crossings: tuple[Crossing, ...] = ()
+    problems: tuple[NetworkProblem, ...] = msgspec.field(default=(), name="wrong")
+    repairs: tuple[RepairRecord, ...] = msgspec.field(default=(), name="mended")
+    paths: tuple[UnderlayPath, ...] = ()
+    overlay_paths: tuple[OverlayPath, ...] = msgspec.field(default=(), name="crossings")
     tried: int = 0
-    lost: tuple[str, ...] = ()
+    unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
     """Underlay addresses that its probes do not hear."""
 
 
@@ -70,7 +70,7 @@ class Finding(msgspec.Struct, frozen=True, order=True):
     help: str = ""
 
 
-class Held(msgspec.Struct, frozen=True, kw_only=True):
+class NetworkSyncStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How far a node is known to have followed a network: digest of the table that it was told, and the
     cluster's version up to which its kernel is known to be as told."""
 

@@ -18,22 +18,22 @@ NANOSECONDS = {
     "m": 60_000_000_000,
     "h": 3_600_000_000_000,
 }
-_PART = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
-_LONGEST = 1000
+_COMPONENT = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
+_MAX_LENGTH = 1000
 """Characters: beyond that it is no slip of the hand, and slow to read."""
 _INT64 = 2**63
 
 
-def duration(text: str) -> int:
+def parse_duration(text: str) -> int:
     """Go's durations (`1h2m3.5s`, `300ms`, `-1s`, `0`) as nanoseconds. Raises ValueError with Go's words."""
     rest = text[1:] if text[:1] in ("-", "+") else text
     if rest == "0":
         return 0
-    if not rest or len(rest) > _LONGEST:
+    if not rest or len(rest) > _MAX_LENGTH:
         raise ValueError(f'time: invalid duration "{text}"')
     total = 0
     while rest:
-        match = _PART.match(rest)
+        match = _COMPONENT.match(rest)
         whole, fraction, unit = match.groups() if match else ("", "", "")
         if not whole and (fraction or "") in ("", "."):
             raise ValueError(f'time: invalid duration "{text}"')

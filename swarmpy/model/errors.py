@@ -19,7 +19,7 @@ and one sentence. What does not belong here: HTTP statuses (api/errors.py) and e
 from __future__ import annotations
 
 
-class Refusal(Exception):
+class ClusterError(Exception):
     """Base of all refusals; `code` is the gRPC word, `message` one sentence for the user."""
 
     code = "Unknown"
@@ -29,49 +29,49 @@ class Refusal(Exception):
         self.message = message
 
 
-class InvalidArgument(Refusal):
+class InvalidArgument(ClusterError):
     """The request is malformed or asks for something that can never be."""
 
     code = "InvalidArgument"
 
 
-class NotFound(Refusal):
+class NotFound(ClusterError):
     """The object that the request names does not exist."""
 
     code = "NotFound"
 
 
-class AlreadyExists(Refusal):
+class AlreadyExists(ClusterError):
     """Another object has that name."""
 
     code = "AlreadyExists"
 
 
-class FailedPrecondition(Refusal):
+class FailedPrecondition(ClusterError):
     """The cluster's present state does not allow it."""
 
     code = "FailedPrecondition"
 
 
-class PermissionDenied(Refusal):
+class PermissionDenied(ClusterError):
     """The caller's role does not allow it."""
 
     code = "PermissionDenied"
 
 
-class Unimplemented(Refusal):
+class Unimplemented(ClusterError):
     """Swarm knows it, this version of swarmpy does not support it."""
 
     code = "Unimplemented"
 
 
-class Unknown(Refusal):
+class Unknown(ClusterError):
     """Docker has no better code for it: a placement constraint that does not parse."""
 
     code = "Unknown"
 
 
-class OutOfSequence(Refusal):
+class OutOfSequence(ClusterError):
     """The version index given is not the object's present one."""
 
     code = "Unknown"
@@ -80,7 +80,7 @@ class OutOfSequence(Refusal):
         super().__init__(message)
 
 
-class Unavailable(Refusal):
+class Unavailable(ClusterError):
     """Not possible at the moment; trying again may help."""
 
     code = "Unavailable"
@@ -92,19 +92,19 @@ class Ambiguous(Unavailable):
     code = "Unavailable"
 
 
-class Internal(Refusal):
+class Internal(ClusterError):
     """A defect of swarmpy; details are in the daemon's log."""
 
     code = "Internal"
 
 
-_BY_NAME: dict[str, type[Refusal]] = {
+_BY_NAME: dict[str, type[ClusterError]] = {
     kind.__name__: kind
     for kind in (InvalidArgument, NotFound, AlreadyExists, FailedPrecondition, PermissionDenied,
                  Unimplemented, Unknown, OutOfSequence, Unavailable, Ambiguous, Internal)
 }  # fmt: skip
 
 
-def refusal_from(name: str, message: str) -> Refusal:
+def error_from_name(name: str, message: str) -> ClusterError:
     """The refusal with this class name (as sent between nodes); an unknown name becomes Internal."""
     return _BY_NAME.get(name, Internal)(message)

@@ -15,13 +15,13 @@ _RATIONAL = re.compile(r"[+-]?(?:[0-9]+/[0-9]+|[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _HOST_PORT = re.compile(r"(?:(\[.*\]|[^:\[]*):)?([^:]*)")
 _RANGE = re.compile(r"([0-9]{1,1000})(?:-([0-9]{1,1000}))?")
-_HIGHEST_PORT = 65535
+_MAX_PORT_NUMBER = 65535
 _INT64 = 2**63
-_LONGEST = 1000
+_MAX_LENGTH = 1000
 """Maximum length of a number, in characters. Longer ones are slow to parse."""
 
 
-def size(text: str) -> int:
+def parse_size(text: str) -> int:
     """Bytes in powers of 1024: `512m`, `1.5GiB`, `64`."""
     match = _SIZE.match(text)
     if match is None or match[1].count(".") > 1:
@@ -32,13 +32,13 @@ def size(text: str) -> int:
     return int(number)
 
 
-def nano_cpus(text: str) -> int:
+def parse_nano_cpus(text: str) -> int:
     """CPUs (`0.5`, `2`, `1/4`) as nano-CPUs."""
     from fractions import Fraction
 
     try:
         # Short exponents only: 1e999999999 would be written out.
-        if len(text) > _LONGEST or not _RATIONAL.fullmatch(text):
+        if len(text) > _MAX_LENGTH or not _RATIONAL.fullmatch(text):
             raise ValueError(text)
         cpus = Fraction(text) * 10**9
     except (ValueError, ZeroDivisionError):
@@ -50,42 +50,42 @@ def nano_cpus(text: str) -> int:
     return int(cpus)
 
 
-def ip_address(text: str) -> str:
+def parse_ip_address(text: str) -> str:
     """An IPv4 or IPv6 address."""
-    from ipaddress import ip_address as read
+    from ipaddress import ip_address as parse_ip
 
     try:
-        return str(read(text.strip()))
+        return str(parse_ip(text.strip()))
     except ValueError:
         raise ValueError(f"IP address is not correctly formatted: {text}") from None
 
 
-def _range(text: str, what: str) -> range:
+def _parse_port_range(text: str, label: str) -> range:
     match = _RANGE.fullmatch(text)
     if match is None:
-        raise ValueError(f"invalid {what}: {text}")
+        raise ValueError(f"invalid {label}: {text}")
     low, high = int(match[1]), int(match[2] or match[1])
-    if low > high or high > _HIGHEST_PORT:
-        raise ValueError(f"invalid {what}: {text}")
+    if low > high or high > _MAX_PORT_NUMBER:
+        raise ValueError(f"invalid {label}: {text}")
     return range(low, high + 1)
 
 
-def short_port(text: str) -> list[dict[str, Any]]:
+def parse_short_port(text: str) -> list[dict[str, Any]]:
     """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges, as one API PortConfig per port."""
     body, _, protocol = text.partition("/")
     protocol = protocol or "tcp"
     host, _, target = body.rpartition(":")
     if not target:
         raise ValueError(f"no port specified: {text}<empty>")
-    targets = _range(target, "containerPort")
+    targets = _parse_port_range(target, "containerPort")
     split = _HOST_PORT.fullmatch(host)
     if split is None:
         raise ValueError(
             f"invalid port {text}: an IPv6 address is put in brackets, as in [2001:db8::1]:8080:80"
         )
     host = split[2]
-    where = {"HostIP": host_address(split[1])} if split[1] else {}
-    published = _range(host, "hostPort") if host else range(0)
+    host_ip = {"HostIP": parse_host_address(split[1])} if split[1] else {}
+    published = _parse_port_range(host, "hostPort") if host else range(0)
     if protocol.lower() not in ("tcp", "udp", "sctp"):
         raise ValueError(f"invalid proto: {protocol}")
     if max(len(published), len(targets)) > MAX_PORTS:
@@ -100,30 +100,30 @@ def short_port(text: str) -> list[dict[str, Any]]:
     else:
         pairs = list(zip(targets, published or [0] * len(targets), strict=True))
     return [
-        {"Protocol": protocol.lower(), "TargetPort": inner, **({"PublishedPort": outer} if outer else {}),
-         "PublishMode": "ingress", **where}
-        for inner, outer in pairs
+        {"Protocol": protocol.lower(), "TargetPort": target_port, **({"PublishedPort": published_port} if published_port else {}),
+         "PublishMode": "ingress", **host_ip}
+        for target_port, published_port in pairs
     ]  # fmt: skip
 
 
-def host_address(text: str) -> str:
+def parse_host_address(text: str) -> str:
     """Where a port is published: an address, an IPv6 one in brackets or not, or a network interface."""
     from swarmpy.model.addressing import is_interface
 
     bracketed = text.startswith("[") and text.endswith("]") and ":" in text
-    return text if is_interface(text) else ip_address(text[1:-1] if bracketed else text)
+    return text if is_interface(text) else parse_ip_address(text[1:-1] if bracketed else text)
 
 
-def capability(word: str) -> str:
+def normalize_capability(name: str) -> str:
     """A capability's full name: net_admin is CAP_NET_ADMIN."""
-    word = word.strip().upper()
-    return word if word in ("ALL", "RESET") or word.startswith("CAP_") else f"CAP_{word}"
+    name = name.strip().upper()
+    return name if name in ("ALL", "RESET") or name.startswith("CAP_") else f"CAP_{name}"
 
 
-def capabilities(add: list[str], drop: list[str]) -> tuple[list[str], list[str]]:
+def merge_capabilities(add: list[str], drop: list[str]) -> tuple[list[str], list[str]]:
     """What to add and to drop, sorted; ALL stands for every other, and adding wins over dropping."""
-    adds = {capability(word) for word in add}
-    drops = {capability(word) for word in drop}
+    adds = {normalize_capability(name) for name in add}
+    drops = {normalize_capability(name) for name in drop}
     if "ALL" in adds:
         adds = {"ALL"}
     if "ALL" in drops:

@@ -15,7 +15,7 @@ _PAIRS = [high + low for high in _DIGITS for low in _DIGITS]
 _DIGIT_OF = bytes(ord(_DIGITS[byte % 36]) for byte in range(256))
 ID_LENGTH = 25
 _ENTROPY_BYTES = 17
-SHORT = 12
+SHORT_ID_LENGTH = 12
 """Length to which ids are cut for display."""
 
 
@@ -29,40 +29,40 @@ def base36(number: int) -> str:
     return "".join(digits).lstrip("0") or "0"
 
 
-def fresh(draw: Callable[[int], bytes]) -> str:
+def random_id(random_bytes: Callable[[int], bytes]) -> str:
     """An id from 17 random bytes, as SwarmKit shapes them: top bit set, base 36, first digit dropped."""
-    number = int.from_bytes(draw(_ENTROPY_BYTES), "big") | 1 << (_ENTROPY_BYTES * 8 - 1)
+    number = int.from_bytes(random_bytes(_ENTROPY_BYTES), "big") | 1 << (_ENTROPY_BYTES * 8 - 1)
     return base36(number)[1 : ID_LENGTH + 1]
 
 
-def derive(*parts: str | int) -> str:
+def derive_id(*parts: str | int) -> str:
     """The id determined by the parts (SHA-256 of their joined text): same parts, same id."""
     text = "\x00".join(map(str, parts))
     # Each byte gives a digit; a leader makes thousands of them at once, so it must not take long.
     return hashlib.sha256(text.encode()).digest()[:ID_LENGTH].translate(_DIGIT_OF).decode()
 
 
-def derive_many(count: int, *parts: str | int) -> list[str]:
+def derive_ids(count: int, *parts: str | int) -> list[str]:
     """So many different ids determined by the parts: cheaper than one after the other."""
     text = "\x00".join(map(str, parts))
     digits = hashlib.shake_256(text.encode()).digest(count * ID_LENGTH).translate(_DIGIT_OF).decode()
     return [digits[start : start + ID_LENGTH] for start in range(0, len(digits), ID_LENGTH)]
 
 
-def seat_id(node_id: str, number: int) -> str:
+def raft_member_id(node_id: str, generation: int) -> str:
     """The id under which a node takes its `number`-th seat in the replicated log (from 0).
 
     The log never takes an id again, so a node that was demoted and promoted comes back under another one.
     """
-    return f"{node_id}.{number}" if number else node_id
+    return f"{node_id}.{generation}" if generation else node_id
 
 
-def node_of(seat: str) -> str:
+def node_id_of(member_id: str) -> str:
     """The node that holds a seat."""
-    return seat.partition(".")[0]
+    return member_id.partition(".")[0]
 
 
-def seat_number(seat: str) -> int:
+def member_generation(member_id: str) -> int:
     """Which of its node's seats this one is; -1 where the text names no seat."""
-    number = seat.partition(".")[2] or "0"
-    return int(number) if number.isdecimal() else -1
+    generation = member_id.partition(".")[2] or "0"
+    return int(generation) if generation.isdecimal() else -1

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Config, Guest, Network, Node, Object, Secret, Service, Task
+from swarmpy.model.objects import Config, Network, Node, Object, Secret, Service, StandaloneContainer, Task
 from swarmpy.model.specs import TaskTemplate
 
 T = TypeVar("T", bound=Object)
@@ -45,34 +45,45 @@ class Kind(Generic[T]):
     """Of several objects with one name, only the highest revision is listed and found by name."""
     removed: Callable[[T], bool] = lambda _: False
     """Whether the user has removed the object, and it is kept only until its last tasks have stopped."""
+    plural: str = ""
+    """The name of its table in the cluster state, if that differs from the stored name."""
 
     @property
     def table(self) -> str:
-        """The name of its table in the cluster state and in snapshots."""
+        """The name of its table in the cluster state."""
+        return self.plural or self.stored_table
+
+    @property
+    def stored_table(self) -> str:
+        """The name of its table in snapshots."""
         return self.name + "s"
 
 
 def template_references(template: TaskTemplate) -> Iterator[Reference]:
     """The networks, secrets and configs that tasks of this template use."""
-    yield from (("network", one.target) for one in template.networks if one.target not in ("bridge", "host"))
-    yield from ((one.kind, one.id) for one in template.container.files)
+    yield from (
+        ("network", network.target)
+        for network in template.networks
+        if network.target not in ("bridge", "host")
+    )
+    yield from ((file.kind, file.id) for file in template.container.files)
 
 
 def _by_name(item: Service | Network | Secret | Config) -> tuple[str, ...]:
     return (item.name.lower(),)
 
 
-def _by_network(item: Task | Guest) -> tuple[str, ...]:
-    return tuple([one.network_id for one in item.networks]) if item.networks else ()
+def _by_network(item: Task | StandaloneContainer) -> tuple[str, ...]:
+    return tuple([network.network_id for network in item.networks]) if item.networks else ()
 
 
-def _by_node(item: Task | Guest) -> tuple[str, ...]:
+def _by_node(item: Task | StandaloneContainer) -> tuple[str, ...]:
     return (item.node_id,) if item.node_id else ()
 
 
-_ALL = ("create", "update", "remove")
+_ALL_EVENTS = ("create", "update", "remove")
 
-NODE: Kind[Node] = Kind("node", Node, lambda item: item.hostname, events=_ALL)
+NODE: Kind[Node] = Kind("node", Node, lambda item: item.hostname, events=_ALL_EVENTS)
 SERVICE: Kind[Service] = Kind(
     "service",
     Service,
@@ -80,7 +91,7 @@ SERVICE: Kind[Service] = Kind(
     indexes={NAME_INDEX: _by_name, "network": lambda item: tuple(vip.network_id for vip in item.vips)},
     references=lambda item: template_references(item.view.task_template),
     redacted=("auth", "previous_auth"),
-    events=_ALL,
+    events=_ALL_EVENTS,
 )
 TASK: Kind[Task] = Kind(
     "task",
@@ -102,8 +113,12 @@ NETWORK: Kind[Network] = Kind(
     events=("create", "remove"),  # only its address cursors are ever updated
     removed=lambda item: item.view.removed,
 )
-GUEST: Kind[Guest] = Kind(
-    "guest", Guest, lambda item: item.name, indexes={"node": _by_node, "network": _by_network}
+STANDALONE: Kind[StandaloneContainer] = Kind(
+    "guest",
+    StandaloneContainer,
+    lambda item: item.name,
+    indexes={"node": _by_node, "network": _by_network},
+    plural="standalone_containers",
 )
 SECRET: Kind[Secret] = Kind(
     "secret",
@@ -111,7 +126,7 @@ SECRET: Kind[Secret] = Kind(
     lambda item: item.name,
     indexes={NAME_INDEX: _by_name},
     redacted=("data",),
-    events=_ALL,
+    events=_ALL_EVENTS,
     revision=lambda item: item.revision,
 )
 CONFIG: Kind[Config] = Kind(
@@ -119,11 +134,11 @@ CONFIG: Kind[Config] = Kind(
     Config,
     lambda item: item.name,
     indexes={NAME_INDEX: _by_name},
-    events=_ALL,
+    events=_ALL_EVENTS,
     revision=lambda item: item.revision,
 )
 
 REGISTRY: dict[str, Kind[Any]] = {
-    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, GUEST, SECRET, CONFIG)
+    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG)
 }
 """By name, in the order in which snapshots store them."""

@@ -28,14 +28,14 @@ class TaskState(IntEnum):
     ORPHANED = 832
 
     @property
-    def word(self) -> str:
+    def api_name(self) -> str:
         """Docker's word for the state, as in the API's JSON."""
         return self.name.lower()
 
 
-STATE_BY_WORD = {state.word: state for state in TaskState}
+STATE_BY_NAME = {state.api_name: state for state in TaskState}
 
-DESIRED = (
+DESIRED_STATES = (
     TaskState.READY,
     TaskState.RUNNING,
     TaskState.COMPLETE,
@@ -55,47 +55,49 @@ TERMINAL = frozenset(
 )
 """Observed states in which the task's container no longer runs and never will again."""
 
-HELD = frozenset(state for state in TaskState if TaskState.ASSIGNED <= state <= TaskState.RUNNING)
+HOLDING_RESOURCES = frozenset(
+    state for state in TaskState if TaskState.ASSIGNED <= state <= TaskState.RUNNING
+)
 """Observed states of a task that its node holds: it was given to it and has not ended, so that it keeps its
 reservations and ports."""
 
-_AGENT = (
+_AGENT_STATES = (
     TaskState.ACCEPTED,
     TaskState.PREPARING,
     TaskState.READY,
     TaskState.STARTING,
     TaskState.RUNNING,
 )
-_ENDS = (TaskState.COMPLETE, TaskState.SHUTDOWN, TaskState.FAILED, TaskState.REJECTED)
+_FINAL_STATES = (TaskState.COMPLETE, TaskState.SHUTDOWN, TaskState.FAILED, TaskState.REJECTED)
 
 
-def _transitions() -> dict[TaskState, frozenset[TaskState]]:
+def _build_transitions() -> dict[TaskState, frozenset[TaskState]]:
     table: dict[TaskState, frozenset[TaskState]] = {
         TaskState.NEW: frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.SHUTDOWN}),
         TaskState.PENDING: frozenset({TaskState.ASSIGNED, TaskState.SHUTDOWN}),
-        TaskState.ASSIGNED: frozenset({*_AGENT, *_ENDS, TaskState.ORPHANED}),
+        TaskState.ASSIGNED: frozenset({*_AGENT_STATES, *_FINAL_STATES, TaskState.ORPHANED}),
     }
-    for place, state in enumerate(_AGENT):
+    for position, state in enumerate(_AGENT_STATES):
         # A slow link coalesces reports: an agent may be seen to skip states, never to go back.
-        table[state] = frozenset({*_AGENT[place + 1 :], *_ENDS, TaskState.ORPHANED})
+        table[state] = frozenset({*_AGENT_STATES[position + 1 :], *_FINAL_STATES, TaskState.ORPHANED})
     for state in TERMINAL:
         table[state] = frozenset()
     table[TaskState.REMOVE] = frozenset()
     return table
 
 
-TRANSITIONS = _transitions()
+TRANSITIONS = _build_transitions()
 """Observed state -> observed states that may follow it directly in the replicated store."""
 
 
 MESSAGE_ENFORCED = "task rejected by constraint enforcer"
 """What is said of a task that has to go because its node no longer fits it, also when it has stopped."""
 
-OWN_ENDS = frozenset({TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED})
+SELF_TERMINATED = frozenset({TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED})
 """How tasks end that nobody ended."""
 
 
-def may_follow(old: TaskState, new: TaskState) -> bool:
+def is_valid_transition(old: TaskState, new: TaskState) -> bool:
     """Whether an observed state may be replaced by another (staying is allowed)."""
     return new == old or new in TRANSITIONS[old]
 
@@ -105,9 +107,9 @@ def is_active(desired: TaskState, observed: TaskState) -> bool:
     return desired <= TaskState.COMPLETE and observed <= TaskState.RUNNING
 
 
-def is_held(observed: TaskState) -> bool:
+def holds_resources(observed: TaskState) -> bool:
     """Whether a node holds the task."""
-    return observed in HELD
+    return observed in HOLDING_RESOURCES
 
 
 class NodeState(IntEnum):
@@ -120,7 +122,7 @@ class NodeState(IntEnum):
     DOWN = 3
 
     @property
-    def word(self) -> str:
+    def api_name(self) -> str:
         """Docker's word, as in the API's JSON."""
         return self.name.lower()
 
@@ -133,7 +135,7 @@ class Availability(IntEnum):
     DRAIN = 2
 
     @property
-    def word(self) -> str:
+    def api_name(self) -> str:
         """Docker's word, as in the API's JSON."""
         return self.name.lower()
 
@@ -145,6 +147,6 @@ class Role(IntEnum):
     MANAGER = 1
 
     @property
-    def word(self) -> str:
+    def api_name(self) -> str:
         """Docker's word, as in the API's JSON."""
         return self.name.lower()

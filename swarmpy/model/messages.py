@@ -17,8 +17,8 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.network_tables import Delta
-from swarmpy.model.objects import Attachment, Description, Resource, TaskStatus
+from swarmpy.model.network_tables import TableDelta
+from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
 
 
 class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
     driver_opts: dict[str, str] = {}
 
 
-class Assigned(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A task as its agent needs to know it."""
 
     id: str
@@ -58,7 +58,7 @@ class Assigned(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
 
 
-class Manager(msgspec.Struct, frozen=True):
+class ManagerPeer(msgspec.Struct, frozen=True):
     """A manager that an agent may talk to."""
 
     node_id: str
@@ -72,18 +72,18 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
     """First message of a session (the channel's hello body)."""
 
     node_id: str
-    description: Description
+    description: NodeDescription
     address: str = ""
     """The node's own advertised address, "" to use the one seen on the connection."""
 
 
-class Beat(msgspec.Struct, frozen=True, kw_only=True, tag="beat"):
+class Heartbeat(msgspec.Struct, frozen=True, kw_only=True, tag="beat"):
     """I live. `seq` is the last assignment sequence number applied; `lost`: underlay addresses of nodes that
     this one does not hear any more, for people to know."""
 
     seq: int
-    lost: tuple[str, ...] = ()
-    pace: float = 0.0
+    unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
+    interval: float = msgspec.field(default=0.0, name="pace")
     """Seconds until the next beat; 0 from an older agent, which keeps to what its Welcome said."""
 
 
@@ -93,17 +93,17 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
     seq: int
 
 
-class Statuses(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):
+class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):
     """Latest status of each task that changed; acknowledged by number once committed."""
 
     number: int
     items: tuple[tuple[str, TaskStatus], ...]
 
 
-class Describe(msgspec.Struct, frozen=True, kw_only=True, tag="describe"):
+class DescriptionUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="describe"):
     """The node's description changed."""
 
-    description: Description
+    description: NodeDescription
 
 
 # ---- down: leader to agent
@@ -112,11 +112,11 @@ class Describe(msgspec.Struct, frozen=True, kw_only=True, tag="describe"):
 class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """The session is accepted. `beat_seconds`: how often to beat."""
 
-    beat_seconds: float
+    heartbeat_seconds: float = msgspec.field(name="beat_seconds")
     node_role: str
-    managers: tuple[Manager, ...]
+    managers: tuple[ManagerPeer, ...]
     root_cert: str = ""
-    role_given: int = 0
+    role_version: int = msgspec.field(default=0, name="role_given")
     """As in Cluster."""
     probe_key: bytes = b""
     """With which nodes seal their questions to each other (pki/probe_key)."""
@@ -128,7 +128,7 @@ class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):
 
     seq: int
     full: bool
-    tasks: tuple[Assigned, ...]
+    tasks: tuple[AssignedTask, ...]
     removed: tuple[str, ...] = ()
     more: bool = False
     """The next Assignments go on with it, and nothing is to be done before the last of them is there."""
@@ -152,33 +152,33 @@ class Payloads(msgspec.Struct, frozen=True, kw_only=True, tag="payloads"):
     removed: tuple[str, ...] = ()
 
 
-class Networks(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
+class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     """Changes of the tables of the node's networks; `full`: forget all others. Numbered with Assignments."""
 
     seq: int
     full: bool
-    deltas: tuple[Delta, ...]
+    deltas: tuple[TableDelta, ...]
     removed: tuple[str, ...] = ()
 
 
-class Acknowledged(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
+class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
     """The Statuses message with this number is committed."""
 
     number: int
 
 
-class Cluster(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
+class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     """The managers, this node's role (as it should be), the heartbeat period or the CA changed."""
 
     node_role: str
-    managers: tuple[Manager, ...]
-    role_given: int = 0
+    managers: tuple[ManagerPeer, ...]
+    role_version: int = msgspec.field(default=0, name="role_given")
     """By which word it has its role: objects.Node says more."""
-    beat_seconds: float = 0.0
+    heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
     """How often to beat from now on; 0 from an older leader."""
 
 
-class LogsWanted(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):
+class LogsSubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):
     """Send the output of these tasks to the manager at `address`, on a `logs.publish` channel."""
 
     subscription: str
@@ -192,17 +192,17 @@ class LogsWanted(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):
     timestamps: bool = False
 
 
-class LogsDone(msgspec.Struct, frozen=True, kw_only=True, tag="logs-done"):
+class LogsUnsubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-done"):
     """Nobody reads that subscription any more."""
 
     subscription: str
 
 
-class Examine(msgspec.Struct, frozen=True, kw_only=True, tag="examine"):
+class DiagnoseRequest(msgspec.Struct, frozen=True, kw_only=True, tag="examine"):
     """Look at your networks now (all of them where none is named), and report to the manager at `address`
     with `net.report`."""
 
-    examination: str
+    request_id: str = msgspec.field(name="examination")
     address: str
     networks: tuple[str, ...] = ()
 
@@ -214,17 +214,17 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     removed: bool = False
 
 
-Up = Beat | Applied | Statuses | Describe
-Down = (
+AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate
+LeaderMessage = (
     Welcome
     | Assignments
     | Payloads
-    | Networks
-    | Acknowledged
-    | Cluster
-    | LogsWanted
-    | LogsDone
-    | Examine
+    | NetworkUpdates
+    | StatusAck
+    | ClusterUpdate
+    | LogsSubscribe
+    | LogsUnsubscribe
+    | DiagnoseRequest
     | Goodbye
 )
 
@@ -235,22 +235,26 @@ def to_body(message: msgspec.Struct) -> dict[str, Any]:
     return body
 
 
-def hello_from(body: Mapping[str, Any]) -> Hello:
+def decode_hello(body: Mapping[str, Any]) -> Hello:
     """Decode a Hello. Raises ValueError with the path of what is wrong."""
-    hello: Hello = codec.heard(Hello, body)
+    hello: Hello = codec.decode_lenient(Hello, body)
     return hello
 
 
-def up_from(body: Mapping[str, Any]) -> Up | None:
+def decode_agent_message(body: Mapping[str, Any]) -> AgentMessage | None:
     """Decode a message from an agent; None for a kind that only a later version knows. Raises ValueError with
     the path of what is wrong."""
-    message: Up | None = None if _is_new(body, _UP) else codec.heard(Up, body)
+    message: AgentMessage | None = (
+        None if _is_unknown_type(body, _AGENT_TAGS) else codec.decode_lenient(AgentMessage, body)
+    )
     return message
 
 
-def down_from(body: Mapping[str, Any]) -> Down | None:
+def decode_leader_message(body: Mapping[str, Any]) -> LeaderMessage | None:
     """Decode a message from the leader; otherwise as `up_from`."""
-    message: Down | None = None if _is_new(body, _DOWN) else codec.heard(Down, body)
+    message: LeaderMessage | None = (
+        None if _is_unknown_type(body, _LEADER_TAGS) else codec.decode_lenient(LeaderMessage, body)
+    )
     return message
 
 
@@ -258,9 +262,9 @@ def _tags(kinds: Any) -> frozenset[object]:
     return frozenset(kind.__struct_config__.tag for kind in get_args(kinds))
 
 
-_UP, _DOWN = _tags(Up), _tags(Down)
+_AGENT_TAGS, _LEADER_TAGS = _tags(AgentMessage), _tags(LeaderMessage)
 
 
-def _is_new(body: Mapping[str, Any], known: frozenset[object]) -> bool:
+def _is_unknown_type(body: Mapping[str, Any], known: frozenset[object]) -> bool:
     kind = body.get("type")
     return isinstance(kind, str) and kind not in known

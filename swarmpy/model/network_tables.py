@@ -75,7 +75,7 @@ class IngressNode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     addresses: tuple[str, ...]
 
 
-def sealed_port(port: int) -> int:
+def encrypted_port(port: int) -> int:
     """The UDP port of encrypted networks where `port` is that of the others. It is never seen between nodes,
     where everything to it is ESP; that it is another one lets the kernel tell by the port alone what has to
     be encrypted, and what may not come in the clear."""
@@ -110,7 +110,7 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Number of the secret that is sent with."""
 
 
-class Delta(msgspec.Struct, frozen=True, kw_only=True):
+class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
     """From one table to the next. `head` is the new table without its rows of endpoints and services."""
 
     head: NetworkTable
@@ -120,27 +120,30 @@ class Delta(msgspec.Struct, frozen=True, kw_only=True):
     gone_services: tuple[str, ...] = ()
 
 
-def difference(old: NetworkTable | None, new: NetworkTable) -> Delta:
+def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
     """What makes `new` of `old` (of nothing where there is none)."""
     head = msgspec.structs.replace(new, endpoints=(), services=())
-    before = {one.id: one for one in old.endpoints} if old else {}
-    known = {one.id: one for one in old.services} if old else {}
-    after, names = {one.id for one in new.endpoints}, {one.id for one in new.services}
-    return Delta(
+    old_endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
+    old_services = {service.id: service for service in old.services} if old else {}
+    endpoint_ids, service_ids = (
+        {endpoint.id for endpoint in new.endpoints},
+        {service.id for service in new.services},
+    )
+    return TableDelta(
         head=head,
-        endpoints=tuple(one for one in new.endpoints if before.get(one.id) != one),
-        gone_endpoints=tuple(key for key in before if key not in after),
-        services=tuple(one for one in new.services if known.get(one.id) != one),
-        gone_services=tuple(key for key in known if key not in names),
+        endpoints=tuple(endpoint for endpoint in new.endpoints if old_endpoints.get(endpoint.id) != endpoint),
+        gone_endpoints=tuple(key for key in old_endpoints if key not in endpoint_ids),
+        services=tuple(service for service in new.services if old_services.get(service.id) != service),
+        gone_services=tuple(key for key in old_services if key not in service_ids),
     )
 
 
-def patched(old: NetworkTable | None, delta: Delta) -> NetworkTable:
+def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
     """The table after the delta."""
-    endpoints = {one.id: one for one in old.endpoints} if old else {}
-    services = {one.id: one for one in old.services} if old else {}
-    endpoints.update({one.id: one for one in delta.endpoints})
-    services.update({one.id: one for one in delta.services})
+    endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
+    services = {service.id: service for service in old.services} if old else {}
+    endpoints.update({endpoint.id: endpoint for endpoint in delta.endpoints})
+    services.update({service.id: service for service in delta.services})
     for key in delta.gone_endpoints:
         endpoints.pop(key, None)
     for key in delta.gone_services:
@@ -158,7 +161,7 @@ def digest(table: NetworkTable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
-def mac_of(*parts: str) -> str:
+def derive_mac(*parts: str) -> str:
     """A locally administered unicast MAC address determined by the parts. Never made from an IP address:
     one that is given away again must not meet old neighbour entries."""
     raw = hashlib.blake2b("\x00".join(parts).encode(), digest_size=5).digest()

@@ -14,7 +14,7 @@ from typing import get_args
 
 import msgspec
 
-from swarmpy.model.codec import Whole
+from swarmpy.model.codec import StrictStruct
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.specs import (
     EndpointSpec,
@@ -35,7 +35,7 @@ from swarmpy.model.specs import (
 )
 
 
-class Object(Whole, frozen=True, kw_only=True, gc=False):
+class Object(StrictStruct, frozen=True, kw_only=True, gc=False):
     """What every object has. Frozen trees of plain values have no cycles, so the garbage collector need not
     walk through a hundred thousand of them. `version` is the log index of its last write (set by apply, as
     are the two times, ns since the epoch)."""
@@ -46,21 +46,21 @@ class Object(Whole, frozen=True, kw_only=True, gc=False):
     updated_at: int = 0
 
 
-class Revoked(Whole, frozen=True):
+class RevokedNode(StrictStruct, frozen=True):
     """A node that was removed: its certificates are refused until they have expired."""
 
     node_id: str
     until: int
 
 
-class NetworkKey(Whole, frozen=True, gc=False):
+class NetworkKey(StrictStruct, frozen=True, gc=False):
     """A secret (hex) from which the nodes of encrypted networks make the keys of their pairs. Never shown."""
 
     number: int
     secret: str
 
 
-class KeyRing(Whole, frozen=True, kw_only=True):
+class KeyRing(StrictStruct, frozen=True, kw_only=True):
     """The secrets of encrypted networks, in order: the one that was used before, the one that is sent with,
     and the one that comes next. `seed` (hex) is what all later ones are made of; `since` (cluster time, ns)
     is when they were rotated last."""
@@ -70,7 +70,7 @@ class KeyRing(Whole, frozen=True, kw_only=True):
     since: int = 0
 
     @property
-    def sending(self) -> int:
+    def primary_key_number(self) -> int:
         """Number of the secret that is sent with, 0 for none."""
         return self.keys[1].number if len(self.keys) > 1 else 0
 
@@ -90,7 +90,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     subnet_size: int = 24
     data_path_port: int = 4789
     network_keys: KeyRing = KeyRing()
-    revoked: tuple[Revoked, ...] = ()
+    revoked: tuple[RevokedNode, ...] = ()
     longest_certificate_ns: int = 0
     """The longest life that node certificates had before the spec's present one."""
     feature_level: int = 0
@@ -115,7 +115,7 @@ class Resource(msgspec.Struct, frozen=True):
         return ",".join(self.names) or str(self.value)
 
 
-class Description(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What a node says of itself. Memory in bytes, CPU in nano-CPUs."""
 
     hostname: str = ""
@@ -130,7 +130,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """(type, name): Volume, Network, Log, Authorization."""
     mtu: int = 0
     """MTU of the link that carries its VXLAN traffic, 0 while it is not known."""
-    trouble: str = ""
+    problem: str = msgspec.field(default="", name="trouble")
     """What keeps the node from starting anything: its Engine does not answer, say. "" while all is well."""
     features: tuple[str, ...] = ()
     """What its kernel offers to networks: overlay, nftables, ipvs, encryption, sctp, ipv6; sorted."""
@@ -142,7 +142,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Why its manager has stopped applying the Raft log, "" if it has not."""
 
 
-class Subnet(Whole, frozen=True, kw_only=True):
+class Subnet(StrictStruct, frozen=True, kw_only=True):
     """A subnet of a network, with what is given away of it. `ip_range` "" is all of it; `reserved` are
     addresses never given away. `cursor`: offset of the address given away last, so that one that was freed
     is not taken again at once."""
@@ -168,14 +168,14 @@ class Network(Object, frozen=True, kw_only=True, tag="network"):
         return network_view(self.spec)
 
 
-class Vip(Whole, frozen=True, gc=False):
+class Vip(StrictStruct, frozen=True, gc=False):
     """A service's virtual address in a network, as CIDR (10.0.1.2/24)."""
 
     network_id: str
     address: str
 
 
-class Attachment(Whole, frozen=True, kw_only=True, gc=False):
+class Attachment(StrictStruct, frozen=True, kw_only=True, gc=False):
     """A task's place in a network. `addresses` are CIDRs, IPv4 first, kept for the task's whole life;
     `aliases` are the names given to it there besides its service's."""
 
@@ -185,16 +185,16 @@ class Attachment(Whole, frozen=True, kw_only=True, gc=False):
     driver_opts: dict[str, str] = {}
 
 
-class NodeStatus(Whole, frozen=True, kw_only=True, gc=False):
+class NodeStatus(StrictStruct, frozen=True, kw_only=True, gc=False):
     """What the leader knows of a node; `since` is when the state began (cluster time, ns)."""
 
     state: NodeState = NodeState.UNKNOWN
     message: str = ""
     address: str = ""
     since: int = 0
-    excused: int = 0
+    grace_until: int = msgspec.field(default=0, name="excused")
     """Until when (cluster time, ns) its silence does not make it down: its daemon said that it restarts."""
-    patience: int = 0
+    extended_timeout: int = msgspec.field(default=0, name="patience")
     """How long (ns) it may be silent if that is longer than for others: its machine answered meanwhile."""
 
 
@@ -203,14 +203,14 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
 
     spec: str = "{}"
     role: Role = Role.WORKER
-    description: Description = Description()
+    description: NodeDescription = NodeDescription()
     status: NodeStatus = NodeStatus()
     manager_address: str = ""
     """HOST:PORT of its wire server while it has a seat in the raft group; "" otherwise."""
-    role_asked: int = 0
+    role_requested_at: int = msgspec.field(default=0, name="role_asked")
     """When somebody gave the spec its role, in nanoseconds since the epoch: what tells one such word from
     another, also where a cluster has two histories..."""
-    role_given: int = 0
+    role_version: int = msgspec.field(default=0, name="role_given")
     """...and the word by which it has the role that it has."""
     listen_port: int = 0
     """TCP port at which its wire server listens while it is a manager; 0 while that is not known."""
@@ -237,7 +237,7 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
         return self.data_address or self.status.address
 
 
-class UpdateStatus(Whole, frozen=True, kw_only=True):
+class UpdateStatus(StrictStruct, frozen=True, kw_only=True):
     """Where a service's update stands: updating, paused, completed, rollback_started, rollback_paused,
     rollback_completed."""
 
@@ -247,7 +247,7 @@ class UpdateStatus(Whole, frozen=True, kw_only=True):
     message: str = ""
 
 
-class Published(Port, frozen=True, forbid_unknown_fields=True):
+class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as a service has it. The spec's is read without the fields that this version does not know; what
     was decided of it is not."""
 
@@ -266,7 +266,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     update: UpdateStatus | None = None
     vips: tuple[Vip, ...] = ()
     """Its virtual addresses, in the order of its networks."""
-    ports: tuple[Published, ...] = ()
+    ports: tuple[AllocatedPort, ...] = ()
     """Its published ports as they are: what the spec left open is chosen."""
     last_execution: int = 0
     """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
@@ -333,7 +333,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     the API shows as "complete"."""
 
     @property
-    def place(self) -> int | str:
+    def slot_key(self) -> int | str:
         """What identifies it and its replacements: a number from 1, or the node's ID in the global modes. The
         slots of a replicated job begin at 0, as in Swarm."""
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
@@ -354,7 +354,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
 
 
-class Guest(Object, frozen=True, kw_only=True, tag="guest"):
+class StandaloneContainer(Object, frozen=True, kw_only=True, tag="guest"):
     """A container that is no task but has places in attachable networks: a user of a node made it. It is what
     Swarm calls a task of the runtime "attachment"; it keeps its places until it is disconnected or removed.
     node_id never changes."""
@@ -394,7 +394,7 @@ class Config(StoredFile, frozen=True, kw_only=True, tag="config"):
     """A config. The API returns its data."""
 
 
-AnyObject = Cluster | Node | Service | Task | Network | Guest | Secret | Config
+AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 
 

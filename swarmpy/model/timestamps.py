@@ -8,15 +8,15 @@ from __future__ import annotations
 import re
 from datetime import datetime
 
-_STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)\Z")
+_RFC3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)\Z")
 
 
-def instant(text: str) -> int:
+def parse_timestamp(text: str) -> int:
     """RFC 3339 with up to nanoseconds, as ns since the epoch; 0 for Go's zero time and for nonsense."""
-    found = _STAMP.match(text)
-    if found is None or text.startswith("0001-"):
+    match = _RFC3339.match(text)
+    if match is None or text.startswith("0001-"):
         return 0
-    whole, fraction, zone = found.groups()
+    whole, fraction, zone = match.groups()
     try:
         seconds = int(datetime.fromisoformat(whole + zone).timestamp())
     except ValueError:  # the 31st of February

@@ -11,29 +11,29 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.node import addresses
-from swarmpy.node.dependencies import Toolbox
-from swarmpy.node.record import Remembered
+from swarmpy.node.dependencies import NodeDependencies
+from swarmpy.node.record import RecordStore
 
-CHECK = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between looks whether this machine has its address still."""
-PATIENCE = 3
+MOVE_THRESHOLD = 3
 """So many looks in a row must find it elsewhere: an interface that soon is back was never away."""
 
 
 @dataclass(frozen=True, slots=True)
-class Location:
+class NodeAddress:
     """HOST:PORT to listen on, and HOST:PORT that others dial."""
 
     listen: str
-    told: str
+    advertise: str
 
     @property
     def host(self) -> str:
         """The address without its port."""
-        return _host(self.told)
+        return _host(self.advertise)
 
 
-class Whereabouts:
+class AddressMonitor:
     """See the file's charter. `others()`: the addresses of the other managers. `here`: where this node was
     when it began anew because it had another address.
 
@@ -43,57 +43,60 @@ class Whereabouts:
 
     def __init__(
         self,
-        tools: Toolbox,
-        kept: Remembered,
-        others: Callable[[], Sequence[str]],
-        here: Location | None = None,
+        deps: NodeDependencies,
+        records: RecordStore,
+        peer_addresses: Callable[[], Sequence[str]],
+        current: NodeAddress | None = None,
     ) -> None:
-        self._tools, self._kept, self._others = tools, kept, others
-        self.here = here or self._home
+        self._deps, self._records, self._peer_addresses = deps, records, peer_addresses
+        self.current = current or self._original
         """What a manager goes by: the others are to know it there."""
-        self.here = self.look()
+        self.current = self.detect()
 
     @property
-    def _home(self) -> Location:
-        return Location(self._kept.now.listen, self._kept.now.advertise)
+    def _original(self) -> NodeAddress:
+        return NodeAddress(self._records.current.listen, self._records.current.advertise)
 
-    def _has(self, place: Location) -> bool:
-        return not self._kept.now.own or self._tools.has_address(place.host)
+    def _is_local(self, address: NodeAddress) -> bool:
+        return not self._records.current.advertise_is_local or self._deps.has_address(address.host)
 
     @property
     def host(self) -> str:
         """What this node says of its address; "" where others see it best."""
-        there = self.look()
-        return there.host if self._has(there) else ""
+        detected = self.detect()
+        return detected.host if self._is_local(detected) else ""
 
     @property
-    def door(self) -> str:
+    def local_address(self) -> str:
         """HOST:PORT of this node's manager for itself. The address that others dial may be translated by a
         router that sends nothing back, or be gone."""
-        host, port = addresses.split(self.here.listen, addresses.PORT)
+        host, port = addresses.split(self.current.listen, addresses.DEFAULT_PORT)
         loopback = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  nobody listens here
         return addresses.join(loopback.get(host, host), port)
 
-    def look(self) -> Location:
+    def detect(self) -> NodeAddress:
         """Where this machine is at the moment. One without any address stays where it was."""
-        if self._has(self._home):
-            return self._home
+        if self._is_local(self._original):
+            return self._original
         # Without others it is where it was known, or would be: on the same network, if there still is one.
-        seen = [self._tools.address_towards(_host(at)) for at in self._others() or [self._home.told]]
-        found = addresses.moved(self._kept.now.listen, seen)
-        return Location(*found) if found else self.here
+        source_addresses = [
+            self._deps.source_address_for(_host(peer))
+            for peer in self._peer_addresses() or [self._original.advertise]
+        ]
+        found = addresses.resolve_after_move(self._records.current.listen, source_addresses)
+        return NodeAddress(*found) if found else self.current
 
-    async def moved(self) -> Location:
+    async def wait_moved(self) -> NodeAddress:
         """Return once this machine has been elsewhere for a while, or is back at home, with where it is."""
-        away = 0
-        while away < PATIENCE:
-            await asyncio.sleep(CHECK)
-            there = self.look()
-            away = 0 if there == self.here else away + 1
-            if away and there == self._home:
+        mismatches = 0
+        while mismatches < MOVE_THRESHOLD:
+            await asyncio.sleep(CHECK_INTERVAL)
+            detected = self.detect()
+            mismatches = 0 if detected == self.current else mismatches + 1
+            if mismatches and detected == self._original:
                 break
-        return there
+        return detected
 
 
 def _host(address: str) -> str:
-    return addresses.split(address, addresses.PORT)[0]
+    return addresses.split(address, addresses.DEFAULT_PORT)[0]

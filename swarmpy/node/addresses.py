@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.node.dependencies import Interface
 
-PORT = 2377
+DEFAULT_PORT = 2377
 """The cluster's port."""
-INNER = ("docker", "br-", "veth", "lo", "gwi")
+INTERNAL_PREFIXES = ("docker", "br-", "veth", "lo", "gwi")
 """How interfaces of the Engine, the routing mesh and loopback are called: no other machine reaches this one
 by them. Some uplinks are called so, too, and have to be named."""
 
-Interfaces = Callable[[], Sequence[Interface]]
+InterfaceLister = Callable[[], Sequence[Interface]]
 """Asked only where no address is given: a machine with many containers takes long to list them."""
 
 
@@ -45,24 +45,24 @@ def _is_ip(text: str) -> bool:
     return True
 
 
-def listen(text: str, interfaces: Interfaces) -> tuple[str, int]:
+def resolve_listen(text: str, interfaces: InterfaceLister) -> tuple[str, int]:
     """The address to listen on: an IP, or the first address of an interface. Raises InvalidArgument."""
-    host, port = split(text or "0.0.0.0", PORT)  # noqa: S104  Docker's default; only mutual TLS is spoken
-    return (host if _is_ip(host) else _of_interface(host, interfaces), port)
+    host, port = split(text or "0.0.0.0", DEFAULT_PORT)  # noqa: S104  Docker's default; only mutual TLS is spoken
+    return (host if _is_ip(host) else _interface_address(host, interfaces), port)
 
 
-def advertise(text: str, listening: tuple[str, int], interfaces: Interfaces) -> tuple[str, int]:
+def resolve_advertise(text: str, listening: tuple[str, int], interfaces: InterfaceLister) -> tuple[str, int]:
     """The address that others dial. Raises InvalidArgument where it is not given and cannot be guessed."""
     if text:
         host, port = split(text, listening[1])
-        host = host if _is_ip(host) else _of_interface(host, interfaces)
+        host = host if _is_ip(host) else _interface_address(host, interfaces)
         if ipaddress.ip_address(host).is_unspecified:
             raise InvalidArgument("advertise address must be a non-zero IP address or network interface")
         return host, port
     if not ipaddress.ip_address(listening[0]).is_unspecified:
         return listening
-    outer = [one for one in interfaces() if not one.name.startswith(INNER)]
-    candidates = [one for one in outer if ipaddress.ip_address(one.address).version == 4] or outer
+    external = [interface for interface in interfaces() if not interface.name.startswith(INTERNAL_PREFIXES)]
+    candidates = [item for item in external if ipaddress.ip_address(item.address).version == 4] or external
     if not candidates:
         raise InvalidArgument(
             "could not find an IP address of this machine to advertise: specify one with --advertise-addr"
@@ -77,18 +77,20 @@ def advertise(text: str, listening: tuple[str, int], interfaces: Interfaces) -> 
     return candidates[0].address, listening[1]
 
 
-def moved(listening: str, seen: Sequence[str]) -> tuple[str, str] | None:
+def resolve_after_move(listening: str, source_addresses: Sequence[str]) -> tuple[str, str] | None:
     """Where a machine listens that has another address than before, and what it tells others (HOST:PORT).
     `seen`: its addresses as managers see them. None where nobody could reach it."""
-    host, port = split(listening, PORT)
-    found = next((one for one in seen if one and (":" in one) == (":" in host)), None)
+    host, port = split(listening, DEFAULT_PORT)
+    found = next(
+        (address for address in source_addresses if address and (":" in address) == (":" in host)), None
+    )
     if found is None:
         return None
-    everywhere = ipaddress.ip_address(host).is_unspecified
-    return listening if everywhere else join(found, port), join(found, port)
+    wildcard = ipaddress.ip_address(host).is_unspecified
+    return listening if wildcard else join(found, port), join(found, port)
 
 
-def data_path(text: str, interfaces: Interfaces) -> str:
+def resolve_data_path(text: str, interfaces: InterfaceLister) -> str:
     """The address of the VXLAN endpoint: an IP or the first address of an interface; "" where none is given.
     Raises InvalidArgument."""
     if not text:
@@ -97,7 +99,7 @@ def data_path(text: str, interfaces: Interfaces) -> str:
         raise InvalidArgument(
             "data path address must be a non-zero IP address or network interface (without a port number)"
         )
-    host = text if _is_ip(text) else _of_interface(text, interfaces)
+    host = text if _is_ip(text) else _interface_address(text, interfaces)
     if ipaddress.ip_address(host).is_unspecified:
         raise InvalidArgument(
             "data path address must be a non-zero IP address or network interface (without a port number)"
@@ -105,10 +107,10 @@ def data_path(text: str, interfaces: Interfaces) -> str:
     return host
 
 
-def _of_interface(name: str, interfaces: Interfaces) -> str:
-    for one in interfaces():
-        if one.name == name:
-            return one.address
+def _interface_address(name: str, interfaces: InterfaceLister) -> str:
+    for interface in interfaces():
+        if interface.name == name:
+            return interface.address
     raise InvalidArgument(
         f"{name!r} is neither an IP address nor an interface of this machine with an address"
     )

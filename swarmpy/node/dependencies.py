@@ -10,21 +10,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.pki.authorization import Revoked
-from swarmpy.pki.encryption import Sealing
-from swarmpy.pki.identity import Identity
+from swarmpy.pki.authorization import RevocationList
+from swarmpy.pki.encryption import Encryptor
+from swarmpy.pki.identity import IdentityHolder
 from swarmpy.ports import (
     Body,
     Disk,
     Engine,
     Entropy,
-    FabricPorts,
-    Log,
-    Machine,
+    NetworkPorts,
     NodeClock,
+    ReplicatedLog,
+    RpcTransport,
     Sockets,
+    StateMachine,
     TaskMounts,
-    Wire,
 )
 
 
@@ -36,7 +36,7 @@ class Interface:
     address: str
 
 
-class Toolbox(Protocol):
+class NodeDependencies(Protocol):
     """See the file's charter."""
 
     @property
@@ -60,10 +60,10 @@ class Toolbox(Protocol):
         """The sockets of what the node's containers run."""
 
     @property
-    def fabric(self) -> FabricPorts:
+    def network(self) -> NetworkPorts:
         """The node's network."""
 
-    def mounts(self, node_id: str) -> TaskMounts:
+    def make_mounts(self, node_id: str) -> TaskMounts:
         """The folders for the secrets, configs and API sockets of that node's tasks."""
 
     def interfaces(self) -> Sequence[Interface]:
@@ -72,34 +72,34 @@ class Toolbox(Protocol):
     def has_address(self, address: str) -> bool:
         """Whether the IP address is one of the machine's. Cheap: it is asked again and again."""
 
-    def address_towards(self, host: str) -> str:
+    def source_address_for(self, host: str) -> str:
         """The machine's IP address that a machine there sees; "" where there is no way to it."""
 
-    def room(self) -> int:
+    def free_disk_bytes(self) -> int:
         """Free bytes on the disk of the state directory."""
 
-    async def try_listening(self, listen: str) -> None:
+    async def check_listen(self, listen: str) -> None:
         """Listen on HOST:PORT for a moment. Raises WireError with a sentence where that cannot be."""
 
-    def wire(self, identity: Identity, revoked: Revoked) -> Wire:
+    def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
         """A wire speaking with this identity."""
 
-    def log(
+    def make_log(
         self,
         seat: str,
         address: str,
-        wire: Wire,
-        machine: Machine,
-        sealer: Sealing,
+        transport: RpcTransport,
+        machine: StateMachine,
+        encryptor: Encryptor,
         *,
         bootstrap: bool,
-        begins: Callable[[], None],
-    ) -> Log:
+        on_empty_log: Callable[[], None],
+    ) -> ReplicatedLog:
         """A replicated log in the folder `raft`. `bootstrap`: begin a new one with this seat as its only
         member; otherwise recover what is on disk, or wait to be added. `begins` is called whenever nothing
         is on the disk, and raises ValueError where that must not be."""
 
-    def sealer(self, *, create: bool) -> Sealing:
+    def make_encryptor(self, *, create: bool) -> Encryptor:
         """The sealing of this node's disk; `create` makes its key first. Raises SealError."""
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:

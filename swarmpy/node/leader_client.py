@@ -10,66 +10,69 @@ import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from swarmpy.ports import Body, RefusedError, Wire, WireError
+from swarmpy.ports import Body, RemoteError, RpcTransport, TransportError
 
-BESIDE = 1.0
+HEDGE_DELAY = 1.0
 """Seconds for which a manager is asked alone who may be dead."""
 
 
 class LeaderClient:
     """`known()` gives (node id, address) of managers."""
 
-    def __init__(self, wire: Wire, known: Callable[[], list[tuple[str, str]]]) -> None:
-        self._wire, self._known = wire, known
+    def __init__(self, transport: RpcTransport, get_managers: Callable[[], list[tuple[str, str]]]) -> None:
+        self._transport, self._get_managers = transport, get_managers
 
-    async def tell(self, method: str, body: Body, *, timeout: float) -> None:
+    async def notify(self, method: str, body: Body, *, timeout: float) -> None:
         """Tell the leader something on leaving: all managers are asked at once, so that a dead one holds up
         nothing. Best effort, within `timeout` seconds."""
-        known = dict.fromkeys(address for _, address in self._known() if address)
-        calls = [asyncio.create_task(self._wire.call(one, method, body, timeout=timeout)) for one in known]
+        addresses = dict.fromkeys(address for _, address in self._get_managers() if address)
+        calls = [
+            asyncio.create_task(self._transport.call(address, method, body, timeout=timeout))
+            for address in addresses
+        ]
         try:
             for call in asyncio.as_completed(calls):
-                with suppress(WireError, RefusedError):
+                with suppress(TransportError, RemoteError):
                     await call
                     return
         finally:
-            await _end(calls)
+            await _cancel_all(calls)
 
     async def call(self, method: str, body: Body, *, timeout: float = 10.0) -> Body:
         """Call the leader, wherever it is. While one manager is silent for a while, the
         next is asked: a dead one holds up nothing. Raises WireError or RefusedError of the last one heard."""
-        problem: Exception = WireError("this node knows no manager")
-        queue = [address for _, address in self._known()]
+        last_error: Exception = TransportError("this node knows no manager")
+        queue = [address for _, address in self._get_managers()]
         calls: dict[str, asyncio.Task[Body]] = {}
-        waiting: set[asyncio.Task[Body]] = set()
+        pending: set[asyncio.Task[Body]] = set()
         try:
-            while queue or waiting:
+            while queue or pending:
                 address = queue.pop(0) if queue else ""
                 if address and address not in calls:
-                    asked = self._wire.call(address, method, body, timeout=timeout)
-                    calls[address] = asyncio.create_task(asked)
-                    waiting.add(calls[address])
-                elif queue or not waiting:
+                    request = self._transport.call(address, method, body, timeout=timeout)
+                    calls[address] = asyncio.create_task(request)
+                    pending.add(calls[address])
+                elif queue or not pending:
                     continue
-                done, waiting = await asyncio.wait(
-                    waiting, timeout=BESIDE if queue else None, return_when=asyncio.FIRST_COMPLETED
+                done, pending = await asyncio.wait(
+                    pending, timeout=HEDGE_DELAY if queue else None, return_when=asyncio.FIRST_COMPLETED
                 )
                 for call in done:
                     try:
                         return await call
-                    except RefusedError as refused:
-                        if refused.code != "NotLeader":
+                    except RemoteError as remote_error:
+                        if remote_error.code != "NotLeader":
                             raise
-                        problem = refused
-                        queue.insert(0, str(refused.data.get("leader") or ""))
-                    except WireError as error:
-                        problem = error
-            raise problem
+                        last_error = remote_error
+                        queue.insert(0, str(remote_error.data.get("leader") or ""))
+                    except TransportError as error:
+                        last_error = error
+            raise last_error
         finally:
-            await _end(calls.values())
+            await _cancel_all(calls.values())
 
 
-async def _end(calls: Collection[asyncio.Task[Body]]) -> None:
+async def _cancel_all(calls: Collection[asyncio.Task[Body]]) -> None:
     for call in calls:
         call.cancel()
     await asyncio.gather(*calls, return_exceptions=True)

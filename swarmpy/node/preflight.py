@@ -6,29 +6,29 @@ What belongs here: trying the disk and the port. What does not: using them (memb
 from __future__ import annotations
 
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.node.dependencies import Toolbox
+from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.pki.encryption import KEY_FILE
-from swarmpy.ports import WireError
+from swarmpy.ports import TransportError
 
-FILE = "trial"
-ROOM = 64
+PROBE_FILE = "trial"
+MIN_FREE_MB = 64
 """Free megabytes (2**20 bytes) that a manager needs: its log may grow by as many before it is trimmed."""
 
 
-async def try_disk(tools: Toolbox) -> None:
+async def check_disk(deps: NodeDependencies) -> None:
     """See that the state directory takes a file and keeps it, without what an earlier membership left there.
     Raises FailedPrecondition."""
 
-    def attempt() -> None:
+    def write_probe_file() -> None:
         try:
-            tools.disk.replace(FILE, b"written to see whether it can be\n")
+            deps.disk.replace(PROBE_FILE, b"written to see whether it can be\n")
         finally:
-            tools.disk.unlink(FILE)
+            deps.disk.unlink(PROBE_FILE)
 
     try:
-        if tools.disk.exists(KEY_FILE):  # a join or a leave was cut off in the middle
-            tools.wipe()
-        await tools.disk.work(attempt)
+        if deps.disk.exists(KEY_FILE):  # a join or a leave was cut off in the middle
+            deps.wipe()
+        await deps.disk.run_blocking(write_probe_file)
     except OSError as error:
         raise FailedPrecondition(
             "this machine cannot be a node: the disk of its state directory refuses "
@@ -36,16 +36,16 @@ async def try_disk(tools: Toolbox) -> None:
         ) from error
 
 
-async def unfit(tools: Toolbox, listen: str) -> str:
+async def manager_blocker(deps: NodeDependencies, listen: str) -> str:
     """Why this machine cannot be a manager that listens on HOST:PORT, as a sentence; "" where it can."""
-    free = tools.room() >> 20
-    if free < ROOM:
+    free = deps.free_disk_bytes() >> 20
+    if free < MIN_FREE_MB:
         return (
             f"this machine cannot be a manager: the disk of its state directory has {free} MB left and the "
-            f"managers' log needs {ROOM}; make room there, then try again"
+            f"managers' log needs {MIN_FREE_MB}; make room there, then try again"
         )
     try:
-        await tools.try_listening(listen)
-    except WireError as error:
+        await deps.check_listen(listen)
+    except TransportError as error:
         return f"this machine cannot be a manager: {error}"
     return ""

@@ -12,41 +12,41 @@ import msgspec
 from swarmpy.ports import Disk
 
 FILE = "node.json"
-LEFT = "left.json"
+LEFT_FILE = "left.json"
 """What the record is called while this node forgets everything: who is cut off in the middle has left."""
-LOG_FOLDERS = ("raft/journal", "raft/snapshot")
-LOST = (
+RAFT_DIRS = ("raft/journal", "raft/snapshot")
+RECORD_MISSING = (
     f"this node keeps the log of a manager, but its membership record {FILE} is missing from the state "
     "directory: put it back from a backup and restart the daemon, or leave with --force and join again"
 )
-UNHEARD = -1
+UNKNOWN_ROLE_VERSION = -1
 """No word: which one it was is not known."""
 
 
-class Record(msgspec.Struct, frozen=True, kw_only=True):
+class MembershipRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Membership of this node. Addresses are HOST:PORT; `managers` are (node id, address)."""
 
     node_id: str
     cluster_id: str
     listen: str
     advertise: str
-    own: bool = False
+    advertise_is_local: bool = msgspec.field(default=False, name="own")
     """Whether `advertise` was an address of this machine when it was chosen: if the machine loses it, it has
     another one. One that was not is translated by somebody else, and stays."""
     managers: tuple[tuple[str, str], ...] = ()
-    seat: int = 0
+    generation: int = msgspec.field(default=0, name="seat")
     """How often this node gave up a seat in the log: see model.ids.seat_id."""
-    logged: bool = False
+    has_log: bool = msgspec.field(default=False, name="logged")
     """Whether the log of this seat was on the disk: without it, its promises and votes are forgotten."""
-    words: tuple[int, ...] = ()
+    role_versions: tuple[int, ...] = msgspec.field(default=(), name="words")
     """`role_given` (objects.Node) of each role that this node was told, the present one last."""
-    seat_word: int = UNHEARD
+    joined_role_version: int = msgspec.field(default=UNKNOWN_ROLE_VERSION, name="seat_word")
     """The one by which it took its seat."""
-    spent: bool = False
+    leaving_raft: bool = msgspec.field(default=False, name="spent")
     """Whether the seat is being given up: its log may be gone already."""
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What is in the file: the record, and the CRC-32 of its text. A disk that changes a letter of an id or
     an address would make this another node, which nothing else would notice."""
 
@@ -54,52 +54,52 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     crc32: int
 
 
-def load(disk: Disk) -> Record | None:
+def load(disk: Disk) -> MembershipRecord | None:
     """The record; None outside a cluster. Raises ValueError with a sentence where it is damaged or lost."""
     if not disk.exists(FILE):
-        if keeps_log(disk) and not disk.exists(LEFT):
-            raise ValueError(LOST)
+        if has_raft_log(disk) and not disk.exists(LEFT_FILE):
+            raise ValueError(RECORD_MISSING)
         return None
     try:
-        found = msgspec.json.decode(disk.read(FILE), type=_File)
-        if zlib.crc32(found.record) != found.crc32:
+        envelope = msgspec.json.decode(disk.read(FILE), type=_Envelope)
+        if zlib.crc32(envelope.record) != envelope.crc32:
             raise ValueError("its checksum does not match")
-        return msgspec.json.decode(found.record, type=Record)
+        return msgspec.json.decode(envelope.record, type=MembershipRecord)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise ValueError(
             f"this node's membership record is damaged ({error}): leave with --force and join again"
         ) from error
 
 
-def keeps_log(disk: Disk) -> bool:
+def has_raft_log(disk: Disk) -> bool:
     """Whether there is a manager's log. Raises OSError."""
     # a disk of their own may be mounted there, fresh
-    return any(set(disk.list(folder)) - {"lost+found"} for folder in LOG_FOLDERS)
+    return any(set(disk.list(directory)) - {"lost+found"} for directory in RAFT_DIRS)
 
 
-def save(disk: Disk, record: Record) -> None:
+def save(disk: Disk, record: MembershipRecord) -> None:
     """Keep the record, durably."""
     disk.mkdir("")
     text = msgspec.json.encode(record)
-    disk.replace(FILE, msgspec.json.encode(_File(msgspec.Raw(text), zlib.crc32(text))))
+    disk.replace(FILE, msgspec.json.encode(_Envelope(msgspec.Raw(text), zlib.crc32(text))))
 
 
 @dataclass
-class Remembered:
+class RecordStore:
     """The record of a node that runs. Several parts of it change it, each its own fields, and nobody's change
     undoes another's, neither here nor on the disk."""
 
     disk: Disk
-    now: Record
-    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    current: MembershipRecord
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def hear(self, **fields: Any) -> None:
+    def update_in_memory(self, **fields: Any) -> None:
         """What a leader tells: known at once, on the disk with the next change."""
-        self.now = msgspec.structs.replace(self.now, **fields)
+        self.current = msgspec.structs.replace(self.current, **fields)
 
-    async def change(self, **fields: Any) -> None:
+    async def update(self, **fields: Any) -> None:
         """These fields, once they are on the disk. Raises OSError, and has changed nothing."""
-        async with self._turn:
-            kept = msgspec.structs.replace(self.now, **fields)
-            await self.disk.work(lambda: save(self.disk, kept))
-            self.now = msgspec.structs.replace(self.now, **fields)
+        async with self._lock:
+            updated = msgspec.structs.replace(self.current, **fields)
+            await self.disk.run_blocking(lambda: save(self.disk, updated))
+            self.current = msgspec.structs.replace(self.current, **fields)

@@ -14,10 +14,10 @@ from typing import Any, Literal
 
 from swarmpy.pki.certs import MANAGER, WORKER
 
-NONE = "none"
+NO_ROLE = "none"
 """The role of a caller without a certificate."""
 
-Kind = Literal["call", "channel"]
+MethodKind = Literal["call", "channel"]
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -34,7 +34,7 @@ RATE_LIMITED = "rate_limited"
 INTERNAL = "internal"
 """Reasons of refusals made by the wire itself; programs may act on them (a revoked node stops dialling)."""
 
-CODES: Mapping[str, str] = {
+ERROR_CODES: Mapping[str, str] = {
     UNAUTHENTICATED: "PermissionDenied",
     FORBIDDEN: "PermissionDenied",
     REVOKED: "PermissionDenied",
@@ -56,16 +56,16 @@ class Rule:
     `anew`: over a connection of its own, since the call asks whether one can be opened."""
 
     method: str
-    kind: Kind
+    kind: MethodKind
     roles: frozenset[str]
     own_node: bool = False
     max_body: int = 1 * MIB
     max_reply: int = 1 * MIB
-    anew: bool = False
+    new_connection: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class Denial:
     """Why a caller is turned away: a reason from the list above and a sentence."""
 
     reason: str
@@ -74,18 +74,18 @@ class Refusal:
     @property
     def code(self) -> str:
         """The code of model.errors."""
-        return CODES[self.reason]
+        return ERROR_CODES[self.reason]
 
 
-_ANYONE = frozenset({NONE, WORKER, MANAGER})
-_STRANGERS = frozenset({NONE})
+_ANYONE = frozenset({NO_ROLE, WORKER, MANAGER})
+_UNAUTHENTICATED_ONLY = frozenset({NO_ROLE})
 _NODES = frozenset({WORKER, MANAGER})
 _MANAGERS = frozenset({MANAGER})
 
-_ROWS = (
+_ALL_RULES = (
     # Bootstrap: the only methods without a certificate.
     Rule("ca.bundle", "call", _ANYONE, max_body=1 * KIB, max_reply=256 * KIB),
-    Rule("join", "call", _STRANGERS, max_body=8 * KIB, max_reply=256 * KIB),
+    Rule("join", "call", _UNAUTHENTICATED_ONLY, max_body=8 * KIB, max_reply=256 * KIB),
     # Every node, for itself.
     Rule("ping", "call", _NODES, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("ca.renew", "call", _NODES, own_node=True, max_body=64 * KIB, max_reply=256 * KIB),
@@ -108,50 +108,50 @@ _ROWS = (
     Rule("net.examine", "call", _MANAGERS, max_body=4 * MIB),
     Rule("net.told", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
     # The leader dials a new manager's advertised address back, to see that it answers as that node.
-    Rule("node.probe", "call", _MANAGERS, max_body=1 * KIB, max_reply=1 * KIB, anew=True),
+    Rule("node.probe", "call", _MANAGERS, max_body=1 * KIB, max_reply=1 * KIB, new_connection=True),
 )
 
-TABLE: Mapping[str, Rule] = {rule.method: rule for rule in _ROWS}
+RULES: Mapping[str, Rule] = {rule.method: rule for rule in _ALL_RULES}
 """Method to its row."""
 
 
-def find_rule(method: str, kind: Kind) -> Rule | None:
+def find_rule(method: str, kind: MethodKind) -> Rule | None:
     """The method's row, if it is served in this way."""
-    rule = TABLE.get(method)
+    rule = RULES.get(method)
     return rule if rule is not None and rule.kind == kind else None
 
 
-def authorize(method: str, kind: Kind, role: str) -> Refusal | None:
+def authorize(method: str, kind: MethodKind, role: str) -> Denial | None:
     """Whether a caller in `role` ("none", "worker", "manager") may use the method; None when it may."""
     rule = find_rule(method, kind)
     if rule is None:
-        return Refusal(
+        return Denial(
             UNKNOWN_METHOD,
             f"this node serves no {kind} {method[:64]!r}: the nodes' versions may differ",
         )
     if role in rule.roles:
         return None
-    if role == NONE:
-        return Refusal(
+    if role == NO_ROLE:
+        return Denial(
             UNAUTHENTICATED,
             f"{method} needs a certificate of this cluster: join the cluster first",
         )
-    if rule.roles == _STRANGERS:
-        return Refusal(FORBIDDEN, f"{method} is for machines that are not yet nodes of this cluster")
-    return Refusal(FORBIDDEN, f"a {role} may not call {method}: it is for managers only")
+    if rule.roles == _UNAUTHENTICATED_ONLY:
+        return Denial(FORBIDDEN, f"{method} is for machines that are not yet nodes of this cluster")
+    return Denial(FORBIDDEN, f"a {role} may not call {method}: it is for managers only")
 
 
-def authorize_body(method: str, node_id: str, body: Mapping[str, Any]) -> Refusal | None:
+def authorize_body(method: str, node_id: str, body: Mapping[str, Any]) -> Denial | None:
     """The own-node rule: None, or why this body may not come from `node_id`."""
-    rule = TABLE.get(method)
+    rule = RULES.get(method)
     if rule is None or not rule.own_node or "node_id" not in body:
         return None
     if body["node_id"] == node_id:
         return None
-    return Refusal(FORBIDDEN, f"node {node_id} may call {method} only for itself")
+    return Denial(FORBIDDEN, f"node {node_id} may call {method} only for itself")
 
 
-class Revoked:
+class RevocationList:
     """The nodes and certificates that are no longer trusted, though their certificates are still in time.
 
     A removed node is revoked by id; a demoted manager's or a replaced certificate by its serial (lower-case
@@ -174,17 +174,17 @@ class Revoked:
         """Revoked certificate serials."""
         return self._serials
 
-    def listen(self, listener: Callable[[], None]) -> Callable[[], None]:
+    def subscribe(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` after every change of the set; returns what ends that."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
     def replace(self, nodes: Iterable[str], serials: Iterable[str]) -> None:
         """Take over the cluster's list."""
-        fresh = (frozenset(nodes), frozenset(serials))
-        if fresh == (self._nodes, self._serials):
+        updated = (frozenset(nodes), frozenset(serials))
+        if updated == (self._nodes, self._serials):
             return
-        self._nodes, self._serials = fresh
+        self._nodes, self._serials = updated
         for listener in tuple(self._listeners):
             listener()
 
@@ -195,13 +195,13 @@ class Revoked:
             self._serials | ({serial} if serial else set()),
         )
 
-    def refuse(self, node_id: str, serial: str) -> Refusal | None:
+    def check(self, node_id: str, serial: str) -> Denial | None:
         """None, or why this caller is not trusted any more."""
         if node_id and node_id in self._nodes:
-            return Refusal(
+            return Denial(
                 REVOKED,
                 f"node {node_id} was removed from this cluster: leave with --force and join again",
             )
         if serial and serial in self._serials:
-            return Refusal(REVOKED, f"this certificate of node {node_id} was revoked: renew it or join again")
+            return Denial(REVOKED, f"this certificate of node {node_id} was revoked: renew it or join again")
         return None

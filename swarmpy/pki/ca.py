@@ -23,8 +23,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarmpy.pki.certs import (
     CA_NAME,
     MANAGER,
+    OU_BY_ROLE,
     SECOND,
-    UNITS,
     check_name,
     to_datetime,
     to_instant,
@@ -37,7 +37,7 @@ BACKDATE = HOUR
 MIN_EXPIRY = HOUR
 DEFAULT_EXPIRY = 90 * DAY
 ROOT_LIFETIME = 20 * 365 * DAY
-MAX_CSR = 16 * 1024
+MAX_CSR_BYTES = 16 * 1024
 
 LeafKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
 
@@ -48,14 +48,14 @@ def digest(bundle_pem: bytes) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class Authority:
+class CertificateAuthority:
     """A root certificate with its private key. Its text form must never be logged: `repr` hides the key."""
 
     cert_pem: bytes
     key_pem: bytes = field(repr=False)
 
     @classmethod
-    def create(cls, now: int) -> Authority:
+    def create(cls, now: int) -> CertificateAuthority:
         """A fresh root, valid from an hour before `now` (ns) for 20 years."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CA_NAME)])
@@ -87,30 +87,30 @@ class Authority:
         Only the request's public key is used: subject, names and extensions are the server's. `now` in
         ns since the epoch, `expiry` in ns from now. Raises CsrError for the request, PkiError for the rest.
         """
-        public = check_csr(csr_pem)
-        if role not in UNITS:
+        public_key = check_csr(csr_pem)
+        if role not in OU_BY_ROLE:
             raise PkiError(f"{role!r} is not a role: nodes are worker or manager")
         if expiry < MIN_EXPIRY:
             raise PkiError("certificates must be valid for at least one hour")
         cert, key = self._load()
-        end = min(now + expiry, to_instant(cert.not_valid_after_utc))
-        if end <= now:
+        not_after = min(now + expiry, to_instant(cert.not_valid_after_utc))
+        if not_after <= now:
             raise PkiError("the cluster's root certificate has expired: rotate the CA")
-        dated = now - BACKDATE
-        names = [UNITS[role], check_name("node id", node_id)]
+        backdated = now - BACKDATE
+        names = [OU_BY_ROLE[role], check_name("node id", node_id)]
         if role == MANAGER:
             names.append(CA_NAME)
         builder = (
             x509.CertificateBuilder()
             .subject_name(_subject(node_id, role, check_name("cluster id", cluster_id)))
             .issuer_name(cert.subject)
-            .public_key(public)
+            .public_key(public_key)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(min(cert.not_valid_before_utc, to_datetime(dated)))
-            .not_valid_after(to_datetime(end))
-            .add_extension(x509.PrivateKeyUsagePeriod(to_datetime(dated), None), critical=False)
+            .not_valid_before(min(cert.not_valid_before_utc, to_datetime(backdated)))
+            .not_valid_after(to_datetime(not_after))
+            .add_extension(x509.PrivateKeyUsagePeriod(to_datetime(backdated), None), critical=False)
         )
-        for extension, critical in _leaf_extensions(names, public, cert):
+        for extension, critical in _leaf_extensions(names, public_key, cert):
             builder = builder.add_extension(extension, critical)
         return _pem(builder.sign(key, hashes.SHA256()))
 
@@ -127,12 +127,12 @@ class Authority:
 
 def check_csr(csr_pem: bytes) -> LeafKey:
     """The public key of an acceptable request: self-signed, ECDSA P-256/P-384 or Ed25519. Raises CsrError."""
-    if len(csr_pem) > MAX_CSR:
-        raise CsrError(f"the certificate request is longer than {MAX_CSR} bytes")
+    if len(csr_pem) > MAX_CSR_BYTES:
+        raise CsrError(f"the certificate request is longer than {MAX_CSR_BYTES} bytes")
     try:
         csr = x509.load_pem_x509_csr(csr_pem)
         valid = csr.is_signature_valid
-        public = csr.public_key()
+        public_key = csr.public_key()
     except (ValueError, TypeError, InvalidSignature) as error:
         raise CsrError(f"the certificate request cannot be read: {error}") from error
     # cryptography raises its own UnsupportedAlgorithm for odd keys, which is not a ValueError.
@@ -140,12 +140,12 @@ def check_csr(csr_pem: bytes) -> LeafKey:
         raise CsrError(f"the certificate request's key is not supported: {error}") from error
     if not valid:
         raise CsrError("the certificate request's signature is wrong: its sender lacks the private key")
-    if isinstance(public, ed25519.Ed25519PublicKey):
-        return public
-    if isinstance(public, ec.EllipticCurvePublicKey) and isinstance(
-        public.curve, ec.SECP256R1 | ec.SECP384R1
+    if isinstance(public_key, ed25519.Ed25519PublicKey):
+        return public_key
+    if isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(
+        public_key.curve, ec.SECP256R1 | ec.SECP384R1
     ):
-        return public
+        return public_key
     raise CsrError("node keys must be ECDSA P-256, ECDSA P-384 or Ed25519")
 
 
@@ -153,14 +153,14 @@ def _subject(node_id: str, role: str, cluster_id: str) -> x509.Name:
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, cluster_id),
-            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, UNITS[role]),
+            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, OU_BY_ROLE[role]),
             x509.NameAttribute(NameOID.COMMON_NAME, node_id),
         ]
     )
 
 
 def _leaf_extensions(
-    names: list[str], public: LeafKey, issuer: x509.Certificate
+    names: list[str], public_key: LeafKey, issuer: x509.Certificate
 ) -> list[tuple[x509.ExtensionType, bool]]:
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     return [
@@ -171,23 +171,25 @@ def _leaf_extensions(
             False,
         ),
         (x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), False),
-        (x509.SubjectKeyIdentifier.from_public_key(public), False),
+        (x509.SubjectKeyIdentifier.from_public_key(public_key), False),
         (x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), False),
     ]
 
 
-def _root_builder(name: x509.Name, public: ec.EllipticCurvePublicKey, now: int) -> x509.CertificateBuilder:
+def _root_builder(
+    name: x509.Name, public_key: ec.EllipticCurvePublicKey, now: int
+) -> x509.CertificateBuilder:
     # Path length 1 leaves room for a new root that this one signs, should the CA ever change.
     return (
         x509.CertificateBuilder()
         .subject_name(name)
-        .public_key(public)
+        .public_key(public_key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(to_datetime(now - BACKDATE))
         .not_valid_after(to_datetime(now + ROOT_LIFETIME))
         .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
         .add_extension(_key_usage(sign=False, ca=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )
 
 

@@ -19,10 +19,10 @@ from swarmpy.pki.errors import CertificateError
 WORKER = "worker"
 MANAGER = "manager"
 CA_NAME = "swarm-ca"
-UNITS = {WORKER: "swarm-worker", MANAGER: "swarm-manager"}
+OU_BY_ROLE = {WORKER: "swarm-worker", MANAGER: "swarm-manager"}
 """Role to the organisational unit of its certificates, as in Docker Swarm."""
 
-_ROLES = {unit: role for role, unit in UNITS.items()}
+_ROLE_BY_OU = {unit: role for role, unit in OU_BY_ROLE.items()}
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 
 SECOND = 1_000_000_000
@@ -39,11 +39,11 @@ def to_instant(time: datetime.datetime) -> int:
     return ((time - _EPOCH) // datetime.timedelta(seconds=1)) * SECOND
 
 
-def check_name(what: str, name: str) -> str:
+def check_name(label: str, name: str) -> str:
     """The name, if it may stand in a certificate. Raises CertificateError."""
     if _NAME.fullmatch(name) is None:
         raise CertificateError(
-            f"{name!r} cannot be a {what}: use 1 to 64 letters, digits, '.', '_' or '-', "
+            f"{name!r} cannot be a {label}: use 1 to 64 letters, digits, '.', '_' or '-', "
             "beginning with a letter or digit"
         )
     return name
@@ -61,7 +61,7 @@ class NodeCertificate:
     serial: str
     not_before: int
     not_after: int
-    dated: int
+    key_not_before: int
     names: frozenset[str]
 
     def check_time(self, now: int) -> None:
@@ -77,11 +77,11 @@ class NodeCertificate:
                 f"{to_datetime(self.not_before):%Y-%m-%dT%H:%M:%SZ}: compare the nodes' clocks"
             )
 
-    def check_date(self, now: int) -> None:
+    def check_issue_time(self, now: int) -> None:
         """Raises CertificateError where a clock that is ahead of ours made it: it would live too long."""
-        if now < self.dated:
+        if now < self.key_not_before:
             raise CertificateError(
-                f"the certificate of node {self.node_id} is of {to_datetime(self.dated):%Y-%m-%dT%H:%M:%SZ}, "
+                f"the certificate of node {self.node_id} is of {to_datetime(self.key_not_before):%Y-%m-%dT%H:%M:%SZ}, "
                 "which is still to come: compare the nodes' clocks"
             )
 
@@ -128,8 +128,8 @@ def load_pem(pem: bytes) -> NodeCertificate:
 
 def read_certificate(certificate: x509.Certificate) -> NodeCertificate:
     """Plain values of a parsed certificate. Raises CertificateError when it is not a node's."""
-    unit = _one(certificate.subject, NameOID.ORGANIZATIONAL_UNIT_NAME, "role (OU)")
-    role = _ROLES.get(unit)
+    unit = _single_attribute(certificate.subject, NameOID.ORGANIZATIONAL_UNIT_NAME, "role (OU)")
+    role = _ROLE_BY_OU.get(unit)
     if role is None:
         raise CertificateError(f"the certificate's role {unit!r} is none of this cluster's roles")
     try:
@@ -137,20 +137,22 @@ def read_certificate(certificate: x509.Certificate) -> NodeCertificate:
         dns = frozenset(names.get_values_for_type(x509.DNSName))
     except x509.ExtensionNotFound:
         dns = frozenset()
-    began = to_instant(certificate.not_valid_before_utc)
+    not_before = to_instant(certificate.not_valid_before_utc)
     return NodeCertificate(
-        node_id=check_name("node id", _one(certificate.subject, NameOID.COMMON_NAME, "node id (CN)")),
+        node_id=check_name(
+            "node id", _single_attribute(certificate.subject, NameOID.COMMON_NAME, "node id (CN)")
+        ),
         role=role,
-        cluster_id=_one(certificate.subject, NameOID.ORGANIZATION_NAME, "cluster id (O)"),
+        cluster_id=_single_attribute(certificate.subject, NameOID.ORGANIZATION_NAME, "cluster id (O)"),
         serial=f"{certificate.serial_number:x}",
-        not_before=began,
+        not_before=not_before,
         not_after=to_instant(certificate.not_valid_after_utc),
-        dated=_dated(certificate) or began,
+        key_not_before=_key_not_before(certificate) or not_before,
         names=dns,
     )
 
 
-def _dated(certificate: x509.Certificate) -> int:
+def _key_not_before(certificate: x509.Certificate) -> int:
     """From when on its key is used; 0 in certificates of older versions, which are valid from then on."""
     try:
         period = certificate.extensions.get_extension_for_class(x509.PrivateKeyUsagePeriod).value
@@ -159,10 +161,10 @@ def _dated(certificate: x509.Certificate) -> int:
     return to_instant(period.not_before.replace(tzinfo=datetime.UTC)) if period.not_before else 0
 
 
-def _one(subject: x509.Name, oid: ObjectIdentifier, what: str) -> str:
+def _single_attribute(subject: x509.Name, oid: ObjectIdentifier, label: str) -> str:
     values = subject.get_attributes_for_oid(oid)
     # Exactly one: two CNs would let two readers see two different nodes.
     if len(values) != 1:
-        raise CertificateError(f"the certificate names {len(values)} values as its {what}, not one")
+        raise CertificateError(f"the certificate names {len(values)} values as its {label}, not one")
     value = values[0].value
     return value if isinstance(value, str) else value.decode("utf-8", "replace")

@@ -25,22 +25,22 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from swarmpy.pki.errors import LockedError, SealError, UnknownKeyError
+from swarmpy.pki.errors import EncryptionError, LockedError, UnknownKeyError
 
 KEY_BYTES = 32
-KEY_FILE = "pki/encryption.json"
+KEY_FILE = "pki/seal.json"
 OVERHEAD = 1 + 4 + 16 + 12 + 16
 """Bytes that sealing adds: version, key id, salt, nonce, tag."""
 
 _VERSION = 1
 _MESSAGES_PER_SALT = 1 << 28
 """Far below the 2^32 messages after which random 96-bit nonces wear out (NIST SP 800-38D, 8.3)."""
-_SALTS_KEPT = 64
+_MAX_CACHED_SALTS = 64
 
 Random = Callable[[int], bytes]
 
 
-class Store(Protocol):
+class KeyStore(Protocol):
     """The part of ports.Disk that this room needs."""
 
     def exists(self, path: str) -> bool:
@@ -52,21 +52,21 @@ class Store(Protocol):
     def replace(self, path: str, data: bytes) -> None:
         """Atomically and durably replace the file."""
 
-    def mkdir(self, folder: str) -> None:
+    def mkdir(self, directory: str) -> None:
         """Create the folder; existing is fine."""
 
 
-class Sealing(Protocol):
+class Encryptor(Protocol):
     """What users of a sealer see: real and plain have the same shape."""
 
-    def seal(self, data: bytes, aad: bytes = b"") -> bytes:
+    def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
         """Seal `data`, bound to the context `aad` (what and where it is)."""
 
-    def open(self, sealed: bytes, aad: bytes = b"") -> bytes:
+    def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
         """The data. Raises SealError."""
 
 
-class Sealer:
+class AesGcmEncryptor:
     """AES-256-GCM under keys derived from one or more data keys; seals with the first, opens with any.
 
     Each sealer draws a 128-bit salt and derives its own key from the data key (HKDF-SHA-256), so the limit on
@@ -76,70 +76,70 @@ class Sealer:
 
     def __init__(self, *keys: bytes, random: Random = os.urandom) -> None:
         if not keys or any(len(key) != KEY_BYTES for key in keys):
-            raise SealError(f"a sealer needs data keys of {KEY_BYTES} bytes")
+            raise EncryptionError(f"a sealer needs data keys of {KEY_BYTES} bytes")
         self._keys = {_key_id(key): key for key in keys}
-        self._first = _key_id(keys[0])
+        self._primary_key_id = _key_id(keys[0])
         self._random = random
         self._cache: dict[bytes, AESGCM] = {}
-        self._left = 0
-        self._head = b""
+        self._messages_left = 0
+        self._header = b""
 
     def __repr__(self) -> str:
         return f"Sealer(keys={len(self._keys)})"
 
-    def seal(self, data: bytes, aad: bytes = b"") -> bytes:
+    def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
         """Seal `data`, bound to `aad`. The result is OVERHEAD bytes longer."""
-        if self._left == 0:
-            self._head = bytes([_VERSION]) + self._first + self._random(16)
-            self._left = _MESSAGES_PER_SALT
-        self._left -= 1
-        head, nonce = self._head, self._random(12)  # one look: another thread may change it meanwhile
-        return head + nonce + self._cipher(head).encrypt(nonce, data, head + aad)
+        if self._messages_left == 0:
+            self._header = bytes([_VERSION]) + self._primary_key_id + self._random(16)
+            self._messages_left = _MESSAGES_PER_SALT
+        self._messages_left -= 1
+        header, nonce = self._header, self._random(12)  # one look: another thread may change it meanwhile
+        return header + nonce + self._cipher(header).encrypt(nonce, data, header + aad)
 
-    def open(self, sealed: bytes, aad: bytes = b"") -> bytes:
+    def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
         """The data. Raises SealError when it is damaged, moved, or sealed by another key."""
-        if len(sealed) < OVERHEAD or sealed[0] != _VERSION:
-            raise SealError("the sealed data is damaged: it does not begin as sealed data does")
-        head, nonce, rest = sealed[:21], sealed[21:33], sealed[33:]
-        if head[1:5] not in self._keys:
+        if len(encrypted) < OVERHEAD or encrypted[0] != _VERSION:
+            raise EncryptionError("the sealed data is damaged: it does not begin as sealed data does")
+        header, nonce, ciphertext = encrypted[:21], encrypted[21:33], encrypted[33:]
+        if header[1:5] not in self._keys:
             raise UnknownKeyError("the data was sealed with a key that this node does not have")
         try:
-            return self._cipher(head).decrypt(nonce, rest, head + aad)
+            return self._cipher(header).decrypt(nonce, ciphertext, header + aad)
         except InvalidTag as error:
-            raise SealError(
+            raise EncryptionError(
                 "the sealed data does not open: it is damaged, or it was moved from another place"
             ) from error
 
-    def _cipher(self, head: bytes) -> AESGCM:
-        cipher = self._cache.get(head)
+    def _cipher(self, header: bytes) -> AESGCM:
+        cipher = self._cache.get(header)
         if cipher is None:
-            derive = HKDF(hashes.SHA256(), KEY_BYTES, salt=head[5:], info=b"swarmpy seal 1")
-            cipher = AESGCM(derive.derive(self._keys[head[1:5]]))
-            while len(self._cache) >= _SALTS_KEPT:
+            hkdf = HKDF(hashes.SHA256(), KEY_BYTES, salt=header[5:], info=b"swarmpy seal 1")
+            cipher = AESGCM(hkdf.derive(self._keys[header[1:5]]))
+            while len(self._cache) >= _MAX_CACHED_SALTS:
                 self._cache.pop(next(iter(self._cache)))
-            self._cache[head] = cipher
+            self._cache[header] = cipher
         return cipher
 
 
-class PlainSealer:
+class PlaintextEncryptor:
     """Seals nothing and keeps the same promises of shape: for tests and simulations of what seals.
 
     It still notices damage and a wrong context, by a plain digest.
     """
 
-    def seal(self, data: bytes, aad: bytes = b"") -> bytes:
+    def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
         """The data behind a digest of itself and `aad`."""
-        return b"\x00" + self._sum(data, aad) + data
+        return b"\x00" + self._checksum(data, aad) + data
 
-    def open(self, sealed: bytes, aad: bytes = b"") -> bytes:
+    def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
         """The data. Raises SealError."""
-        data = sealed[9:]
-        if sealed[:1] != b"\x00" or sealed[1:9] != self._sum(data, aad):
-            raise SealError("the plainly sealed data is damaged or was moved from another place")
+        data = encrypted[9:]
+        if encrypted[:1] != b"\x00" or encrypted[1:9] != self._checksum(data, aad):
+            raise EncryptionError("the plainly sealed data is damaged or was moved from another place")
         return data
 
     @staticmethod
-    def _sum(data: bytes, aad: bytes) -> bytes:
+    def _checksum(data: bytes, aad: bytes) -> bytes:
         return hashlib.sha256(len(aad).to_bytes(8, "big") + aad + data).digest()[:8]
 
 
@@ -152,63 +152,63 @@ class DataKeys:
     autolock: bool = False
 
     @classmethod
-    def create(cls, store: Store, kek: bytes | None = None, random: Random = os.urandom) -> DataKeys:
+    def create(cls, store: KeyStore, kek: bytes | None = None, random: Random = os.urandom) -> DataKeys:
         """Make and save a data key. With `kek` (32 bytes) autolock is on. Raises SealError if one exists."""
         if store.exists(KEY_FILE):
-            raise SealError("this node already has a data key: leave the cluster before a new start")
-        made = cls((random(KEY_BYTES),), kek or random(KEY_BYTES), kek is not None)
-        made.save(store)
-        return made
+            raise EncryptionError("this node already has a data key: leave the cluster before a new start")
+        data_keys = cls((random(KEY_BYTES),), kek or random(KEY_BYTES), kek is not None)
+        data_keys.save(store)
+        return data_keys
 
     @classmethod
-    def load(cls, store: Store, kek: bytes | None = None) -> DataKeys:
+    def load(cls, store: KeyStore, kek: bytes | None = None) -> DataKeys:
         """Open the key file. Raises LockedError (autolock, no key given) or SealError."""
         try:
             data = json.loads(store.read(KEY_FILE))
             autolock = bool(data["autolock"])
             wrapped = [base64.b64decode(text, validate=True) for text in data["keys"]]
-            beside = None if autolock else base64.b64decode(data["kek"], validate=True)
+            stored_kek = None if autolock else base64.b64decode(data["kek"], validate=True)
         except FileNotFoundError as error:
-            raise SealError("this node has no data key: it has not joined a cluster") from error
+            raise EncryptionError("this node has no data key: it has not joined a cluster") from error
         except (ValueError, KeyError, TypeError) as error:
-            raise SealError("the data key's file is damaged and cannot be read") from error
-        key = beside or kek
+            raise EncryptionError("the data key's file is damaged and cannot be read") from error
+        key = stored_kek or kek
         if key is None:
             raise LockedError(
                 "this node is locked: its data is sealed by the cluster's unlock key; "
                 "give it with 'swarm unlock'"
             )
         if not wrapped or len(key) != KEY_BYTES:
-            raise SealError("the data key's file is damaged: it holds no usable key")
-        return cls(tuple(_unwrap(key, one, autolock=autolock) for one in wrapped), key, autolock)
+            raise EncryptionError("the data key's file is damaged: it holds no usable key")
+        return cls(tuple(_unwrap(key, item, autolock=autolock) for item in wrapped), key, autolock)
 
-    def save(self, store: Store) -> None:
+    def save(self, store: KeyStore) -> None:
         """Write the key file in one atomic step, so key and wrapping never disagree."""
         store.mkdir(KEY_FILE.rpartition("/")[0])
-        wrap = AESGCM(self.kek)
+        cipher = AESGCM(self.kek)
         data: dict[str, object] = {"version": _VERSION, "autolock": self.autolock, "keys": []}
-        sealed = []
+        encrypted = []
         for key in self.keys:
             nonce = os.urandom(12)
-            sealed.append(base64.b64encode(nonce + wrap.encrypt(nonce, key, _WRAP)).decode())
-        data["keys"] = sealed
+            encrypted.append(base64.b64encode(nonce + cipher.encrypt(nonce, key, _WRAP_AAD)).decode())
+        data["keys"] = encrypted
         if not self.autolock:
             data["kek"] = base64.b64encode(self.kek).decode()
         store.replace(KEY_FILE, json.dumps(data, indent=1).encode())
 
-    def sealer(self, random: Random = os.urandom) -> Sealer:
+    def encryptor(self, random: Random = os.urandom) -> AesGcmEncryptor:
         """A sealer under these keys."""
-        return Sealer(*self.keys, random=random)
+        return AesGcmEncryptor(*self.keys, random=random)
 
 
-_WRAP = b"swarmpy data key 1"
+_WRAP_AAD = b"swarmpy data key 1"
 
 
 def _unwrap(kek: bytes, wrapped: bytes, *, autolock: bool) -> bytes:
     try:
-        return AESGCM(kek).decrypt(wrapped[:12], wrapped[12:], _WRAP)
+        return AESGCM(kek).decrypt(wrapped[:12], wrapped[12:], _WRAP_AAD)
     except (InvalidTag, ValueError) as error:
-        raise SealError(
+        raise EncryptionError(
             "the unlock key is not this cluster's current one: ask a manager with 'unlock-key'"
             if autolock
             else "the data key's file is damaged: its key does not open"

@@ -27,13 +27,13 @@ class CertificateError(PkiError):
     """A certificate that is not a node certificate of the expected cluster, role or time."""
 
 
-class SealError(PkiError):
+class EncryptionError(PkiError):
     """Sealed data that does not open: wrong key, wrong place, or damaged."""
 
 
-class LockedError(SealError):
+class LockedError(EncryptionError):
     """The data key is wrapped by an unlock key that has not been given yet (autolock)."""
 
 
-class UnknownKeyError(SealError):
+class UnknownKeyError(EncryptionError):
     """Sealed data, whole, under a data key that this node does not have."""

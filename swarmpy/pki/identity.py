@@ -23,13 +23,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.pki.ca import BACKDATE
 from swarmpy.pki.certs import NodeCertificate, load_der, load_pem, to_instant
-from swarmpy.pki.encryption import Sealing, Store
-from swarmpy.pki.errors import CertificateError, LockedError, SealError
+from swarmpy.pki.encryption import Encryptor, KeyStore
+from swarmpy.pki.errors import CertificateError, EncryptionError, LockedError
 
 IDENTITY_FILE = "pki/identity.sealed"
 _AAD = b"swarmpy node identity 1"
 
-Check = Callable[[NodeCertificate], None]
+PeerCheck = Callable[[NodeCertificate], None]
 
 
 def make_key_and_csr() -> tuple[bytes, bytes]:
@@ -49,13 +49,13 @@ def make_key_and_csr() -> tuple[bytes, bytes]:
     )
 
 
-def renewal_time(certificate: NodeCertificate, chance: float) -> int:
+def renewal_time(certificate: NodeCertificate, jitter: float) -> int:
     """When to renew (ns since the epoch): at 50 to 80 % of the lifetime, by `chance` in [0, 1).
 
     Spread out so that the nodes of a cluster made at once do not all renew at once.
     """
-    issued = certificate.dated + BACKDATE
-    return issued + int((certificate.not_after - issued) * (0.5 + 0.3 * chance))
+    issued = certificate.key_not_before + BACKDATE
+    return issued + int((certificate.not_after - issued) * (0.5 + 0.3 * jitter))
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class NodeIdentity:
         return load_pem(self.cert_pem)
 
     @property
-    def cluster_began(self) -> int:
+    def ca_not_before(self) -> int:
         """From when on the cluster's CA is valid, ns since the epoch: no clock that is right shows less."""
         return to_instant(x509.load_pem_x509_certificate(self.bundle_pem).not_valid_before_utc)
 
@@ -80,36 +80,36 @@ class NodeIdentity:
         """The new certificate, if it fits key, bundle and the time `now`. Raises CertificateError."""
         certificate = self.certificate
         certificate.check_time(now)
-        certificate.check_date(now)
+        certificate.check_issue_time(now)
         try:
             key = serialization.load_pem_private_key(self.key_pem, None)
             leaf, *chain = x509.load_pem_x509_certificates(self.cert_pem)
             issuers = [*chain, *x509.load_pem_x509_certificates(self.bundle_pem)]
-            fits = leaf.public_key() == key.public_key()
+            key_matches = leaf.public_key() == key.public_key()
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
             raise CertificateError(f"the node's identity cannot be read: {error}") from error
-        if not fits:
+        if not key_matches:
             raise CertificateError("the certificate was made for another key than this node's")
-        if not any(_issued(leaf, issuer) for issuer in issuers):
+        if not any(_is_issued_by(leaf, issuer) for issuer in issuers):
             raise CertificateError("the certificate was not signed by the cluster's CA")
         return certificate
 
-    def save(self, store: Store, sealer: Sealing) -> None:
+    def save(self, store: KeyStore, encryptor: Encryptor) -> None:
         """Seal and write in one atomic step. Raises OSError."""
         parts = {"cert": self.cert_pem, "key": self.key_pem, "bundle": self.bundle_pem}
         text = json.dumps({name: base64.b64encode(pem).decode() for name, pem in parts.items()})
         store.mkdir(IDENTITY_FILE.rpartition("/")[0])
-        store.replace(IDENTITY_FILE, sealer.seal(text.encode(), _AAD))
+        store.replace(IDENTITY_FILE, encryptor.encrypt(text.encode(), _AAD))
 
     @classmethod
-    def load(cls, store: Store, sealer: Sealing) -> NodeIdentity:
+    def load(cls, store: KeyStore, encryptor: Encryptor) -> NodeIdentity:
         """Read what `save` wrote. Raises FileNotFoundError (never joined) or SealError."""
         try:
-            data = sealer.open(store.read(IDENTITY_FILE), _AAD)
+            data = encryptor.decrypt(store.read(IDENTITY_FILE), _AAD)
         except LockedError:
             raise
-        except SealError as error:
-            raise SealError(
+        except EncryptionError as error:
+            raise EncryptionError(
                 f"the node's identity in {IDENTITY_FILE} cannot be trusted ({error}): leave with --force and "
                 "join again"
             ) from error
@@ -117,19 +117,19 @@ class NodeIdentity:
             parts = {name: base64.b64decode(pem) for name, pem in json.loads(data).items()}
             return cls(parts["cert"], parts["key"], parts["bundle"])
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise SealError("the node's identity file holds something else") from error
+            raise EncryptionError("the node's identity file holds something else") from error
 
 
-class Identity:
+class IdentityHolder:
     """The live identity: what the wire asks for contexts; swapped at renewal under running connections.
 
     The same context object is returned until the next swap, so that connections can be pooled by it.
     """
 
-    def __init__(self, first: NodeIdentity) -> None:
-        self._use(first)
+    def __init__(self, initial: NodeIdentity) -> None:
+        self._activate(initial)
 
-    def _use(self, identity: NodeIdentity) -> None:
+    def _activate(self, identity: NodeIdentity) -> None:
         certificate = identity.certificate
         server = server_context(identity)
         client = client_context(identity)
@@ -164,7 +164,7 @@ class Identity:
                 f"the renewed certificate is node {certificate.node_id}'s of cluster "
                 f"{certificate.cluster_id}, not this node's"
             )
-        self._use(renewed)
+        self._activate(renewed)
 
     def server_context(self) -> ssl.SSLContext:
         """For connections that are accepted from now on."""
@@ -180,11 +180,11 @@ def server_context(identity: NodeIdentity) -> ssl.SSLContext:
 
     A certificate that is shown must chain to the cluster's CA and be in time, or the handshake fails.
     """
-    context = _context(ssl.PROTOCOL_TLS_SERVER)
+    context = _base_context(ssl.PROTOCOL_TLS_SERVER)
     # No resumption: every connection proves its certificate anew.
     context.num_tickets = 0
     context.verify_mode = ssl.CERT_OPTIONAL
-    _trust(context, identity.bundle_pem)
+    _load_ca_bundle(context, identity.bundle_pem)
     _load_key(context, identity)
     return context
 
@@ -206,25 +206,25 @@ def client_context(identity: NodeIdentity) -> ssl.SSLContext:
     return context
 
 
-def bootstrap_context(bundle_pem: bytes, check: Check = NodeCertificate.check_manager) -> ssl.SSLContext:
+def bootstrap_context(bundle_pem: bytes, check: PeerCheck = NodeCertificate.check_manager) -> ssl.SSLContext:
     """TLS 1.3 client without a certificate; the server must be a manager under this CA bundle."""
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    _trust(context, bundle_pem)
-    context.sslobject_class = _checking(check)
+    _load_ca_bundle(context, bundle_pem)
+    context.sslobject_class = _verifying_ssl_object(check)
     return context
 
 
 def unverified_context() -> ssl.SSLContext:
     """TLS 1.3 client that trusts anybody: only to fetch a CA bundle whose digest a join token pins."""
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
 
 
-def _context(protocol: int) -> ssl.SSLContext:
+def _base_context(protocol: int) -> ssl.SSLContext:
     """TLS 1.3 with keys agreed on by P-256: a third of the work that X25519, OpenSSL's first choice, is, and
     a manager's loop does it for each connection. Older nodes prefer that one, and know both."""
     context = ssl.SSLContext(protocol)
@@ -233,8 +233,8 @@ def _context(protocol: int) -> ssl.SSLContext:
     return context
 
 
-def _checking(check: Check) -> type[ssl.SSLObject]:
-    class CheckedObject(ssl.SSLObject):
+def _verifying_ssl_object(check: PeerCheck) -> type[ssl.SSLObject]:
+    class VerifyingSSLObject(ssl.SSLObject):
         """A TLS connection whose handshake fails unless `check` accepts the peer's certificate."""
 
         def do_handshake(self) -> None:
@@ -244,10 +244,10 @@ def _checking(check: Check) -> type[ssl.SSLObject]:
             except CertificateError as error:
                 raise ssl.SSLCertVerificationError(str(error)) from error
 
-    return CheckedObject
+    return VerifyingSSLObject
 
 
-def _trust(context: ssl.SSLContext, bundle_pem: bytes) -> None:
+def _load_ca_bundle(context: ssl.SSLContext, bundle_pem: bytes) -> None:
     try:
         context.load_verify_locations(cadata=bundle_pem.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
@@ -255,19 +255,19 @@ def _trust(context: ssl.SSLContext, bundle_pem: bytes) -> None:
 
 
 def _load_key(context: ssl.SSLContext, identity: NodeIdentity) -> None:
-    handle = os.memfd_create("swarmpy-identity", os.MFD_CLOEXEC)
+    fd = os.memfd_create("swarmpy-identity", os.MFD_CLOEXEC)
     try:
         text = identity.cert_pem + b"\n" + identity.key_pem
         while text:
-            text = text[os.write(handle, text) :]
-        context.load_cert_chain(f"/proc/self/fd/{handle}")
+            text = text[os.write(fd, text) :]
+        context.load_cert_chain(f"/proc/self/fd/{fd}")
     except ssl.SSLError as error:
         raise CertificateError(f"the node's key and certificate cannot be used together: {error}") from error
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def _issued(leaf: x509.Certificate, issuer: x509.Certificate) -> bool:
+def _is_issued_by(leaf: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         leaf.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):

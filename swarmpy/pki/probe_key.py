@@ -13,7 +13,7 @@ import hashlib
 KEY_BYTES = 32
 
 
-def probe_key(root_key: str) -> bytes:
+def derive_probe_key(root_key: str) -> bytes:
     """The cluster's key, of the PEM of its CA's key; b"" where there is none."""
     if not root_key:
         return b""

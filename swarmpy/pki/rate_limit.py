@@ -20,55 +20,55 @@ class Rate:
 
 
 @dataclass(slots=True)
-class _Bucket:
+class _TokenBucket:
     """`level` tokens were left at `at`."""
 
-    level: float
-    at: float
+    tokens: float
+    updated_at: float
 
     def refill(self, rate: Rate, now: float) -> None:
         """Add what has flowed in since; time that seems to go back adds nothing."""
-        self.level = min(rate.burst, self.level + max(0.0, now - self.at) * rate.per_second)
-        self.at = now
+        self.tokens = min(rate.burst, self.tokens + max(0.0, now - self.updated_at) * rate.per_second)
+        self.updated_at = now
 
-    def wait(self, rate: Rate) -> float:
+    def wait_time(self, rate: Rate) -> float:
         """Seconds until a call can be paid for."""
         # The smallest shortfall is rounding: without the slack a caller who waits as told would wait twice.
-        return 0.0 if self.level > 1 - 1e-9 else (1 - self.level) / rate.per_second
+        return 0.0 if self.tokens > 1 - 1e-9 else (1 - self.tokens) / rate.per_second
 
 
-class RateLimit:
+class RateLimiter:
     """Bounds calls per source and in total. A refused call costs nothing, so who waits as told gets through.
 
     A source that is over its own bound takes nothing from the total, so it cannot keep the others out. At
     most `sources` are remembered; when there are more, those that have been quiet longest are forgotten.
     """
 
-    def __init__(self, each: Rate, total: Rate, sources: int = 4096) -> None:
-        self._each, self._total, self._limit = each, total, sources
-        self._all = _Bucket(total.burst, 0.0)
-        self._known: dict[str, _Bucket] = {}
+    def __init__(self, per_source: Rate, total: Rate, sources: int = 4096) -> None:
+        self._per_source, self._total, self._max_sources = per_source, total, sources
+        self._total_bucket = _TokenBucket(total.burst, 0.0)
+        self._buckets: dict[str, _TokenBucket] = {}
 
     def __len__(self) -> int:
         """Sources remembered."""
-        return len(self._known)
+        return len(self._buckets)
 
     def admit(self, source: str, now: float) -> float:
         """0.0 and the call is paid for, or how many seconds from `now` it is worth trying again."""
-        bucket = self._known.pop(source, None) or _Bucket(self._each.burst, now)
-        self._known[source] = bucket  # at the end: the order of the dict is that of the last call
-        if len(self._known) > self._limit:
-            del self._known[next(iter(self._known))]
-        bucket.refill(self._each, now)
-        self._all.refill(self._total, now)
-        wait = bucket.wait(self._each) or self._all.wait(self._total)
+        bucket = self._buckets.pop(source, None) or _TokenBucket(self._per_source.burst, now)
+        self._buckets[source] = bucket  # at the end: the order of the dict is that of the last call
+        if len(self._buckets) > self._max_sources:
+            del self._buckets[next(iter(self._buckets))]
+        bucket.refill(self._per_source, now)
+        self._total_bucket.refill(self._total, now)
+        wait = bucket.wait_time(self._per_source) or self._total_bucket.wait_time(self._total)
         if not wait:
-            bucket.level -= 1
-            self._all.level -= 1
+            bucket.tokens -= 1
+            self._total_bucket.tokens -= 1
         return wait
 
 
-def source_of(host: str) -> str:
+def source_key(host: str) -> str:
     """What counts as one source: an IPv4 address, or an IPv6 address's /64, which one machine may own."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])

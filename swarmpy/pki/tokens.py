@@ -60,15 +60,15 @@ def make_token(ca_digest: bytes, random: Random = os.urandom) -> str:
 
 def parse_token(text: str) -> JoinToken:
     """Read a token. Raises TokenError; the message never repeats the text, which may be a secret."""
-    found = _TOKEN.fullmatch(text)
-    if found is None:
+    match = _TOKEN.fullmatch(text)
+    if match is None:
         raise TokenError(
             "invalid join token: it should look like SWMTKN-1-<50 characters>-<25 characters>; "
             "copy the whole token that 'join-token' prints"
         )
     return JoinToken(
-        _bytes(found[1], DIGEST_BYTES, "join token"),
-        _bytes(found[2], SECRET_BYTES, "join token"),
+        _from_base36(match[1], DIGEST_BYTES, "join token"),
+        _from_base36(match[2], SECRET_BYTES, "join token"),
     )
 
 
@@ -78,18 +78,18 @@ def role_of_token(text: str, tokens: Mapping[str, str]) -> str:
     All tokens are compared, in constant time. Raises TokenError (malformed, or its secret is not current)
     or WrongClusterError.
     """
-    given = parse_token(text)
+    presented = parse_token(text)
     granted = ""
-    known = False
-    for role, kept_text in tokens.items():
-        kept = parse_token(kept_text)
-        same_digest = hmac.compare_digest(given.digest, kept.digest)
-        known |= same_digest
-        if same_digest & hmac.compare_digest(given.secret, kept.secret):
+    same_cluster = False
+    for role, stored_text in tokens.items():
+        stored = parse_token(stored_text)
+        same_digest = hmac.compare_digest(presented.digest, stored.digest)
+        same_cluster |= same_digest
+        if same_digest & hmac.compare_digest(presented.secret, stored.secret):
             granted = role
     if granted:
         return granted
-    if not known:
+    if not same_cluster:
         raise WrongClusterError(
             "the join token belongs to another cluster: check the address, or ask a manager of this "
             "cluster for the token with 'join-token'"
@@ -121,8 +121,8 @@ def _base36(data: bytes, width: int) -> str:
     return "".join(reversed(digits)).rjust(width, "0")
 
 
-def _bytes(text: str, size: int, what: str) -> bytes:
+def _from_base36(text: str, size: int, label: str) -> bytes:
     number = int(text, 36)
     if number >> (8 * size):
-        raise TokenError(f"invalid {what}: one of its parts is too large; copy it again in full")
+        raise TokenError(f"invalid {label}: one of its parts is too large; copy it again in full")
     return number.to_bytes(size, "big")

@@ -18,244 +18,244 @@ from operator import attrgetter
 
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.allocator.addresses import may_have_vips, mesh_of
-from swarmpy.plan.allocator.attachments import networks_of
-from swarmpy.plan.nodes import usable
+from swarmpy.plan.allocator.addresses import ingress_key, may_have_vips
+from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.nodes import is_usable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.slot_index import Roster, put
+from swarmpy.plan.orchestrator.slot_index import SlotIndex, set_membership
 from swarmpy.plan.orchestrator.slots import SlotKey
 from swarmpy.plan.scheduler.node_set import NodeSet
-from swarmpy.plan.scheduler.pending import Waiting
-from swarmpy.plan.types import Pair, Pairs, earliest
-from swarmpy.plan.work_queue import Alarms, Queue
+from swarmpy.plan.scheduler.pending import PendingTasks
+from swarmpy.plan.types import TaskChange, TaskChanges, earliest
+from swarmpy.plan.work_queue import Timers, WorkQueue
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
-from swarmpy.state.table import differing
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import changed_ids
 
-TASKS, PORTION = 1000, 50
+TASK_BATCH_SIZE, YIELD_EVERY = 1000, 50
 """Tasks, and nodes or services, that are taken in at once."""
 
 
-class Known:
+class ServiceCache:
     """A service, or (None) what is left of one that was removed. What steps choose services by is read from
     its spec once."""
 
-    __slots__ = ("constrained", "linked", "mode", "per_node", "roster", "service")
+    __slots__ = ("constrained", "mode", "needs_vips", "per_node", "service", "slot_index")
 
-    def __init__(self, service: Service | None, roster: Roster) -> None:
-        self.roster = roster
-        self.become(service)
+    def __init__(self, service: Service | None, slot_index: SlotIndex) -> None:
+        self.slot_index = slot_index
+        self.set_service(service)
 
-    def become(self, service: Service | None) -> None:
+    def set_service(self, service: Service | None) -> None:
         """The service is another one now."""
         self.service = service
         self.mode = mode_of(service) if service is not None else None
         self.per_node = self.mode is not None and self.mode.per_node
         self.constrained = service is not None and bool(service.view.task_template.placement.constraints)
-        self.linked = service is not None and may_have_vips(service)
+        self.needs_vips = service is not None and may_have_vips(service)
 
 
-def batched(pairs: Pairs) -> Iterator[Pairs]:
+def batched(pairs: TaskChanges) -> Iterator[TaskChanges]:
     """The pairs in portions."""
-    return (pairs[start : start + TASKS] for start in range(0, len(pairs), TASKS))
+    return (pairs[start : start + TASK_BATCH_SIZE] for start in range(0, len(pairs), TASK_BATCH_SIZE))
 
 
-class Memory:
+class PlannerCache:
     """What was known of the world after the last plan, and what to look at in this one."""
 
     def __init__(self) -> None:
-        self.known: dict[str, Known] = {}
+        self.services: dict[str, ServiceCache] = {}
         """All services by id, removed ones that have tasks included."""
-        self.nodes: set[str] = set()
+        self.dirty_nodes: set[str] = set()
         """Ids of nodes to look at."""
-        self.node_set = NodeSet(self._failed)
-        self._world = Snapshot()
-        self._mesh: object = None
-        self._usable: set[str] = set()
+        self.node_set = NodeSet(self._failed_tasks)
+        self._state = ClusterState()
+        self._ingress_key: object = None
+        self._usable_nodes: set[str] = set()
         """Ids of nodes on which tasks may stay."""
-        self._ready: set[str] = set()
+        self._ready_nodes: set[str] = set()
         """Ids of nodes that are ready."""
-        self.stirred: dict[str, Known] = {}
+        self.dirty_services: dict[str, ServiceCache] = {}
         """Services of which something changed: all steps look at them, at the restless places of their
         rosters..."""
-        self.queues: defaultdict[int, Queue] = defaultdict(Queue)
+        self.queues: defaultdict[int, WorkQueue] = defaultdict(WorkQueue)
         """...and each step, by number, at what it did not come to."""
-        self.alarms, self.node_alarms = Alarms(), Alarms()
-        self._newcomers: dict[str, Task] = {}
-        self._again: dict[str, set[SlotKey]] | None = None
-        self._nodes_again: set[str] = set()
+        self.timers, self.node_timers = Timers(), Timers()
+        self._new_tasks: dict[str, Task] = {}
+        self._requeued_slots: dict[str, set[SlotKey]] | None = None
+        self._requeued_nodes: set[str] = set()
 
     # ---- in the order of a plan
 
-    def prepare(self, world: Snapshot) -> Generator[None, None, None]:
+    def prepare(self, state: ClusterState) -> Generator[None, None, None]:
         """Take in a world in portions, each of which takes but a few milliseconds."""
-        yield from self.follow(world)
-        yield from self.node_set.prepare(world)
+        yield from self.sync(state)
+        yield from self.node_set.prepare(state)
 
-    def begin(self, now: int, world: Snapshot) -> Iterator[None]:
+    def begin_plan(self, now: int, state: ClusterState) -> Iterator[None]:
         """Find out what to look at, in portions."""
-        yield from self.follow(world)
-        for service_id, place in self.alarms.due(now):
-            self._stir(service_id, self.known[service_id], (place,) if place else ())
-        self.nodes.update(node_id for node_id, _ in self.node_alarms.due(now))
-        self._again, self._nodes_again = {}, set()
+        yield from self.sync(state)
+        for service_id, slot_key in self.timers.pop_due(now):
+            self._mark_dirty(service_id, self.services[service_id], (slot_key,) if slot_key else ())
+        self.dirty_nodes.update(node_id for node_id, _ in self.node_timers.pop_due(now))
+        self._requeued_slots, self._requeued_nodes = {}, set()
 
-    def welcome(self, changes: Iterable[Change]) -> list[Change]:
+    def stage_new_tasks(self, changes: Iterable[Change]) -> list[Change]:
         """Take in newcomers: tasks that are made for places where there was nothing. Until they are committed
         they concern those who give them addresses and a node, and nobody else; so all others are spared a
         draft of them. Returns the other changes."""
         others: list[Change] = []
-        found: dict[str, Task] = {}
+        new_tasks: dict[str, Task] = {}
         for change in changes:
             task = change.item if isinstance(change, Put) else None
             if isinstance(task, Task):
-                roster = self.known[task.service_id].roster
-                if task.place not in roster.slots:
-                    found[task.id] = task
+                slot_index = self.services[task.service_id].slot_index
+                if task.slot_key not in slot_index.slots:
+                    new_tasks[task.id] = task
                     continue
             others.append(change)
-        known = self._newcomers
-        self.node_set.waiting.revise([(known.get(key), task) for key, task in found.items()])
-        known |= found
+        staged = self._new_tasks
+        self.node_set.pending.apply([(staged.get(key), task) for key, task in new_tasks.items()])
+        staged |= new_tasks
         return others
 
-    def _dismiss(self) -> None:
+    def _unstage_new_tasks(self) -> None:
         """What becomes of the newcomers is read from the next world; who wanted them looks again."""
-        tasks, self._newcomers = self._newcomers.values(), {}
-        self.node_set.waiting.remove(tasks)
+        tasks, self._new_tasks = self._new_tasks.values(), {}
+        self.node_set.pending.remove(tasks)
         for service_id, siblings in groupby(tasks, attrgetter("service_id")):
-            self._once_more(service_id, (task.place for task in siblings))
+            self._requeue_slots(service_id, (task.slot_key for task in siblings))
 
-    def end(self) -> int | None:
+    def end_plan(self) -> int | None:
         """Nothing is looked at again but drafts and what was put off. Returns when to look again."""
-        self._dismiss()
-        for known in self.stirred.values():
-            known.roster.restless.clear()
-        again, self._again, self.stirred = self._again or {}, None, {}
-        for service_id, places in again.items():
-            if service_id in self.known:
-                self._stir(service_id, self.known[service_id], places)
-        self.nodes, self._nodes_again = self._nodes_again, set()
-        return earliest((self.alarms.first(), self.node_alarms.first()))
+        self._unstage_new_tasks()
+        for cached in self.dirty_services.values():
+            cached.slot_index.dirty.clear()
+        requeued, self._requeued_slots, self.dirty_services = self._requeued_slots or {}, None, {}
+        for service_id, slot_keys in requeued.items():
+            if service_id in self.services:
+                self._mark_dirty(service_id, self.services[service_id], slot_keys)
+        self.dirty_nodes, self._requeued_nodes = self._requeued_nodes, set()
+        return earliest((self.timers.next_deadline(), self.node_timers.next_deadline()))
 
-    def put_off(self, nodes: Iterable[str]) -> None:
+    def requeue_nodes(self, nodes: Iterable[str]) -> None:
         """These nodes are looked at in the next plan, too."""
-        self._nodes_again.update(nodes)
+        self._requeued_nodes.update(nodes)
 
-    def _once_more(self, service_id: str, places: Iterable[SlotKey]) -> None:
-        if self._again is not None:
-            self._again.setdefault(service_id, set()).update(places)
+    def _requeue_slots(self, service_id: str, slot_keys: Iterable[SlotKey]) -> None:
+        if self._requeued_slots is not None:
+            self._requeued_slots.setdefault(service_id, set()).update(slot_keys)
 
     # ---- following the world
 
-    def follow(self, world: Snapshot) -> Iterator[None]:
+    def sync(self, state: ClusterState) -> Iterator[None]:
         """Take in, in portions, what is another in this world: the one to plan for, or what the steps before
         have made of it."""
-        old, self._world = self._world, world
-        if old is world:
+        old, self._state = self._state, state
+        if old is state:
             return
-        moved = old.networks is not world.networks and self._follow_networks(old, world)
+        networks_changed = old.networks is not state.networks and self._sync_networks(old, state)
         nodes = [
-            key for key in differing(old.nodes, world.nodes) if old.nodes.get(key) is not world.nodes.get(key)
+            key for key in changed_ids(old.nodes, state.nodes) if old.nodes.get(key) is not state.nodes.get(key)
         ]  # fmt: skip
         for key in nodes:
-            node = world.nodes.get(key)
-            put(self._usable, key, usable(node))
-            put(self._ready, key, node is not None and node.status.state is NodeState.READY)
-        fresh = yield from self._follow_services(old, world)
-        for service_id in fresh:
-            yield from self._enlist(
-                service_id, [(None, task) for task in (world.bucket(service_id) or {}).values()]
+            node = state.nodes.get(key)
+            set_membership(self._usable_nodes, key, is_usable(node))
+            set_membership(self._ready_nodes, key, node is not None and node.status.state is NodeState.READY)
+        rebuilt = yield from self._sync_services(old, state)
+        for service_id in rebuilt:
+            yield from self._index_tasks(
+                service_id, [(None, task) for task in (state.task_map_of(service_id) or {}).values()]
             )
-        yield from self._follow_tasks(old, world, fresh)
-        if moved:  # who has all addresses is to be seen anew
-            self.node_set.waiting = Waiting(networks_of(world), world.unplaced())
-        yield from self._follow_nodes(world, nodes)
-        if old.cluster is not world.cluster:
-            self._stir_nodes(world.nodes.rows)
-            for service_id, known in self.known.items():
-                self._stir_all(service_id, known)
+        yield from self._sync_tasks(old, state, rebuilt)
+        if networks_changed:  # who has all addresses is to be seen anew
+            self.node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
+        yield from self._sync_nodes(state, nodes)
+        if old.cluster is not state.cluster:
+            self._mark_nodes_dirty(state.nodes.rows)
+            for service_id, cached in self.services.items():
+                self._mark_all_dirty(service_id, cached)
 
-    def _follow_networks(self, old: Snapshot, world: Snapshot) -> bool:
+    def _sync_networks(self, old: ClusterState, state: ClusterState) -> bool:
         """Take in networks; returns whether that matters to all who wait."""
-        mesh = mesh_of(world.ingress_network())
-        if mesh != self._mesh:
-            self._mesh = mesh
-            self._stir_nodes(world.nodes.rows)
-        if old.networks.rows.keys() != world.networks.rows.keys():
-            for service_id, known in self.known.items():
-                self._stir(service_id, known, ())
-        return networks_of(world) != self.node_set.waiting.networks
+        key = ingress_key(state.ingress_network())
+        if key != self._ingress_key:
+            self._ingress_key = key
+            self._mark_nodes_dirty(state.nodes.rows)
+        if old.networks.rows.keys() != state.networks.rows.keys():
+            for service_id, cached in self.services.items():
+                self._mark_dirty(service_id, cached, ())
+        return summarize_networks(state) != self.node_set.pending.networks
 
-    def _failed(self, _world: Snapshot, service_id: str) -> Collection[Task]:
-        known = self.known.get(service_id)
-        return known.roster.failed.values() if known is not None else ()
+    def _failed_tasks(self, _state: ClusterState, service_id: str) -> Collection[Task]:
+        cached = self.services.get(service_id)
+        return cached.slot_index.failed.values() if cached is not None else ()
 
-    def _follow_services(self, old: Snapshot, world: Snapshot) -> Generator[None, None, set[str]]:
+    def _sync_services(self, old: ClusterState, state: ClusterState) -> Generator[None, None, set[str]]:
         """Take in services; returns those whose roster is of the new world already."""
-        fresh: set[str] = set()
-        for count, key in enumerate(differing(old.services, world.services)):
-            if count % PORTION == PORTION - 1:
+        rebuilt: set[str] = set()
+        for count, key in enumerate(changed_ids(old.services, state.services)):
+            if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            before, after = old.services.get(key), world.services.get(key)
-            known = self.known.get(key)
+            before, after = old.services.get(key), state.services.get(key)
+            cached = self.services.get(key)
             if before is after:
                 continue
-            if known is not None and after is None:
-                self._orphan(key, known)
+            if cached is not None and after is None:
+                self._mark_removed(key, cached)
                 continue
-            if not (known and before and after) or known.mode is not mode_of(after):
-                self._begin(key, after)
-                fresh.add(key)
+            if not (cached and before and after) or cached.mode is not mode_of(after):
+                self._begin_plan(key, after)
+                rebuilt.add(key)
                 continue
-            known.become(after)
-            other = before.spec_version != after.spec_version or before.spec != after.spec
+            cached.set_service(after)
+            spec_changed = before.spec_version != after.spec_version or before.spec != after.spec
             # Which history is kept depends on both (plan/orchestrator/reaper.py).
-            judged = other or before.update != after.update
-            self._stir(key, known, tuple(known.roster.unwanted) if judged else ())
-            if other or (before.update is not None and after.update is None):
-                known.roster.unsurveyed = None
-                if known.per_node or after.view.task_template.placement.constraints:
-                    self._stir_all(key, known)
-        return fresh
+            history_affected = spec_changed or before.update != after.update
+            self._mark_dirty(key, cached, tuple(cached.slot_index.unwanted) if history_affected else ())
+            if spec_changed or (before.update is not None and after.update is None):
+                cached.slot_index.update_pending = None
+                if cached.per_node or after.view.task_template.placement.constraints:
+                    self._mark_all_dirty(key, cached)
+        return rebuilt
 
-    def _orphan(self, service_id: str, known: Known) -> None:
+    def _mark_removed(self, service_id: str, cached: ServiceCache) -> None:
         """A service was removed: what is left of it has its places."""
-        self._drop(service_id)
-        if known.roster.slots:
-            rest = self.known[service_id] = Known(None, known.roster)
-            rest.roster.stir_all()
-            self.stirred[service_id] = rest
-            self._once_more(service_id, rest.roster.slots)
+        self._drop_service(service_id)
+        if cached.slot_index.slots:
+            removed = self.services[service_id] = ServiceCache(None, cached.slot_index)
+            removed.slot_index.mark_all_dirty()
+            self.dirty_services[service_id] = removed
+            self._requeue_slots(service_id, removed.slot_index.slots)
 
-    def _drop(self, service_id: str) -> None:
-        del self.known[service_id]
-        self.alarms.drop(service_id)
-        self.stirred.pop(service_id, None)
+    def _drop_service(self, service_id: str) -> None:
+        del self.services[service_id]
+        self.timers.drop(service_id)
+        self.dirty_services.pop(service_id, None)
 
-    def _begin(self, service_id: str, service: Service | None) -> None:
+    def _begin_plan(self, service_id: str, service: Service | None) -> None:
         """A service that was made, removed, or is not known; its tasks are to be enlisted."""
-        self.alarms.drop(service_id)
-        self.known[service_id] = known = Known(service, Roster(self._usable))
-        self._stir(service_id, known, self._world.nodes.rows if known.per_node else ())
+        self.timers.drop(service_id)
+        self.services[service_id] = cached = ServiceCache(service, SlotIndex(self._usable_nodes))
+        self._mark_dirty(service_id, cached, self._state.nodes.rows if cached.per_node else ())
 
-    def _enlist(self, service_id: str, changed: Pairs) -> Iterator[None]:
+    def _index_tasks(self, service_id: str, changed: TaskChanges) -> Iterator[None]:
         """Put tasks into the roster, as they were and as they are."""
-        known = self.known[service_id]
-        for portion in batched(changed):
-            places = known.roster.revise(portion)
-            self.stirred[service_id] = known
-            self._once_more(service_id, places)
-            if len(portion) == TASKS:
+        cached = self.services[service_id]
+        for batch in batched(changed):
+            slot_keys = cached.slot_index.apply(batch)
+            self.dirty_services[service_id] = cached
+            self._requeue_slots(service_id, slot_keys)
+            if len(batch) == TASK_BATCH_SIZE:
                 yield
-        if known.service is None and not known.roster.slots:
-            self._drop(service_id)
+        if cached.service is None and not cached.slot_index.slots:
+            self._drop_service(service_id)
 
-    def _follow_tasks(self, old: Snapshot, world: Snapshot, fresh: set[str]) -> Iterator[None]:
-        was, present = old.tasks.rows, world.tasks.rows
-        groups: dict[str, list[Pair]] = {}
-        for key in differing(old.tasks, world.tasks):
-            before, after = was.get(key), present.get(key)
+    def _sync_tasks(self, old: ClusterState, state: ClusterState, rebuilt: set[str]) -> Iterator[None]:
+        old_rows, new_rows = old.tasks.rows, state.tasks.rows
+        groups: dict[str, list[TaskChange]] = {}
+        for key in changed_ids(old.tasks, state.tasks):
+            before, after = old_rows.get(key), new_rows.get(key)
             task = after or before
             if task is None or before is after:
                 continue
@@ -264,61 +264,63 @@ class Memory:
                 group = groups[task.service_id] = []
             group.append((before, after))
         yield
-        for portion in batched([pair for group in groups.values() for pair in group]):
-            self.node_set.note(portion)
-            self.node_set.waiting.revise(portion)
-            self._of_nodes(portion)
+        for batch in batched([pair for group in groups.values() for pair in group]):
+            self.node_set.record_changes(batch)
+            self.node_set.pending.apply(batch)
+            self._mark_task_nodes_dirty(batch)
             yield
         for count, (service_id, pairs) in enumerate(groups.items()):
-            if count % PORTION == PORTION - 1:
+            if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            if service_id in fresh:
+            if service_id in rebuilt:
                 continue
-            if service_id in self.known:
-                yield from self._enlist(service_id, pairs)
+            if service_id in self.services:
+                yield from self._index_tasks(service_id, pairs)
                 continue
-            self._begin(service_id, None)
-            held = (world.bucket(service_id) or {}).values()
-            yield from self._enlist(service_id, [(None, task) for task in held])
+            self._begin_plan(service_id, None)
+            tasks = (state.task_map_of(service_id) or {}).values()
+            yield from self._index_tasks(service_id, [(None, task) for task in tasks])
 
-    def _of_nodes(self, changed: Pairs) -> None:
+    def _mark_task_nodes_dirty(self, changed: TaskChanges) -> None:
         """Tasks matter to judgements of their nodes only where the node is not ready, or no member any more:
         there nothing may be left of them (liveness). No node is given more than it has (enforcer)."""
         nodes = {task.node_id for pair in changed for task in pair if task is not None and task.node_id}
-        self._stir_nodes(nodes - self._ready)
+        self._mark_nodes_dirty(nodes - self._ready_nodes)
 
-    def _follow_nodes(self, world: Snapshot, nodes: Collection[str]) -> Iterator[None]:
+    def _sync_nodes(self, state: ClusterState, nodes: Collection[str]) -> Iterator[None]:
         """Nodes that changed matter to the services that have tasks on them, and to global ones."""
-        every = [(key, known) for key, known in self.known.items() if known.per_node] if nodes else []
-        self._stir_nodes(nodes)
+        global_services = (
+            [(key, entry) for key, entry in self.services.items() if entry.per_node] if nodes else []
+        )
+        self._mark_nodes_dirty(nodes)
         for number, node_id in enumerate(nodes):
-            if node_id not in world.nodes:
-                self.node_alarms.drop(node_id)
-            for task in (world.bucket_on(node_id) or {}).values():
-                known = self.known[task.service_id]
-                place = task.place
-                known.roster.recheck(place)
-                self._stir(task.service_id, known, (place,))
-            for service_id, known in every:
-                self._stir(service_id, known, (node_id,))
-            if number % PORTION == 0:
+            if node_id not in state.nodes:
+                self.node_timers.drop(node_id)
+            for task in (state.task_map_on(node_id) or {}).values():
+                cached = self.services[task.service_id]
+                slot_key = task.slot_key
+                cached.slot_index.recheck(slot_key)
+                self._mark_dirty(task.service_id, cached, (slot_key,))
+            for service_id, cached in global_services:
+                self._mark_dirty(service_id, cached, (node_id,))
+            if number % YIELD_EVERY == 0:
                 yield
 
-    def _stir(self, service_id: str, known: Known, places: Iterable[SlotKey]) -> None:
-        self.stirred[service_id] = known
-        for place in places:
-            known.roster.stir(place)
-        self._once_more(service_id, places)
+    def _mark_dirty(self, service_id: str, cached: ServiceCache, slot_keys: Iterable[SlotKey]) -> None:
+        self.dirty_services[service_id] = cached
+        for slot_key in slot_keys:
+            cached.slot_index.mark_dirty(slot_key)
+        self._requeue_slots(service_id, slot_keys)
 
-    def _stir_all(self, service_id: str, known: Known) -> None:
-        known.roster.stir_all()
-        self.stirred[service_id] = known
-        self._once_more(service_id, known.roster.slots)
-        if known.per_node:
-            self._stir(service_id, known, list(self._world.nodes.rows))
+    def _mark_all_dirty(self, service_id: str, cached: ServiceCache) -> None:
+        cached.slot_index.mark_all_dirty()
+        self.dirty_services[service_id] = cached
+        self._requeue_slots(service_id, cached.slot_index.slots)
+        if cached.per_node:
+            self._mark_dirty(service_id, cached, list(self._state.nodes.rows))
 
-    def _stir_nodes(self, nodes: Iterable[str]) -> None:
-        stirred = set(nodes)
-        self.nodes |= stirred
-        if self._again is not None:
-            self._nodes_again |= stirred
+    def _mark_nodes_dirty(self, nodes: Iterable[str]) -> None:
+        node_ids = set(nodes)
+        self.dirty_nodes |= node_ids
+        if self._requeued_slots is not None:
+            self._requeued_nodes |= node_ids

@@ -14,16 +14,16 @@ from msgspec.structs import replace
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Description, Node
+from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
-from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_of
+from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_mode
 from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 VERSIONS = ("0.1.0", "0.2.0")
 """The first version of swarmpy with each level."""
-LEVEL = len(VERSIONS) - 1
+FEATURE_LEVEL = len(VERSIONS) - 1
 """The level of this version."""
 
 
@@ -42,68 +42,70 @@ NODE_NETWORKS = Feature("swarm-scoped networks of other drivers than overlay", 1
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 
 
-def level_of(about: Description) -> int:
+def node_level(description: NodeDescription) -> int:
     """A node's level. A manager of version 0.1 drops the field but keeps the version, which implies 1."""
-    return about.feature_level or int(about.swarmpy_version not in ("", VERSIONS[0]))
+    return description.feature_level or int(description.swarmpy_version not in ("", VERSIONS[0]))
 
 
-def of_template(template: TaskTemplate) -> list[Feature]:
+def used_by_template(template: TaskTemplate) -> list[Feature]:
     """The features that tasks of this template use."""
     container = template.container
     used = (
         (FILES, container.files),
-        (READ_ONLY_API, access_of(container) == READ_ONLY),
+        (READ_ONLY_API, access_mode(container) == READ_ONLY),
         (FULL_TEMPLATES, uses_full_syntax(container)),
     )
     return [feature for feature, uses in used if uses]
 
 
-def of_command(command: commands.AnyCommand) -> list[Feature]:
+def used_by_command(command: commands.AnyCommand) -> list[Feature]:
     """The features that a command uses. Raises InvalidArgument if its spec is malformed."""
     match command:
         case commands.CreateFile() | commands.ReviseFile():
             return [FILES]
         case commands.CreateService() | commands.UpdateService():
             spec = service_view(command.spec)
-            return [*([JOBS] if spec.is_job else []), *of_template(spec.task_template)]
+            return [*([JOBS] if spec.is_job else []), *used_by_template(spec.task_template)]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
     return []
 
 
-def require(world: Snapshot, features: list[Feature]) -> list[Change]:
+def require(state: ClusterState, features: list[Feature]) -> list[Change]:
     """Check that all managers have the features, and record their first use. Raises FailedPrecondition."""
-    if not features or world.cluster is None:
+    if not features or state.cluster is None:
         return []
-    needed = max(features, key=lambda one: one.level)
-    if world.cluster.feature_level >= needed.level:
+    needed = max(features, key=lambda item: item.level)
+    if state.cluster.feature_level >= needed.level:
         return []
-    old = [node for node in world.nodes if _is_manager(node) and level_of(node.description) < needed.level]
-    if old:
+    outdated = [
+        node for node in state.nodes if _is_manager(node) and node_level(node.description) < needed.level
+    ]
+    if outdated:
         raise FailedPrecondition(
             f"{needed.name} need swarmpy {VERSIONS[needed.level]} or later on every manager: upgrade or "
-            f"demote {', '.join(sorted(node.hostname for node in old))}"
+            f"demote {', '.join(sorted(node.hostname for node in outdated))}"
         )
-    return [Put(replace(world.cluster, feature_level=needed.level), f"{needed.name} are in use")]
+    return [Put(replace(state.cluster, feature_level=needed.level), f"{needed.name} are in use")]
 
 
-def check_manager(world: Snapshot, node: Node) -> None:
+def check_manager(state: ClusterState, node: Node) -> None:
     """Refuse a new manager that could not read the Raft log. Raises FailedPrecondition."""
-    level = world.cluster.feature_level if world.cluster else 0
-    if level_of(node.description) < level:
+    level = state.cluster.feature_level if state.cluster else 0
+    if node_level(node.description) < level:
         raise FailedPrecondition(
             f"node {node.hostname} cannot be a manager: the cluster uses features of swarmpy "
-            f"{VERSIONS[min(level, LEVEL)]}; upgrade the node first"
+            f"{VERSIONS[min(level, FEATURE_LEVEL)]}; upgrade the node first"
         )
 
 
-def why_stalled(cluster_level: int, about: Description) -> str:
+def stall_reason(cluster_level: int, description: NodeDescription) -> str:
     """Why a manager does not apply the Raft log, "" if it does. Version 0.1 does not report this itself."""
-    if about.stalled or not about.swarmpy_version or level_of(about) >= cluster_level:
-        return about.stalled
+    if description.stalled or not description.swarmpy_version or node_level(description) >= cluster_level:
+        return description.stalled
     return (
-        f"swarmpy {about.swarmpy_version} cannot read the Raft log of this cluster: upgrade this manager to "
-        f"{VERSIONS[min(cluster_level, LEVEL)]} or later"
+        f"swarmpy {description.swarmpy_version} cannot read the Raft log of this cluster: upgrade this manager to "
+        f"{VERSIONS[min(cluster_level, FEATURE_LEVEL)]} or later"
     )
 
 

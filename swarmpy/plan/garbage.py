@@ -11,39 +11,39 @@ from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.specs import service_view, template_view
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Delete
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
-def plan(_now: int, world: Snapshot) -> Plan:
+def plan(_now: int, state: ClusterState) -> Plan:
     """Delete what is no longer needed."""
     networks = sorted(
         key
-        for key, network in world.networks.rows.items()
+        for key, network in state.networks.rows.items()
         if network.view.removed
-        and all(task.status.state in TERMINAL for task in (world.bucket_in(key) or {}).values())
+        and all(task.status.state in TERMINAL for task in (state.task_map_in(key) or {}).values())
     )
-    unused = [*(("network", key) for key in networks), *sorted(_unused_revisions(world))]
+    unused = [*(("network", key) for key in networks), *sorted(_unused_revisions(state))]
     return Plan(tuple(Delete(kind, key, "nothing uses it any more") for kind, key in unused))
 
 
-def _unused_revisions(world: Snapshot) -> set[Reference]:
-    unused = set(_superseded(world))
-    for service in world.services.rows.values():
+def _unused_revisions(state: ClusterState) -> set[Reference]:
+    unused = set(_superseded(state))
+    for service in state.services.rows.values():
         if not unused:
             return unused
         for spec in (service.spec, service.previous_spec):
             unused.difference_update(template_references(service_view(spec).task_template))
     if unused:
-        templates = {task.template for task in world.tasks.rows.values() if task.status.state not in TERMINAL}
+        templates = {task.template for task in state.tasks.rows.values() if task.status.state not in TERMINAL}
         unused.difference_update(
-            one for text in templates for one in template_references(template_view(text))
+            reference for text in templates for reference in template_references(template_view(text))
         )
     return unused
 
 
-def _superseded(world: Snapshot) -> Iterator[Reference]:
+def _superseded(state: ClusterState) -> Iterator[Reference]:
     for kind in (SECRET, CONFIG):
-        for revisions in world.indexes[kind.name, NAME_INDEX].values():
+        for revisions in state.indexes[kind.name, NAME_INDEX].values():
             if len(revisions) > 1:
-                oldest_first = sorted(revisions.values(), key=lambda one: one.revision)
-                yield from ((kind.name, one.id) for one in oldest_first[:-1])
+                oldest_first = sorted(revisions.values(), key=lambda item: item.revision)
+                yield from ((kind.name, item.id) for item in oldest_first[:-1])

@@ -13,18 +13,18 @@ from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
 
 
-def reachable(node: Node | None) -> bool:
+def is_reachable(node: Node | None) -> bool:
     """Whether the node is a member that is not down."""
     return node is not None and node.status.state != NodeState.DOWN
 
 
 def availability(node: Node) -> Availability:
     """What the operator asked of the node."""
-    return _availability(node.spec)
+    return _parse_availability(node.spec)
 
 
 @lru_cache(maxsize=20_000)
-def _availability(spec: str) -> Availability:
+def _parse_availability(spec: str) -> Availability:
     return Availability[node_view(spec).availability.upper()]
 
 
@@ -33,6 +33,6 @@ def is_active(node: Node | None) -> bool:
     return node is not None and availability(node) == Availability.ACTIVE
 
 
-def usable(node: Node | None) -> bool:
+def is_usable(node: Node | None) -> bool:
     """Whether tasks may stay on the node: a member, not down, not drained."""
-    return node is not None and reachable(node) and availability(node) != Availability.DRAIN
+    return node is not None and is_reachable(node) and availability(node) != Availability.DRAIN

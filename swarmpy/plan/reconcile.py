@@ -15,59 +15,59 @@ from dataclasses import dataclass
 from swarmpy.model.objects import Node, Service
 from swarmpy.plan import garbage, liveness
 from swarmpy.plan.allocator import addresses, standalone
-from swarmpy.plan.allocator.address_queue import Lacking
-from swarmpy.plan.cache import Known, Memory
+from swarmpy.plan.allocator.address_queue import AddressQueue
+from swarmpy.plan.cache import PlannerCache, ServiceCache
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.orchestrator import enforcer, promotion, reaper, restart, update
 from swarmpy.plan.orchestrator.modes import global_, replicated
-from swarmpy.plan.orchestrator.slot_index import Roster
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
-from swarmpy.plan.types import NOTHING, Plan, earliest, finished
+from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
 
-OfWorld = Callable[[int, Snapshot], Plan]
-OfNodeSet = Callable[[int, Snapshot, NodeSet, int], Generator[None, None, Plan]]
-OfTasks = Callable[[int, Snapshot, Lacking, int], Plan]
-OfKnown = Callable[[int, Snapshot, Known, int], Plan]
+ClusterPlanFunc = Callable[[int, ClusterState], Plan]
+SchedulerFunc = Callable[[int, ClusterState, NodeSet, int], Generator[None, None, Plan]]
+TaskAllocatorFunc = Callable[[int, ClusterState, AddressQueue, int], Plan]
+ServicePlanFunc = Callable[[int, ClusterState, ServiceCache, int], Plan]
 """The last argument of these three: changes of which no more are of use."""
-OfSlot = Callable[[int, Snapshot, Service, Slot], Plan]
-OfPlace = Callable[[int, Snapshot, Known, SlotKey], Plan]
-OfNode = Callable[[int, Snapshot, Node], Plan]
-OfGone = Callable[[int, Snapshot, str], Plan]
-OfSeveral = Callable[[int, Snapshot, Iterable[str], int], addresses.Several]
+SlotPlanFunc = Callable[[int, ClusterState, Service, Slot], Plan]
+SlotKeyPlanFunc = Callable[[int, ClusterState, ServiceCache, SlotKey], Plan]
+NodePlanFunc = Callable[[int, ClusterState, Node], Plan]
+RemovedNodePlanFunc = Callable[[int, ClusterState, str], Plan]
+BatchAllocatorFunc = Callable[[int, ClusterState, Iterable[str], int], addresses.AllocationSteps]
 """The last argument: how many are changed at most, or one more."""
 
 
-def _living(known: Known) -> bool:
-    return known.service is not None
+def _exists(cached: ServiceCache) -> bool:
+    return cached.service is not None
 
 
-def _scales(*, rolling: bool) -> Callable[[Known], bool]:
-    return lambda known: known.mode is not None and not known.per_node and known.mode.rolling == rolling
+def _scalable(*, rolling: bool) -> Callable[[ServiceCache], bool]:
+    return lambda cached: cached.mode is not None and not cached.per_node and cached.mode.rolling == rolling
 
 
-def _is_per_node(known: Known) -> bool:
-    return known.per_node
+def _is_per_node(cached: ServiceCache) -> bool:
+    return cached.per_node
 
 
-def _rolls(known: Known) -> bool:
-    return known.mode is not None and known.mode.rolling
+def _is_rolling(cached: ServiceCache) -> bool:
+    return cached.mode is not None and cached.mode.rolling
 
 
-def _is_constrained(known: Known) -> bool:
-    return known.constrained and not known.per_node
+def _is_constrained(cached: ServiceCache) -> bool:
+    return cached.constrained and not cached.per_node
 
 
-def _is_linked(known: Known) -> bool:
-    return known.linked
+def _needs_vips(cached: ServiceCache) -> bool:
+    return cached.needs_vips
 
 
-def _is_removed(known: Known) -> bool:
-    return known.service is None
+def _is_removed(cached: ServiceCache) -> bool:
+    return cached.service is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,279 +76,301 @@ class Step:
     service, of places of each service, of several services that share something, likewise of nodes, of each
     node that was removed."""
 
-    world: OfWorld | None = None
-    node_set: OfNodeSet | None = None
-    lacking: OfTasks | None = None
-    service: OfKnown | None = None
-    place: OfPlace | None = None
-    of: Callable[[Known], bool] = _living
+    cluster: ClusterPlanFunc | None = None
+    node_set: SchedulerFunc | None = None
+    unallocated: TaskAllocatorFunc | None = None
+    service: ServicePlanFunc | None = None
+    slot: SlotKeyPlanFunc | None = None
+    applies_to: Callable[[ServiceCache], bool] = _exists
     """Of a step of services or places: which services are its concern."""
-    among: Callable[[Roster], set[SlotKey]] | None = None
+    candidates: Callable[[SlotIndex], set[SlotKey]] | None = None
     """Of a step of places: the only ones that can be its concern."""
-    services: OfSeveral | None = None
-    node: OfNode | None = None
-    nodes: OfSeveral | None = None
-    gone: OfGone | None = None
-    apart: bool = False
+    services: BatchAllocatorFunc | None = None
+    node: NodePlanFunc | None = None
+    nodes: BatchAllocatorFunc | None = None
+    removed_node: RemovedNodePlanFunc | None = None
+    independent: bool = False
     """Whether what it does is no concern of the steps after it: it is spared a draft of the world."""
 
 
-def _slots(
-    planner: OfSlot,
-    of: Callable[[Known], bool] = _living,
-    among: Callable[[Roster], set[SlotKey]] | None = None,
+def _slot_step(
+    planner: SlotPlanFunc,
+    applies_to: Callable[[ServiceCache], bool] = _exists,
+    candidates: Callable[[SlotIndex], set[SlotKey]] | None = None,
 ) -> Step:
     """A planner of the slots with tasks that are not to be removed."""
 
-    def of_place(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
-        slot = known.roster.slots.get(place)
-        if slot is None or not slot.tasks or known.service is None:
-            return NOTHING
-        return planner(now, world, known.service, slot)
+    def plan_slot(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
+        slot = cached.slot_index.slots.get(slot_key)
+        if slot is None or not slot.tasks or cached.service is None:
+            return EMPTY_PLAN
+        return planner(now, state, cached.service, slot)
 
-    return Step(place=of_place, of=of, among=among)
-
-
-def _discard(now: int, _world: Snapshot, known: Known, _most: int) -> Plan:
-    return known.mode.discard(now, known.service, known.roster) if known.mode and known.service else NOTHING
+    return Step(slot=plan_slot, applies_to=applies_to, candidates=candidates)
 
 
-def _scale(now: int, world: Snapshot, known: Known, most: int) -> Plan:
-    if known.mode is None or known.service is None:
-        return NOTHING
-    return known.mode.scale(now, world, known.service, known.roster, min(most, replicated.ADDED))
+def _discard_obsolete(now: int, _state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return (
+        cached.mode.discard_obsolete(now, cached.service, cached.slot_index)
+        if cached.mode and cached.service
+        else EMPTY_PLAN
+    )
 
 
-def _removed(now: int, _world: Snapshot, known: Known, place: SlotKey) -> Plan:
-    slot = known.roster.slots.get(place)
-    return replicated.of_removed(now, slot) if slot is not None else NOTHING
+def _scale(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
+    if cached.mode is None or cached.service is None:
+        return EMPTY_PLAN
+    return cached.mode.scale(
+        now, state, cached.service, cached.slot_index, min(limit, replicated.MAX_SLOTS_PER_PLAN)
+    )
 
 
-def _global(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
-    slot = known.roster.slots.get(place)
-    return global_.of_place(now, world, known.service, str(place), slot) if known.service else NOTHING
+def _remove_tasks(now: int, _state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
+    slot = cached.slot_index.slots.get(slot_key)
+    return replicated.remove_tasks(now, slot) if slot is not None else EMPTY_PLAN
 
 
-def _rollout(now: int, world: Snapshot, known: Known, most: int) -> Plan:
-    if known.service is None:
-        return NOTHING
-    return update.of_service(now, world, known.service, known.roster, most)
+def _reconcile_global(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
+    slot = cached.slot_index.slots.get(slot_key)
+    return (
+        global_.reconcile_node(now, state, cached.service, str(slot_key), slot)
+        if cached.service
+        else EMPTY_PLAN
+    )
 
 
-def _reap(now: int, world: Snapshot, known: Known, place: SlotKey) -> Plan:
-    slot = known.roster.slots.get(place)
-    return reaper.of_slot(now, world, known.service, slot) if slot is not None else NOTHING
+def _rolling_update(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
+    if cached.service is None:
+        return EMPTY_PLAN
+    return update.reconcile_update(now, state, cached.service, cached.slot_index, limit)
+
+
+def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
+    slot = cached.slot_index.slots.get(slot_key)
+    return reaper.reap_slot(now, state, cached.service, slot) if slot is not None else EMPTY_PLAN
 
 
 STEPS = (
-    Step(node=liveness.of_node),
-    Step(gone=liveness.of_removed),
-    Step(world=standalone.plan),
-    _slots(enforcer.of_slot, _is_constrained),
-    Step(node=enforcer.of_node),
-    Step(service=_discard, of=lambda known: _living(known) and not _rolls(known)),
-    Step(service=_scale, of=_scales(rolling=True)),
-    Step(place=_removed, of=_is_removed),
-    Step(place=_global, of=_is_per_node),
-    _slots(restart.of_slot, among=lambda roster: roster.broken),
-    Step(service=_scale, of=_scales(rolling=False)),  # restarts decide which slots of a job have ended
-    Step(service=_rollout, of=_rolls),
-    _slots(promotion.of_slot, among=lambda roster: roster.preparing),
-    Step(services=addresses.of_services, of=_is_linked),
-    Step(nodes=addresses.of_nodes),
-    Step(lacking=addresses.of_tasks),
-    Step(node_set=placement.steps, apart=True),
-    Step(place=_reap, among=lambda roster: roster.unwanted),
-    Step(place=_reap, of=_is_removed, among=lambda roster: roster.unwanted),
-    Step(world=garbage.plan, apart=True),
-    Step(world=key_rotation.plan, apart=True),
+    Step(node=liveness.check_node),
+    Step(removed_node=liveness.orphan_removed_node_tasks),
+    Step(cluster=standalone.plan),
+    _slot_step(enforcer.enforce_constraints, _is_constrained),
+    Step(node=enforcer.enforce_resources),
+    Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),
+    Step(service=_scale, applies_to=_scalable(rolling=True)),
+    Step(slot=_remove_tasks, applies_to=_is_removed),
+    Step(slot=_reconcile_global, applies_to=_is_per_node),
+    _slot_step(restart.restart_slot, candidates=lambda slot_index: slot_index.broken),
+    Step(
+        service=_scale, applies_to=_scalable(rolling=False)
+    ),  # restarts decide which slots of a job have ended
+    Step(service=_rolling_update, applies_to=_is_rolling),
+    _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
+    Step(services=addresses.allocate_vips, applies_to=_needs_vips),
+    Step(nodes=addresses.allocate_nodes),
+    Step(unallocated=addresses.allocate_tasks),
+    Step(node_set=placement.plan_steps, independent=True),
+    Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
+    Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
+    Step(cluster=garbage.plan, independent=True),
+    Step(cluster=key_rotation.plan, independent=True),
 )
 """Facts about nodes first, then what should exist, then where it goes, then what may be forgotten (the reaper
 last: placement counts failures). What each depends on is what cache.py says; whoever depends on more must
 say so there."""
 
 
-Steps = Generator[None, None, Plan]
+PlanSteps = Generator[None, None, Plan]
 """A plan in the making: whoever waits for it may do something else at each `yield`."""
-LOOK = 100
+YIELD_EVERY = 100
 """Nodes, services or places that are looked at in one go."""
-GLANCE = 2000
+FILTER_YIELD_EVERY = 2000
 """Services of which a step finds out in one go whether they are its concern."""
-MOST = 1000
+MAX_CHANGES_PER_STEP = 1000
 """Changes of one step in one plan at most; it goes on at once in the next. A batch holds no more, and a
 leader that works out tens of thousands for each batch is silent for too long."""
 
 
-def plan(now: int, world: Snapshot, most: int = MOST) -> Plan:
+def plan(now: int, state: ClusterState, limit: int = MAX_CHANGES_PER_STEP) -> Plan:
     """Everything that should change now, one change per object, and when to look again."""
-    return finished(_run(now, world, Memory(), most))
+    return run_to_completion(_run_steps(now, state, PlannerCache(), limit))
 
 
 class Planner:
     """`plan` for one leader's term: what is at rest is not looked at again until something that it depends on
     changes. The decisions are those of `plan`, which is its oracle in the tests."""
 
-    def __init__(self, most: int = MOST) -> None:
-        self._memory, self._most = Memory(), most
+    def __init__(self, limit: int = MAX_CHANGES_PER_STEP) -> None:
+        self._cache, self._limit = PlannerCache(), limit
 
-    def prepare(self, world: Snapshot) -> Generator[None, None, None]:
+    def prepare(self, state: ClusterState) -> Generator[None, None, None]:
         """Take in a world before the first plan, in portions: a leader that begins must not be silent while
         it gets to know a hundred thousand tasks. It need not be the world that is planned then."""
-        return self._memory.prepare(world)
+        return self._cache.prepare(state)
 
-    def plan(self, now: int, world: Snapshot) -> Plan:
+    def plan(self, now: int, state: ClusterState) -> Plan:
         """Everything that should change now, one change per object, and when to look again."""
-        return finished(self.steps(now, world))
+        return run_to_completion(self.plan_steps(now, state))
 
-    def steps(self, now: int, world: Snapshot) -> Steps:
+    def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
         """`plan` in portions of some milliseconds: when half of a large cluster is lost, all of it takes a
         second. To be gone through to its end before the next plan begins."""
-        return _run(now, world, self._memory, self._most)
+        return _run_steps(now, state, self._cache, self._limit)
 
 
-def _run(now: int, world: Snapshot, memory: Memory, most: int) -> Steps:
-    working = world
+def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -> PlanSteps:
+    draft = state
     changes: list[Change] = []
-    wakes: list[int | None] = []
-    yield from memory.begin(now, world)
+    wake_times: list[int | None] = []
+    yield from cache.begin_plan(now, state)
     for number, step in enumerate(STEPS):
-        if step.world is None:
-            yield from memory.follow(working)
-        decided = yield from _Turn(number, step, now, working, memory, most).decide()
-        if len(decided.changes) > most:
-            decided = Plan(addresses.first(decided.changes, most), now)
-        wakes.append(decided.wake_at)
-        if decided.changes:
-            changes += decided.changes
-            if not step.apart:
-                working = working.evolve(memory.welcome(decided.changes), at=now)
-    yield from memory.follow(working)  # nothing may come of what the last steps did, either
-    rest = memory.end()
-    wakes.append(max(now, rest) if rest is not None else None)
-    return Plan(addresses.in_order(coalesce(world, changes)), earliest(wakes))
+        if step.cluster is None:
+            yield from cache.sync(draft)
+        result = yield from _StepRunner(number, step, now, draft, cache, limit).run()
+        if len(result.changes) > limit:
+            result = Plan(addresses.truncate_changes(result.changes, limit), now)
+        wake_times.append(result.wake_at)
+        if result.changes:
+            changes += result.changes
+            if not step.independent:
+                draft = draft.with_changes(cache.stage_new_tasks(result.changes), at=now)
+    yield from cache.sync(draft)  # nothing may come of what the last steps did, either
+    next_timer = cache.end_plan()
+    wake_times.append(max(now, next_timer) if next_timer is not None else None)
+    return Plan(addresses.order_cursors_first(coalesce(state, changes)), earliest(wake_times))
 
 
 @dataclass(frozen=True, slots=True)
-class _Turn:
+class _StepRunner:
     """One step in one plan. It goes on until it has more changes than it may make: so it does not matter how
     many it looked at in vain. What it did not come to waits for its next turn."""
 
     number: int
     step: Step
     now: int
-    world: Snapshot
-    memory: Memory
-    most: int
+    state: ClusterState
+    cache: PlannerCache
+    limit: int
 
-    def decide(self) -> Steps:
-        step, now, world, memory = self.step, self.now, self.world, self.memory
-        if step.world is not None:
-            return step.world(now, world)
+    def run(self) -> PlanSteps:
+        step, now, state, cache = self.step, self.now, self.state, self.cache
+        if step.cluster is not None:
+            return step.cluster(now, state)
         if step.node_set is not None:
-            return (yield from step.node_set(now, world, memory.node_set, self.most + 1))
-        if step.lacking is not None:
-            tasks = memory.node_set.waiting.lacking
-            return step.lacking(now, world, tasks, self.most + 1) if tasks else NOTHING
+            return (yield from step.node_set(now, state, cache.node_set, self.limit + 1))
+        if step.unallocated is not None:
+            tasks = cache.node_set.pending.unallocated
+            return step.unallocated(now, state, tasks, self.limit + 1) if tasks else EMPTY_PLAN
         if step.services is not None:
-            yield from self._queue_up()
-            return (yield from self._of_several(step.services, world.services))
+            yield from self._enqueue_dirty()
+            return (yield from self._run_batch(step.services, state.services))
         if step.nodes is not None:
-            for node_id in memory.nodes:
-                memory.queues[self.number].put(node_id)
-            return (yield from self._of_several(step.nodes, world.nodes))
-        if step.node is not None or step.gone is not None:
-            return (yield from self._of_nodes())
-        yield from self._queue_up()
-        return (yield from self._of_services())
+            for node_id in cache.dirty_nodes:
+                cache.queues[self.number].put(node_id)
+            return (yield from self._run_batch(step.nodes, state.nodes))
+        if step.node is not None or step.removed_node is not None:
+            return (yield from self._run_nodes())
+        yield from self._enqueue_dirty()
+        return (yield from self._run_services())
 
-    def _of_several(self, planner: OfSeveral, table: Table[Node] | Table[Service]) -> Steps:
-        queue = self.memory.queues[self.number]
-        present = (key for key, _ in queue if key in table)
-        changes, restless = yield from planner(self.now, self.world, present, self.most)
-        for key in restless:
+    def _run_batch(self, planner: BatchAllocatorFunc, table: Table[Node] | Table[Service]) -> PlanSteps:
+        queue = self.cache.queues[self.number]
+        existing = (key for key, _ in queue if key in table)
+        changes, requeue = yield from planner(self.now, self.state, existing, self.limit)
+        for key in requeue:
             queue.put(key)
         return Plan(changes)
 
-    def _of_nodes(self) -> Steps:
+    def _run_nodes(self) -> PlanSteps:
         changes: list[Change] = []
-        node_ids = sorted(self.memory.nodes)
+        node_ids = sorted(self.cache.dirty_nodes)
         for count, node_id in enumerate(node_ids):
-            if count % LOOK == LOOK - 1:
+            if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            node = self.world.nodes.get(node_id)
+            node = self.state.nodes.get(node_id)
             if self.step.node is not None and node is not None:
-                decided = self.step.node(self.now, self.world, node)
-                self.memory.node_alarms.set(node_id, (self.number, 0), decided.wake_at)
-            elif self.step.gone is not None and node is None:
-                decided = self.step.gone(self.now, self.world, node_id)
+                result = self.step.node(self.now, self.state, node)
+                self.cache.node_timers.set(node_id, (self.number, 0), result.wake_at)
+            elif self.step.removed_node is not None and node is None:
+                result = self.step.removed_node(self.now, self.state, node_id)
             else:
                 continue
-            if decided.changes:
-                changes += decided.changes
-                self.memory.put_off([node_id])  # nothing may come of this plan
-            if len(changes) > self.most:
-                self.memory.put_off(node_ids[count:])
+            if result.changes:
+                changes += result.changes
+                self.cache.requeue_nodes([node_id])  # nothing may come of this plan
+            if len(changes) > self.limit:
+                self.cache.requeue_nodes(node_ids[count:])
                 break
         return Plan(tuple(changes))
 
-    def _queue_up(self) -> Iterator[None]:
+    def _enqueue_dirty(self) -> Iterator[None]:
         """What was stirred and is the step's concern joins what it did not come to in earlier plans."""
-        of, among, memory, queue = self.step.of, self.step.among, self.memory, self.memory.queues[self.number]
+        applies_to, candidates, cache, queue = (
+            self.step.applies_to,
+            self.step.candidates,
+            self.cache,
+            self.cache.queues[self.number],
+        )
         yield
-        for count, (service_id, known) in enumerate(memory.stirred.items(), 1):
-            if count % GLANCE == 0:
+        for count, (service_id, cached) in enumerate(cache.dirty_services.items(), 1):
+            if count % FILTER_YIELD_EVERY == 0:
                 yield
-            if not of(known):
+            if not applies_to(cached):
                 continue
-            if self.step.place is None:
+            if self.step.slot is None:
                 queue.put(service_id)
                 continue
-            restless = known.roster.restless
-            places = restless if among is None else restless & among(known.roster)
-            if places:
-                queue.put(service_id, frozenset(places))
-            if len(places) < len(restless) and service_id in memory.alarms:
-                for place in restless - places:
-                    memory.alarms.set(service_id, (self.number, place), None)
+            dirty = cached.slot_index.dirty
+            slot_keys = dirty if candidates is None else dirty & candidates(cached.slot_index)
+            if slot_keys:
+                queue.put(service_id, frozenset(slot_keys))
+            if len(slot_keys) < len(dirty) and service_id in cache.timers:
+                for slot_key in dirty - slot_keys:
+                    cache.timers.set(service_id, (self.number, slot_key), None)
 
-    def _of_services(self) -> Steps:
+    def _run_services(self) -> PlanSteps:
         changes: list[Change] = []
-        queue = self.memory.queues[self.number]
-        for count, (service_id, places) in enumerate(queue):
-            if count % LOOK == LOOK - 1:
+        queue = self.cache.queues[self.number]
+        for count, (service_id, slot_keys) in enumerate(queue):
+            if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            known = self.memory.known.get(service_id)
-            if known is None or not self.step.of(known):
+            cached = self.cache.services.get(service_id)
+            if cached is None or not self.step.applies_to(cached):
                 continue  # it was removed while it waited here
-            rest: Set[SlotKey] = frozenset()
+            remaining: Set[SlotKey] = frozenset()
             if self.step.service is not None:
-                decided = self.step.service(self.now, self.world, known, self.most + 1 - len(changes))
-                self.memory.alarms.set(service_id, (self.number, 0), decided.wake_at)
-                changes += decided.changes
-            elif self.step.place is not None:
-                rest = yield from self._of_places(service_id, known, self.step.place, places, changes)
-            if len(changes) > self.most:
-                queue.put(service_id, rest)
+                result = self.step.service(self.now, self.state, cached, self.limit + 1 - len(changes))
+                self.cache.timers.set(service_id, (self.number, 0), result.wake_at)
+                changes += result.changes
+            elif self.step.slot is not None:
+                remaining = yield from self._run_slots(service_id, cached, self.step.slot, slot_keys, changes)
+            if len(changes) > self.limit:
+                queue.put(service_id, remaining)
                 break
         return Plan(tuple(changes))
 
-    def _of_places(
-        self, service_id: str, known: Known, planner: OfPlace, places: Set[SlotKey], changes: list[Change]
+    def _run_slots(
+        self,
+        service_id: str,
+        cached: ServiceCache,
+        planner: SlotKeyPlanFunc,
+        slot_keys: Set[SlotKey],
+        changes: list[Change],
     ) -> Generator[None, None, Set[SlotKey]]:
         """Returns the places that it did not come to."""
-        ordered = sorted(places)
-        for count, place in enumerate(ordered):
-            if count % LOOK == LOOK - 1:
+        ordered = sorted(slot_keys)
+        for count, slot_key in enumerate(ordered):
+            if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            decided = planner(self.now, self.world, known, place)
-            self.memory.alarms.set(service_id, (self.number, place), decided.wake_at)
-            changes += decided.changes
-            if len(changes) > self.most:
+            result = planner(self.now, self.state, cached, slot_key)
+            self.cache.timers.set(service_id, (self.number, slot_key), result.wake_at)
+            changes += result.changes
+            if len(changes) > self.limit:
                 return frozenset(ordered[count:])
         return frozenset()
 
 
-def coalesce(base: Snapshot, changes: Iterable[Change]) -> tuple[Change, ...]:
+def coalesce(base: ClusterState, changes: Iterable[Change]) -> tuple[Change, ...]:
     """The last change of each object, in the order of their first ones, with all their causes. What was made
     and deleted within the plan never was."""
     last: dict[tuple[str, str], Change] = {}

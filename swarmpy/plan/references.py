@@ -14,14 +14,16 @@ from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, NODE, SERVICE, TASK, Kind
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Object, Service, Task
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
 
 
-def find(kind: Kind[O], world: Snapshot, reference: str) -> O:
+def find(kind: Kind[O], state: ClusterState, reference: str) -> O:
     """The object of that kind. Raises NotFound or InvalidArgument."""
-    return _only(kind.name, reference, _exact(kind, world, reference) or _prefixed(kind, world, reference))
+    return _require_unique(
+        kind.name, reference, _match_exact(kind, state, reference) or _match_prefix(kind, state, reference)
+    )
 
 
 service = partial(find, SERVICE)
@@ -30,45 +32,45 @@ node = partial(find, NODE)
 task = partial(find, TASK)
 
 
-def anything(world: Snapshot, reference: str) -> Service | Task | Node:
+def find_any(state: ClusterState, reference: str) -> Service | Task | Node:
     """A service, or else a task, or else a node. SERVICE.SLOT means the slot's newest task, SERVICE.SLOT.ID
     the task itself. Raises NotFound or InvalidArgument."""
-    if services := _exact(SERVICE, world, reference):
+    if services := _match_exact(SERVICE, state, reference):
         return services[0]
-    in_slot = [item for item in world.tasks if reference == item.name.rpartition(".")[0]]
-    if tasks := _exact(TASK, world, reference) or in_slot:
-        return max(tasks, key=lambda one: (one.desired <= TaskState.RUNNING, one.created_at, one.id))
-    if nodes := _exact(NODE, world, reference):
-        return _only("node", reference, nodes)
-    found: list[Service | Task | Node] = [
-        *_prefixed(SERVICE, world, reference),
-        *_prefixed(TASK, world, reference),
-        *_prefixed(NODE, world, reference),
+    in_slot = [item for item in state.tasks if reference == item.name.rpartition(".")[0]]
+    if tasks := _match_exact(TASK, state, reference) or in_slot:
+        return max(tasks, key=lambda item: (item.desired <= TaskState.RUNNING, item.created_at, item.id))
+    if nodes := _match_exact(NODE, state, reference):
+        return _require_unique("node", reference, nodes)
+    matches: list[Service | Task | Node] = [
+        *_match_prefix(SERVICE, state, reference),
+        *_match_prefix(TASK, state, reference),
+        *_match_prefix(NODE, state, reference),
     ]
-    if len(found) > 1:
-        raise InvalidArgument(f"{reference} is ambiguous ({len(found)} matches found)")
-    if not found:
+    if len(matches) > 1:
+        raise InvalidArgument(f"{reference} is ambiguous ({len(matches)} matches found)")
+    if not matches:
         raise NotFound(f"no service, task or node {reference} found")
-    return found[0]
+    return matches[0]
 
 
-def _exact(kind: Kind[O], world: Snapshot, reference: str) -> list[O]:
+def _match_exact(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
     """The object with that ID, else those with that name. Several nodes may share a host name."""
-    table = world.table(kind)
+    table = state.table(kind)
     if (item := table.get(reference)) is not None and not kind.removed(item):
         return [item]
-    candidates = world.revisions(kind, reference)[-1:] if NAME_INDEX in kind.indexes else table
-    return [one for one in candidates if reference and kind.name_of(one) == reference]
+    candidates = state.revisions(kind, reference)[-1:] if NAME_INDEX in kind.indexes else table
+    return [candidate for candidate in candidates if reference and kind.name_of(candidate) == reference]
 
 
-def _prefixed(kind: Kind[O], world: Snapshot, reference: str) -> list[O]:
-    found = (one for one in world.table(kind) if reference and one.id.startswith(reference))
-    return [one for one in found if world.is_listed(kind, one)]
+def _match_prefix(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
+    matches = (item for item in state.table(kind) if reference and item.id.startswith(reference))
+    return [match for match in matches if state.is_listed(kind, match)]
 
 
-def _only(kind: str, reference: str, found: Sequence[O]) -> O:
-    if not found:
+def _require_unique(kind: str, reference: str, matches: Sequence[O]) -> O:
+    if not matches:
         raise NotFound(f"{kind} {reference} not found")
-    if len(found) > 1:
-        raise InvalidArgument(f"{kind} {reference} is ambiguous ({len(found)} matches found)")
-    return found[0]
+    if len(matches) > 1:
+        raise InvalidArgument(f"{kind} {reference} is ambiguous ({len(matches)} matches found)")
+    return matches[0]

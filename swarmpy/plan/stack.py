@@ -14,7 +14,7 @@ import msgspec
 
 from swarmpy.model import commands as c
 from swarmpy.model import ids
-from swarmpy.model.errors import AlreadyExists, NotFound, Refusal
+from swarmpy.model.errors import AlreadyExists, ClusterError, NotFound
 from swarmpy.model.kinds import NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
@@ -22,20 +22,20 @@ from swarmpy.model.specs import (
     FileReference,
     Mount,
     NetworkSpec,
-    compact,
+    compact_json,
     file_view,
     network_view,
-    parsed,
+    parse_spec,
     service_view,
 )
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.network import without_removed
-from swarmpy.plan.allocator.attachments import USABLE
+from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.progress import gave_up
+from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import is_dirty
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 
@@ -80,35 +80,35 @@ class Step:
 class StackError(Exception):
     """An object of the stack was refused."""
 
-    def __init__(self, kind: str, name: str, refusal: Refusal) -> None:
-        super().__init__(f"{kind} {name}: {refusal.message}")
-        self.kind, self.name, self.refusal = kind, name, refusal
+    def __init__(self, kind: str, name: str, error: ClusterError) -> None:
+        super().__init__(f"{kind} {name}: {error.message}")
+        self.kind, self.name, self.error = kind, name, error
 
 
-def plan(now: int, world: Snapshot, stack: Stack, seed: str) -> list[Step]:
+def plan(now: int, state: ClusterState, stack: Stack, seed: str) -> list[Step]:
     """The steps, in the order in which to submit them. New IDs derive from `seed`. Raises StackError."""
-    draft = _Draft(now, without_removed(world), stack, seed)
-    wanted = {service_view(spec).name for spec, _ in stack.services}
-    for service in services_of(world, stack.name) if stack.prune else ():
-        if service.name not in wanted:
+    draft = _DeploymentDraft(now, without_removed(state), stack, seed)
+    service_names = {service_view(spec).name for spec, _ in stack.services}
+    for service in stack_services(state, stack.name) if stack.prune else ():
+        if service.name not in service_names:
             draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
     for spec in stack.networks:
-        draft.network(spec)
+        draft.ensure_network(spec)
     for kind, spec, data in stack.files:
-        draft.file(kind, spec, data, wanted)
+        draft.ensure_file(kind, spec, data, service_names)
     pending = list(stack.services)
     while pending:  # a service may need a port that a later one gives up
-        refused = [(one, error) for one in pending if (error := draft.try_service(*one))]
-        if len(refused) == len(pending):
-            raise refused[0][1]
-        pending = [one for one, _ in refused]
+        rejected = [(item, error) for item in pending if (error := draft.try_deploy_service(*item))]
+        if len(rejected) == len(pending):
+            raise rejected[0][1]
+        pending = [one for one, _ in rejected]
     return draft.steps
 
 
-def services_of(world: Snapshot, namespace: str) -> list[Service]:
+def stack_services(state: ClusterState, namespace: str) -> list[Service]:
     """The services of a stack, by name."""
-    found = (one for one in world.services if one.view.labels.get(NAMESPACE_LABEL) == namespace)
-    return sorted(found, key=lambda one: one.name)
+    found = (service for service in state.services if service.view.labels.get(NAMESPACE_LABEL) == namespace)
+    return sorted(found, key=lambda item: item.name)
 
 
 def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
@@ -122,75 +122,95 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
     elif isinstance(old, dict) and isinstance(new, dict):
         for key in sorted(old.keys() | new.keys()):
             yield from differences(old.get(key), new.get(key), f"{path}[{key}]")
-    elif isinstance(old, tuple) and isinstance(new, tuple) and (keyed := _keyed(path, old, new)):
+    elif isinstance(old, tuple) and isinstance(new, tuple) and (keyed := _index_entries(path, old, new)):
         yield from differences(keyed[0], keyed[1], path)
     else:
         yield Difference(path, msgspec.to_builtins(old), msgspec.to_builtins(new))
 
 
-def _keyed(path: str, *lists: tuple[Any, ...]) -> list[dict[str, Any]] | None:
+def _index_entries(path: str, *lists: tuple[Any, ...]) -> list[dict[str, Any]] | None:
     """Variables by name and files by path, unless that would hide the difference."""
     if path.endswith(".Env"):
-        keyed = [dict(entry.partition("=")[::2] for entry in one) for one in lists]
+        keyed = [dict(entry.partition("=")[::2] for entry in item) for item in lists]
     else:
-        keyed = [{entry.path: entry for entry in one if isinstance(entry, FileReference)} for one in lists]
+        keyed = [{entry.path: entry for entry in item if isinstance(entry, FileReference)} for item in lists]
     return keyed if keyed[0] != keyed[1] else None
 
 
-class _Draft:
+class _DeploymentDraft:
     """The cluster state as it would be after the steps so far."""
 
-    def __init__(self, now: int, world: Snapshot, stack: Stack, seed: str) -> None:
-        self.now, self.world, self.stack, self.seed = now, world, stack, seed
+    def __init__(self, now: int, state: ClusterState, stack: Stack, seed: str) -> None:
+        self.now, self.state, self.stack, self.seed = now, state, stack, seed
         self.steps: list[Step] = []
 
     def admit(self, kind: str, name: str, action: str, command: c.AnyCommand) -> None:
         """Add the command as a step, unless it would change nothing."""
-        before = self.world
+        before = self.state
         try:
             changes, result = admit(self.now, before, command, {})
-        except Refusal as refusal:
-            raise StackError(kind, name, refusal) from None
-        self.world = before.evolve(changes, at=self.now)
-        old, new = before.named(REGISTRY[kind], name), self.world.named(REGISTRY[kind], name)
-        found = tuple(differences(old.view, new.view)) if old and new else ()
+        except ClusterError as error:
+            raise StackError(kind, name, error) from None
+        self.state = before.with_changes(changes, at=self.now)
+        old, new = before.named(REGISTRY[kind], name), self.state.named(REGISTRY[kind], name)
+        diff = tuple(differences(old.view, new.view)) if old and new else ()
         if kind != "service" and old and new and old.id != new.id:
-            found += (Difference("Revision", old.revision, new.revision),)
-        restarts = self._restarts(new) if kind == "service" and old and new else 0
-        warnings = (*result.warnings, *(_unpinned_volumes(before, new) if isinstance(new, Service) else ()))
+            diff += (Difference("Revision", old.revision, new.revision),)
+        restarts = self._count_restarts(new) if kind == "service" and old and new else 0
+        warnings = (
+            *result.warnings,
+            *(_unpinned_volume_warnings(before, new) if isinstance(new, Service) else ()),
+        )
         if changes:
-            self.steps.append(Step(kind, name, action, result.id, command, found, restarts, warnings))
+            self.steps.append(Step(kind, name, action, result.id, command, diff, restarts, warnings))
         else:
             self.steps.append(Step(kind, name, "keep", result.id))
         if isinstance(command, c.ReviseFile):  # services outside the stack file that use it are updated too
-            for one in self.world.services:
-                if one is not (was := before.services[one.id]):
-                    moved = tuple(differences(was.view, one.view))
+            for service in self.state.services:
+                if service is not (previous := before.services[service.id]):
+                    service_diff = tuple(differences(previous.view, service.view))
                     self.steps.append(
-                        Step("service", one.name, "update", one.id, None, moved, self._restarts(one))
+                        Step(
+                            "service",
+                            service.name,
+                            "update",
+                            service.id,
+                            None,
+                            service_diff,
+                            self._count_restarts(service),
+                        )
                     )
 
-    def network(self, text: str) -> None:
+    def ensure_network(self, text: str) -> None:
         """Create the network. As in Swarm, one that exists is never changed."""
         spec = network_view(text)
-        if (old := self._own(NETWORK, spec.name)) is None:
+        if (old := self._find_owned(NETWORK, spec.name)) is None:
             self.admit(
-                "network", spec.name, "create", c.CreateNetwork(id=self._id("network", spec.name), spec=text)
+                "network",
+                spec.name,
+                "create",
+                c.CreateNetwork(id=self._derive_id("network", spec.name), spec=text),
             )
         else:
-            self.steps.append(Step("network", spec.name, "keep", old.id, warnings=_kept_network(old, spec)))
+            self.steps.append(
+                Step("network", spec.name, "keep", old.id, warnings=_unchanged_network_warnings(old, spec))
+            )
 
-    def file(self, kind: Literal["secret", "config"], text: str, data: bytes, services: set[str]) -> None:
+    def ensure_file(
+        self, kind: Literal["secret", "config"], text: str, data: bytes, services: set[str]
+    ) -> None:
         """Create the secret or config, or store a new revision. The stack's `services` move to it with their
         own update, so that one rollback undoes the whole deployment."""
         name = file_view(text).name
-        key = self._id(kind, name)
-        if (old := self.world.named(REGISTRY[kind], name)) is None:
+        key = self._derive_id(kind, name)
+        if (old := self.state.named(REGISTRY[kind], name)) is None:
             self.admit(kind, name, "create", c.CreateFile(kind=kind, id=key, spec=text, data=data))
             return
         if (old.data, old.view.templated) != (data, file_view(text).templated):
-            self._own(REGISTRY[kind], name)
-        skip = tuple(one.id for one in self.world.services if one.name in services or old.data == data)
+            self._find_owned(REGISTRY[kind], name)
+        skip = tuple(
+            service.id for service in self.state.services if service.name in services or old.data == data
+        )
         self.admit(
             kind,
             name,
@@ -198,24 +218,24 @@ class _Draft:
             c.ReviseFile(kind=kind, id=old.id, new_id=key, data=data, spec=text, skip=skip),
         )
 
-    def try_service(self, text: str, auth: str) -> StackError | None:
+    def try_deploy_service(self, text: str, auth: str) -> StackError | None:
         """Create or update the service; the error if it is refused."""
         try:
-            self._service(service_view(text).name, parsed(text), auth)
+            self._deploy_service(service_view(text).name, parse_spec(text), auth)
         except StackError as error:
             return error
         return None
 
-    def _service(self, name: str, spec: dict[str, Any], auth: str) -> None:
+    def _deploy_service(self, name: str, spec: dict[str, Any], auth: str) -> None:
         self._resolve_files(name, spec)
-        for one in service_view(compact(spec)).task_template.networks:
-            known = one.target in USABLE or one.target in self.world.networks
-            if not known and self.world.network_named(one.target) is None:
-                command = f"swarmpy network create -d overlay {one.target}"
-                why = f"network {one.target} not found; create it with '{command}'"
-                raise StackError("service", name, NotFound(why))
-        if (old := self._own(SERVICE, name)) is None:
-            create = c.CreateService(id=self._id("service", name), spec=compact(spec), auth=auth)
+        for network in service_view(compact_json(spec)).task_template.networks:
+            known = network.target in SERVICE_PREDEFINED or network.target in self.state.networks
+            if not known and self.state.network_named(network.target) is None:
+                command = f"swarmpy network create -d overlay {network.target}"
+                message = f"network {network.target} not found; create it with '{command}'"
+                raise StackError("service", name, NotFound(message))
+        if (old := self._find_owned(SERVICE, name)) is None:
+            create = c.CreateService(id=self._derive_id("service", name), spec=compact_json(spec), auth=auth)
             self.admit("service", name, "create", create)
             return
         spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
@@ -224,60 +244,61 @@ class _Draft:
         ):  # a port that names no address would keep its old one
             for port in spec.get("EndpointSpec", {}).get("Ports", ()):
                 port.setdefault("HostIP", "")
-        before = self.world
+        before = self.state
         self.admit(
             "service",
             name,
             "update",
-            c.UpdateService(service=old.id, version=old.version, spec=compact(spec), auth=auth),
+            c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth),
         )
-        paused = old.update is not None and old.update.state in update.PAUSED
-        failed_job = not mode_of(old).rolling and gave_up(before, old)
+        paused = old.update is not None and old.update.state in update.PAUSED_STATES
+        failed_job = not mode_of(old).rolling and has_exhausted_restarts(before, old)
         if not (self.steps[-1].differences or paused or failed_job or auth not in ("", old.auth)):
-            self.world, self.steps[-1] = before, Step("service", name, "keep", old.id)
+            self.state, self.steps[-1] = before, Step("service", name, "keep", old.id)
 
     def _resolve_files(self, service: str, spec: dict[str, Any]) -> None:
         container = spec.get("TaskTemplate", {}).get("ContainerSpec", {})
-        for word in ("Secret", "Config"):
-            for reference in container.get(f"{word}s", ()):
-                kind, name = word.lower(), reference.get(f"{word}Name", "")
-                if (found := self.world.named(REGISTRY[kind], name)) is None:
-                    why = f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'"
-                    raise StackError("service", service, NotFound(why))
-                reference[f"{word}ID"] = found.id
+        for prefix in ("Secret", "Config"):
+            for reference in container.get(f"{prefix}s", ()):
+                kind, name = prefix.lower(), reference.get(f"{prefix}Name", "")
+                if (found := self.state.named(REGISTRY[kind], name)) is None:
+                    message = f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'"
+                    raise StackError("service", service, NotFound(message))
+                reference[f"{prefix}ID"] = found.id
 
-    def _own(self, kind: Kind[Any], name: str) -> Any:
+    def _find_owned(self, kind: Kind[Any], name: str) -> Any:
         """The stack's object of that name, if any. Another owner's is not taken over."""
-        found = self.world.named(kind, name)
+        found = self.state.named(kind, name)
         if found is not None and found.view.labels.get(NAMESPACE_LABEL) != self.stack.name:
-            why = "it exists but is not part of this stack: remove it, or use another name"
-            why += "" if kind is SERVICE else ", or declare it as external"
-            raise StackError(kind.name, name, AlreadyExists(why))
+            message = "it exists but is not part of this stack: remove it, or use another name"
+            message += "" if kind is SERVICE else ", or declare it as external"
+            raise StackError(kind.name, name, AlreadyExists(message))
         return found
 
-    def _restarts(self, service: Service) -> int:
+    def _count_restarts(self, service: Service) -> int:
         if not (mode := mode_of(service)).rolling:
-            return mode.total(self.world, service)
-        tasks = (task for task in self.world.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
-        return sum(is_dirty(service, task, self.world.nodes.get(task.node_id)) for task in tasks)
+            return mode.target_slots(self.state, service)
+        tasks = (task for task in self.state.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
+        return sum(is_dirty(service, task, self.state.nodes.get(task.node_id)) for task in tasks)
 
-    def _id(self, kind: str, name: str) -> str:
-        return ids.derive(self.seed, kind, name)
+    def _derive_id(self, kind: str, name: str) -> str:
+        return ids.derive_id(self.seed, kind, name)
 
 
-def _unpinned_volumes(world: Snapshot, service: Service) -> list[str]:
+def _unpinned_volume_warnings(state: ClusterState, service: Service) -> list[str]:
     """Warnings for node-local volumes whose task may be placed on another node, where they are empty."""
     template = service.view.task_template
     by_role_only = all(
-        one.lower().startswith(("node.role", "node.platform")) for one in template.placement.constraints
+        constraint.lower().startswith(("node.role", "node.platform"))
+        for constraint in template.placement.constraints
     )
-    if len(world.nodes) < 2 or mode_of(service).per_node or not by_role_only:
+    if len(state.nodes) < 2 or mode_of(service).per_node or not by_role_only:
         return []
     return [
-        f"volume {one.source} is local to each node, so a task that moves finds it empty: pin the service "
+        f"volume {mount.source} is local to each node, so a task that moves finds it empty: pin the service "
         "to a node with deploy.placement.constraints"
-        for one in template.container.mounts
-        if one.type in ("", "volume") and one.source and not _is_shared(one)
+        for mount in template.container.mounts
+        if mount.type in ("", "volume") and mount.source and not _is_shared(mount)
     ]
 
 
@@ -286,10 +307,12 @@ def _is_shared(mount: Mount) -> bool:
     return driver is not None and (driver.name not in ("", "local") or bool(driver.options))
 
 
-def _kept_network(network: Network, wanted: NetworkSpec) -> tuple[str, ...]:
+def _unchanged_network_warnings(network: Network, desired: NetworkSpec) -> tuple[str, ...]:
     fields = ("driver", "internal", "attachable", "enable_ipv6", "options", "labels")
-    changed = [name for name in fields if getattr(network.view, name) != getattr(wanted, name)]
-    if [one.subnet for one in network.view.ipam.config] != [one.subnet for one in wanted.ipam.config]:
+    changed = [name for name in fields if getattr(network.view, name) != getattr(desired, name)]
+    if [item.subnet for item in network.view.ipam.config] != [item.subnet for item in desired.ipam.config]:
         changed.append("subnets")
-    why = f"an existing network is not changed ({', '.join(changed)}): remove the stack and deploy it again"
-    return (why,) if changed else ()
+    message = (
+        f"an existing network is not changed ({', '.join(changed)}): remove the stack and deploy it again"
+    )
+    return (message,) if changed else ()

@@ -40,7 +40,7 @@ _BASIC_TOKEN = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFacts:
+class NodeContext:
     """What a template may know of the node: `.Node.{ID,Hostname,Platform.{OS,Architecture}}`."""
 
     id: str
@@ -52,7 +52,7 @@ class NodeFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class TemplateContext:
     """What a template may name. `slot` is the node's id for a task without a slot, as in Swarm."""
 
     service_id: str
@@ -60,7 +60,7 @@ class Context:
     task_id: str
     task_name: str
     slot: str
-    node: NodeFacts
+    node: NodeContext
     service_labels: Mapping[str, str] = field(default_factory=dict)
 
     def fields(self) -> dict[str, Any]:
@@ -96,26 +96,26 @@ def _expand(text: str, data: dict[str, Any], budget: Budget, schema: dict[str, A
         raise type(error)(message, error.reason, error.line) from None
 
 
-def expand_hostname(text: str, context: Context) -> str:
+def expand_hostname(text: str, context: TemplateContext) -> str:
     """Expand a spec's Hostname. Raises TemplateError."""
     return _expand(text, context.fields(), _budget(HOSTNAME_LIMITS, text))
 
 
-def expand_file(content: bytes, context: Context, functions: Functions) -> bytes:
+def expand_file(content: bytes, context: TemplateContext, functions: Functions) -> bytes:
     """Expand a secret or config, which can call the additional `functions`. Raises TemplateError."""
     text, functions = from_bytes(content), {**SPEC_FUNCTIONS, **functions}
     budget = _budget(FILE_LIMITS, text)
     return to_bytes(render(parse(text, functions), context.fields(), functions, budget=budget))
 
 
-def expand_container(spec: ContainerSpec, context: Context) -> ContainerSpec:
+def expand_container(spec: ContainerSpec, context: TemplateContext) -> ContainerSpec:
     """The spec with the fields that Swarm expands (Env, Hostname, Mounts) expanded. Raises TemplateError."""
-    data, budget = context.fields(), _budget(SPEC_LIMITS, *_templates(spec))
+    data, budget = context.fields(), _budget(SPEC_LIMITS, *_collect_templates(spec))
     expanded = _map_env_and_mounts(spec, lambda text: _expand(text, data, budget))
     return msgspec.structs.replace(expanded, hostname=expand_hostname(spec.hostname, context))
 
 
-def _templates(spec: ContainerSpec) -> list[str]:
+def _collect_templates(spec: ContainerSpec) -> list[str]:
     """The templates in Env and Mounts."""
     texts: list[str] = []
 
@@ -136,21 +136,21 @@ def _map_env_and_mounts(spec: ContainerSpec, expand: Callable[[str], str]) -> Co
     )
 
 
-def _expand_mount(mount: Mount, go: Callable[[str], str]) -> Mount:
+def _expand_mount(mount: Mount, expand: Callable[[str], str]) -> Mount:
     options = mount.volume_options
     if options is not None:
-        options = _expand_volume(options, go)
+        options = _expand_volume(options, expand)
     return msgspec.structs.replace(
-        mount, source=go(mount.source), target=go(mount.target), volume_options=options
+        mount, source=expand(mount.source), target=expand(mount.target), volume_options=options
     )
 
 
-def _expand_volume(options: VolumeOptions, go: Callable[[str], str]) -> VolumeOptions:
+def _expand_volume(options: VolumeOptions, expand: Callable[[str], str]) -> VolumeOptions:
     driver = options.driver_config
     if driver is not None:
-        expanded = {key: go(text) for key, text in driver.options.items()}
+        expanded = {key: expand(text) for key, text in driver.options.items()}
         driver = DriverConfig(name=driver.name, options=expanded)
-    labels = {key: go(text) for key, text in options.labels.items()}
+    labels = {key: expand(text) for key, text in options.labels.items()}
     return msgspec.structs.replace(options, labels=labels, driver_config=driver)
 
 
@@ -159,14 +159,14 @@ def check_container(spec: ContainerSpec, service_name: str, service_labels: Mapp
 
     An index that is out of range is accepted, because it may fit the real values. If not, the task fails.
     """
-    node = NodeFacts(id="n" * 25, hostname="h" * 64, os="linux", architecture="x86_64")
+    node = NodeContext(id="n" * 25, hostname="h" * 64, os="linux", architecture="x86_64")
     task_id = "t" * 25
-    sample = Context(
+    sample = TemplateContext(
         "s" * 25, service_name, task_id, f"{service_name}.1.{task_id}", "1", node, service_labels
     )
     data, schema = sample.fields(), sample.fields()
     schema["Service"]["Labels"] = None  # a branch that is not taken may name a label that is not set
-    texts = _templates(spec)
+    texts = _collect_templates(spec)
     shared = _budget(SPEC_LIMITS, *texts)
     checks = [(text, shared) for text in texts] + [(spec.hostname, _budget(HOSTNAME_LIMITS, spec.hostname))]
     for text, budget in checks:
@@ -180,7 +180,7 @@ def uses_full_syntax(spec: ContainerSpec) -> bool:
     That version has fields, strings, decimal integers, `join`, `index` on maps, and `printf` without flags.
     """
     try:
-        return not all(_is_basic(text) for text in (spec.hostname, *_templates(spec)))
+        return not all(_is_basic(text) for text in (spec.hostname, *_collect_templates(spec)))
     except TemplateError:
         return False  # validation reports the syntax error
 

@@ -12,9 +12,9 @@ from swarmpy.state.changes import Change
 
 T = TypeVar("T")
 
-Pair = tuple[Task | None, Task | None]
+TaskChange = tuple[Task | None, Task | None]
 """What became of a task: as it was and as it is; None where it was not, or is not any more."""
-Pairs = Sequence[Pair]
+TaskChanges = Sequence[TaskChange]
 """What became of several, each once."""
 
 
@@ -28,7 +28,7 @@ class Plan:
     wake_at: int | None = None
 
 
-NOTHING = Plan()
+EMPTY_PLAN = Plan()
 
 
 def earliest(instants: Iterable[int | None]) -> int | None:
@@ -36,21 +36,21 @@ def earliest(instants: Iterable[int | None]) -> int | None:
     return min((instant for instant in instants if instant is not None), default=None)
 
 
-class Work(Generic[T]):
+class IncrementalWork(Generic[T]):
     """Work in portions: who goes through it may do something else after each, and has its `result` then."""
 
     result: T
 
-    def __init__(self, portions: Generator[None, None, T]) -> None:
-        self._portions = portions
+    def __init__(self, steps: Generator[None, None, T]) -> None:
+        self._steps = steps
 
     def __iter__(self) -> Iterator[None]:
-        self.result = yield from self._portions
+        self.result = yield from self._steps
 
 
-def finished(portions: Generator[None, None, T]) -> T:
+def run_to_completion(steps: Generator[None, None, T]) -> T:
     """What comes of work in portions, all done at once."""
-    work = Work(portions)
+    work = IncrementalWork(steps)
     for _ in work:
         pass
     return work.result

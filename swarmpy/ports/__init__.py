@@ -12,26 +12,26 @@ numbers, touch files, open sockets or start threads except through a port.
 from __future__ import annotations
 
 from swarmpy.model.dataplane import (
-    Answer,
-    CipherTable,
-    GuardTable,
+    DnsAnswer,
+    DnsQuery,
+    FirewallTable,
+    IpsecKey,
+    IpsecTable,
+    L2Endpoint,
     Link,
-    LinkSeen,
     MeshPort,
     MeshTable,
-    Neighbour,
-    Plug,
-    Question,
+    Neighbor,
+    ObservedLink,
     Return,
     SandboxTable,
-    Secret,
-    Station,
+    VethPort,
     VirtualService,
 )
 from swarmpy.ports.cluster import (
     AttachRequest,
-    Control,
-    Examination,
+    ControlPlane,
+    Diagnosis,
     InitRequest,
     JoinRequest,
     LocalNode,
@@ -40,48 +40,48 @@ from swarmpy.ports.cluster import (
     TaskLogFrame,
 )
 from swarmpy.ports.engine import (
-    ContainerSeen,
     Engine,
     EngineError,
     EngineEvent,
-    EngineGoneError,
+    EngineUnavailableError,
     LogFrame,
     LogQuery,
-    NameTakenError,
+    NameConflictError,
+    ObservedContainer,
 )
 from swarmpy.ports.log import (
     AmbiguousError,
-    Image,
-    Latest,
-    Log,
-    LogError,
-    LogRole,
-    LogStatus,
-    Machine,
-    Member,
+    MemberRemovedError,
     NoQuorumError,
     NotLeaderError,
-    SeatSpentError,
-    UnreadableError,
+    RaftError,
+    RaftMember,
+    RaftRole,
+    RaftStatus,
+    ReadIndex,
+    ReplicatedLog,
+    SnapshotData,
+    StateMachine,
+    UnreadableEntryError,
 )
 from swarmpy.ports.mounts import TaskMounts
 from swarmpy.ports.network import (
     Balancer,
-    Cipher,
+    DnsServers,
     Driver,
-    FabricError,
-    FabricPorts,
-    Guard,
-    Heard,
-    Joined,
-    Mesh,
-    Names,
+    EndpointHandler,
+    EndpointRequest,
+    Firewall,
+    Ipsec,
+    JoinResponse,
+    NetworkError,
+    NetworkPorts,
     Overlay,
-    Plugged,
-    Plumber,
+    PathProber,
     Prober,
-    Sandboxes,
-    Trials,
+    ReplyCallback,
+    RoutingMesh,
+    SandboxWatcher,
 )
 from swarmpy.ports.sockets import Sockets
 from swarmpy.ports.system import Clock, Disk, Entropy, Instant, NodeClock
@@ -91,86 +91,127 @@ from swarmpy.ports.transport import (
     Channel,
     ChannelHandler,
     Peer,
-    RefusedError,
-    Wire,
-    WireError,
+    RemoteError,
+    RpcTransport,
+    TransportError,
 )
 
 __all__ = [
     "AmbiguousError",
-    "Answer",
     "AttachRequest",
     "Balancer",
     "Body",
     "CallHandler",
     "Channel",
     "ChannelHandler",
-    "Cipher",
-    "CipherTable",
     "Clock",
-    "ContainerSeen",
-    "Control",
+    "ControlPlane",
+    "Diagnosis",
     "Disk",
+    "DnsAnswer",
+    "DnsQuery",
+    "DnsServers",
     "Driver",
+    "EndpointHandler",
+    "EndpointRequest",
     "Engine",
     "EngineError",
     "EngineEvent",
-    "EngineGoneError",
+    "EngineUnavailableError",
     "Entropy",
-    "Examination",
-    "FabricError",
-    "FabricPorts",
-    "Guard",
-    "GuardTable",
-    "Heard",
-    "Image",
+    "Firewall",
+    "FirewallTable",
     "InitRequest",
     "Instant",
+    "Ipsec",
+    "IpsecKey",
+    "IpsecTable",
     "JoinRequest",
-    "Joined",
-    "Latest",
+    "JoinResponse",
+    "L2Endpoint",
     "Link",
-    "LinkSeen",
     "LocalNode",
-    "Log",
-    "LogError",
     "LogFrame",
     "LogQuery",
-    "LogRole",
-    "LogStatus",
-    "Machine",
     "ManagersView",
-    "Member",
-    "Mesh",
+    "MemberRemovedError",
     "MeshPort",
     "MeshTable",
-    "NameTakenError",
-    "Names",
-    "Neighbour",
+    "NameConflictError",
+    "Neighbor",
+    "NetworkError",
+    "NetworkPorts",
     "NoQuorumError",
     "NodeClock",
     "NodeView",
     "NotLeaderError",
+    "ObservedContainer",
+    "ObservedLink",
     "Overlay",
+    "PathProber",
     "Peer",
-    "Plug",
-    "Plugged",
-    "Plumber",
     "Prober",
-    "Question",
-    "RefusedError",
+    "RaftError",
+    "RaftMember",
+    "RaftRole",
+    "RaftStatus",
+    "ReadIndex",
+    "RemoteError",
+    "ReplicatedLog",
+    "ReplyCallback",
     "Return",
+    "RoutingMesh",
+    "RpcTransport",
     "SandboxTable",
-    "Sandboxes",
-    "SeatSpentError",
-    "Secret",
+    "SandboxWatcher",
+    "SnapshotData",
     "Sockets",
-    "Station",
+    "StateMachine",
     "TaskLogFrame",
     "TaskMounts",
-    "Trials",
-    "UnreadableError",
+    "TransportError",
+    "UnreadableEntryError",
+    "VethPort",
     "VirtualService",
-    "Wire",
-    "WireError",
 ]
+
+# Names that version 0.1.0 exported.
+Answer = DnsAnswer
+Cipher = Ipsec
+CipherTable = IpsecTable
+ContainerSeen = ObservedContainer
+Control = ControlPlane
+EngineGoneError = EngineUnavailableError
+Examination = Diagnosis
+FabricError = NetworkError
+FabricPorts = NetworkPorts
+Guard = Firewall
+GuardTable = FirewallTable
+Heard = ReplyCallback
+Image = SnapshotData
+Joined = JoinResponse
+Latest = ReadIndex
+LinkSeen = ObservedLink
+Log = ReplicatedLog
+LogError = RaftError
+LogRole = RaftRole
+LogStatus = RaftStatus
+Machine = StateMachine
+Member = RaftMember
+Mesh = RoutingMesh
+NameTakenError = NameConflictError
+Names = DnsServers
+Neighbour = Neighbor
+Plug = VethPort
+Plugged = EndpointRequest
+Plumber = EndpointHandler
+Question = DnsQuery
+RefusedError = RemoteError
+Sandboxes = SandboxWatcher
+SeatSpentError = MemberRemovedError
+Secret = IpsecKey
+Station = L2Endpoint
+Trials = PathProber
+UnreadableError = UnreadableEntryError
+Wire = RpcTransport
+WireError = TransportError

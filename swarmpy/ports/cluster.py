@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from swarmpy.model.commands import AnyCommand, Result
-from swarmpy.model.diagnostics import Finding, Held
-from swarmpy.model.objects import Attachment, Guest
+from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
+from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,34 +34,34 @@ class TaskLogFrame:
     data: bytes
     time: str = ""
     problem: str = ""
-    lost: bool = False
+    node_unreachable: bool = False
     """With a `problem`: whether there may be more, once the node is back."""
 
 
 @dataclass(frozen=True, slots=True)
-class Examination:
+class Diagnosis:
     """What came of examining networks: their ids, ids of the nodes that reported and of those that did not,
     how many ways between nodes were tried, and the findings."""
 
     networks: tuple[str, ...]
     reported: tuple[str, ...]
-    silent: tuple[str, ...]
-    tried: int
+    unresponsive: tuple[str, ...]
+    paths_probed: int
     findings: tuple[Finding, ...]
 
     @property
     def healthy(self) -> bool:
         """Whether nothing is wrong."""
-        return all(one.kind != "problem" for one in self.findings)
+        return all(finding.kind != "problem" for finding in self.findings)
 
 
-class Control(Protocol):
+class ControlPlane(Protocol):
     """The control plane, on any manager: follower or leader makes no difference to the caller.
 
     Everything raises model.errors.Refusal; Unavailable where there is no leader or no quorum in time.
     """
 
-    async def world(self) -> Snapshot:
+    async def read_state(self) -> ClusterState:
         """A linearizable read: the world at or after every write acknowledged before the call."""
 
     async def submit(self, command: AnyCommand) -> Result:
@@ -70,26 +70,26 @@ class Control(Protocol):
     async def managers(self) -> ManagersView:
         """Leader and reachability."""
 
-    async def world_and_managers(self) -> tuple[Snapshot, ManagersView]:
+    async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
         """Both, asked at once."""
 
-    async def changed(self, since: int, *, timeout: float = 30.0) -> Snapshot:
+    async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
         """This manager's world as soon as its version is larger than `since` (not linearizable)."""
 
-    def watch(self, watcher: Callable[[Snapshot, Snapshot], None]) -> Callable[[], None]:
+    def watch(self, watcher: Callable[[ClusterState, ClusterState], None]) -> Callable[[], None]:
         """Call `watcher` with (old, new) at each step of this manager's world, which is one entry of the log
         or one snapshot; returns what ends that. It must neither raise nor take long."""
 
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
         """Merged output of tasks (full ids) from their nodes. With query.follow it goes on until closed."""
 
-    def explain(self, world: Snapshot, reference: str) -> Mapping[str, Any]:
+    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
         """Why tasks run where they run or do not: see plan/explain."""
 
-    async def examine(self, networks: tuple[str, ...]) -> Examination:
+    async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
         """Have the nodes look at these networks (full ids; all where none is named), mend and try them."""
 
-    async def told(self, network_id: str) -> Mapping[str, Held]:
+    async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         """How far each node follows a network, by node id."""
 
 
@@ -143,7 +143,7 @@ class AttachRequest:
     """A container of this node that wants places in networks, which are named by id or name. `guest_id` is
     drawn by the caller, and the same for all of a container's places."""
 
-    guest_id: str
+    standalone_id: str
     networks: tuple[Attachment, ...]
     name: str = ""
     container_id: str = ""
@@ -157,7 +157,7 @@ class LocalNode(Protocol):
         """The present state."""
 
     @property
-    def control(self) -> Control | None:
+    def control(self) -> ControlPlane | None:
         """The control plane; None on a node that is not an active manager."""
 
     async def init(self, request: InitRequest) -> str:
@@ -166,15 +166,15 @@ class LocalNode(Protocol):
     async def join(self, request: JoinRequest) -> None:
         """Join a cluster; returns once the node is a member (up to 20 s, then goes on by itself)."""
 
-    async def attach(self, request: AttachRequest) -> tuple[Guest, Mapping[str, LocalNetwork]]:
+    async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
         """Have the leader give the container its places, and this node and its Engine know the networks; what
         they are here, by id, is the second part of the answer. The places are kept without a container until
         `arrived` is called."""
 
-    def arrived(self, guest_id: str) -> None:
+    def finish_attach(self, standalone_id: str) -> None:
         """The container of an `attach` that was granted is made, or will not be."""
 
-    async def detach(self, guest_id: str, networks: tuple[str, ...] = ()) -> None:
+    async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
         """The container gives up its places in these networks (full ids), () in all; unknown ones are
         fine."""
 

@@ -18,19 +18,19 @@ class EngineError(Exception):
         self.conflict = conflict
 
 
-class NameTakenError(EngineError):
+class NameConflictError(EngineError):
     """A container of that name exists, or is being made."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, conflict=True)
 
 
-class EngineGoneError(EngineError):
+class EngineUnavailableError(EngineError):
     """The Engine does not answer at all."""
 
 
 @dataclass(frozen=True, slots=True)
-class ContainerSeen:
+class ObservedContainer:
     """A container as the Engine reports it. `state` is Docker's word: created, running, paused,
     restarting, removing, exited, dead. `health` is "", starting, healthy or unhealthy; "" unless it runs."""
 
@@ -97,11 +97,11 @@ class Engine(Protocol):
     async def version(self) -> Mapping[str, Any]:
         """Docker's GET /version, as is."""
 
-    async def containers(self, labels: Iterable[str]) -> list[ContainerSeen]:
+    async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
         """All containers, running or not, that carry every label (`k` or `k=v`). Of one that never ran only
         id, name, labels, state and networks are told: to ask for more would wait for a start that hangs."""
 
-    async def inspect(self, container_id: str) -> ContainerSeen:
+    async def inspect(self, container_id: str) -> ObservedContainer:
         """One container, by its id or name. Raises EngineError(missing=True)."""
 
     async def has_image(self, image: str) -> bool:
@@ -136,7 +136,7 @@ class Engine(Protocol):
     async def disconnect(self, container_id: str, network: str) -> None:
         """Disconnect a container, running or not, by force; one that is not connected, or gone, is fine."""
 
-    async def connected(self, *, without: str) -> list[ContainerSeen]:
+    async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
         """All containers, running or not, that are connected to a network of ours and carry no such label.
         One that the Engine cannot inspect comes as it was seen last, else without options and namespace."""
 

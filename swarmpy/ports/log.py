@@ -7,27 +7,27 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Protocol
 
-Image = bytes | bytearray | memoryview
+SnapshotData = bytes | bytearray | memoryview
 """A machine's saved state. Large ones are never copied in one call: nothing else of the process would run."""
 
 
-class Machine(Protocol):
+class StateMachine(Protocol):
     """The deterministic state machine that a replicated log drives. A refused entry is a result."""
 
     def apply(self, index: int, entry: bytes) -> Any:
         """Apply the committed entry at `index`; the return value reaches the proposer. Raises
         UnreadableError, which stops the log: without what others can read it would have another state."""
 
-    def save(self) -> Callable[[], Image]:
+    def save(self) -> Callable[[], SnapshotData]:
         """Capture the present state at once (cheap); the returned function encodes it, and may run in
         another thread while `apply` goes on."""
 
-    def load(self, image: Image) -> Callable[[], None]:
+    def load(self, snapshot: SnapshotData) -> Callable[[], None]:
         """Decode a saved state, changing nothing (slow; may run in another thread); the returned function
         replaces the present state by it at once. Raises ValueError when the image is not one."""
 
 
-class LogRole(Enum):
+class RaftRole(Enum):
     """What this member is to its log at the moment."""
 
     FOLLOWER = "follower"
@@ -39,7 +39,7 @@ class LogRole(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class RaftMember:
     """A member of the log: `id` is never reused; `address` is HOST:PORT of its wire server."""
 
     id: str
@@ -48,25 +48,25 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class LogStatus:
+class RaftStatus:
     """A moment's view of the log, for people and for shells."""
 
-    role: LogRole
+    role: RaftRole
     term: int
     leader: str | None
     commit_index: int
     applied_index: int
-    members: tuple[Member, ...]
+    members: tuple[RaftMember, ...]
     reachable: frozenset[str] = field(default_factory=frozenset)
     """Member ids heard from within the last election time-out (only meaningful on the leader)."""
-    silence: Mapping[str, float] = field(default_factory=dict)
+    since_last_contact: Mapping[str, float] = field(default_factory=dict)
     """For how many seconds this member heard nothing of each other one that it ever heard (only meaningful on
     the leader). Followers hear only the leader, so it begins with the term for all others; that of the leader
     before goes on, but counts for no more than an election takes."""
 
 
 @dataclass(frozen=True, slots=True)
-class Latest:
+class ReadIndex:
     """What the leader answered to a reader."""
 
     index: int
@@ -76,15 +76,15 @@ class Latest:
     """Member ids that it heard from within the last election time-out, and its own."""
 
 
-class LogError(Exception):
+class RaftError(Exception):
     """Base of what a log refuses. Never raised itself."""
 
 
-class UnreadableError(Exception):
+class UnreadableEntryError(Exception):
     """A committed entry means nothing to this machine."""
 
 
-class NotLeaderError(LogError):
+class NotLeaderError(RaftError):
     """Not the leader: nothing was appended; try the member named in `leader`."""
 
     def __init__(self, leader: str | None = None) -> None:
@@ -92,19 +92,19 @@ class NotLeaderError(LogError):
         self.leader = leader
 
 
-class AmbiguousError(LogError):
+class AmbiguousError(RaftError):
     """The leadership or the connection was lost after the entry was appended: it may or may not apply."""
 
 
-class SeatSpentError(LogError):
+class MemberRemovedError(RaftError):
     """This seat was given up, which cannot be taken back, and is never taken again."""
 
 
-class NoQuorumError(LogError):
+class NoQuorumError(RaftError):
     """Leadership could not be proved to a majority in time."""
 
 
-class Log(Protocol):
+class ReplicatedLog(Protocol):
     """A replicated, durable, totally ordered log driving a Machine. Members are seats: see model.ids."""
 
     failure: str | None
@@ -115,11 +115,11 @@ class Log(Protocol):
     start it again changes nothing: that takes a later version."""
 
     @property
-    def hindrance(self) -> str | None:
+    def catch_up_error(self) -> str | None:
         """What keeps a log that runs from catching up with the others: no room for a snapshot, say."""
 
     @property
-    def lineage(self) -> int | None:
+    def epoch(self) -> int | None:
         """Which history this log is of: 0, or a random number since `recover_alone`, after which others may
         go on with the one before. None while it is not known: a new member has not found itself in the log
         yet, or the log is stopped."""
@@ -130,7 +130,7 @@ class Log(Protocol):
     async def stop(self) -> None:
         """Stop taking part; nothing acknowledged is lost."""
 
-    def status(self) -> LogStatus:
+    def status(self) -> RaftStatus:
         """The present view."""
 
     async def propose(self, entry: bytes, *, timeout: float = 10.0) -> tuple[int, Any]:
@@ -144,26 +144,26 @@ class Log(Protocol):
         acknowledged before the call; this member has applied it on return. Raises NotLeaderError or
         NoQuorumError."""
 
-    async def latest(self, *, timeout: float = 5.0) -> Latest:
+    async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
         """On any member: how far to have applied (`wait_applied`) to read all that was acknowledged before
         the call, as the leader proved. Raises NotLeaderError where nobody leads, or NoQuorumError."""
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
         """Return once this member applied `index`. Raises NoQuorumError after `timeout`."""
 
-    async def wait_status(self, seen: LogStatus | None) -> LogStatus:
+    async def wait_status(self, previous: RaftStatus | None) -> RaftStatus:
         """Return as soon as role, term, leader or members differ from `seen`."""
 
-    async def add_member(self, member: Member, *, timeout: float = 30.0) -> None:
+    async def add_member(self, member: RaftMember, *, timeout: float = 30.0) -> None:
         """Leader only: add as learner, promote to voter when caught up. One change at a time. Raises
         SeatSpentError."""
 
     async def remove_member(self, member_id: str, *, timeout: float = 10.0) -> None:
         """Leader only: remove. The leader cannot remove itself: transfer first."""
 
-    async def transfer(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
+    async def transfer_leadership(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
         """Leader only: hand leadership to a caught-up member; returns once it is handed over."""
 
-    async def recover_alone(self) -> None:
+    async def force_new_cluster(self) -> None:
         """While stopped: keep what is on disk and make this member the only one, for a cluster that lost
         its majority for good. Raises LogError where there is nothing to recover."""

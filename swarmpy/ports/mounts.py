@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import Protocol
 
-from swarmpy.plan.agent.tasks.mounts import Mounts, Sources
+from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 
 
 class TaskMounts(Protocol):
@@ -15,7 +15,7 @@ class TaskMounts(Protocol):
         """Find the folders of an earlier daemon, and serve their API sockets again, also in containers that
         are running. Failures are logged."""
 
-    async def prepare(self, task_id: str, mounts: Mounts) -> Sources:
+    async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
         """Make the task's files and socket, before its container is created or started. Raises OSError."""
 
     async def retain(self, task_ids: Set[str]) -> None:

@@ -14,21 +14,21 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.model.dataplane import (
-    Answer,
-    CipherTable,
-    GuardTable,
+    DnsAnswer,
+    DnsQuery,
+    FirewallTable,
+    IpsecTable,
+    L2Endpoint,
     Link,
-    LinkSeen,
     MeshTable,
-    Neighbour,
-    Plug,
-    Question,
+    Neighbor,
+    ObservedLink,
     SandboxTable,
-    Station,
+    VethPort,
 )
 
 
-class FabricError(Exception):
+class NetworkError(Exception):
     """The kernel refused; the text is for the user."""
 
 
@@ -41,7 +41,7 @@ class Overlay(Protocol):
     def underlay_mtu(self, address: str) -> int:
         """MTU of the interface that has this address; 0 where none has."""
 
-    async def observe(self) -> Mapping[str, LinkSeen]:
+    async def observe(self) -> Mapping[str, ObservedLink]:
         """All networks of ours in the kernel, by network id."""
 
     async def ensure(self, link: Link) -> None:
@@ -50,15 +50,17 @@ class Overlay(Protocol):
     async def remove(self, network_id: str) -> None:
         """Remove the network's links with all plugs; missing is fine."""
 
-    async def forward(self, network_id: str, add: Sequence[Neighbour], remove: Sequence[Neighbour]) -> None:
+    async def update_neighbors(
+        self, network_id: str, add: Sequence[Neighbor], remove: Sequence[Neighbor]
+    ) -> None:
         """Set forwarding and neighbour entries in bulk: removals first, then additions. Entries that are
         there, or gone, already are fine."""
 
-    async def plug(self, plug: Plug) -> str:
+    async def add_veth(self, veth: VethPort) -> str:
         """Make the pair of links; returns the name of the free end, in this process's own namespace, ready
         to be moved into a sandbox. One that exists already is made anew."""
 
-    async def unplug(self, network_id: str, endpoint_id: str) -> None:
+    async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
         """Remove the pair of links; missing is fine."""
 
     def namespace(self, network_id: str) -> str:
@@ -93,14 +95,14 @@ class Balancer(Protocol):
         """Remove everything of ours from the sandbox; one that is gone is fine."""
 
 
-class Sandboxes(Protocol):
+class SandboxWatcher(Protocol):
     """Containers' namespaces as they appear."""
 
-    async def appeared(self, path: str, *, patience: float) -> bool:
+    async def wait_for(self, path: str, *, timeout: float) -> bool:
         """Return True once the namespace at the path can be entered, False after `patience` seconds."""
 
 
-class Mesh(Protocol):
+class RoutingMesh(Protocol):
     """The routing mesh of this node: the host's ports and the ingress namespace. Raises FabricError."""
 
     async def observe(self) -> str:
@@ -113,7 +115,7 @@ class Mesh(Protocol):
         """Remove everything of ours."""
 
 
-class Guard(Protocol):
+class Firewall(Protocol):
     """The firewall of this node's VXLAN ports, apart from all other firewalls of the machine. Raises
     FabricError.
 
@@ -123,14 +125,14 @@ class Guard(Protocol):
     async def observe(self) -> str:
         """Fingerprint of what the kernel has; see Balancer.observe."""
 
-    async def apply(self, table: GuardTable) -> str:
+    async def apply(self, table: FirewallTable) -> str:
         """Make the firewall as the table says, in one step; returns its fingerprint."""
 
     async def clear(self) -> None:
         """Remove everything of ours."""
 
 
-class Cipher(Protocol):
+class Ipsec(Protocol):
     """Encryption of what encrypted networks send between nodes. Raises FabricError."""
 
     async def probe(self) -> bool:
@@ -139,7 +141,7 @@ class Cipher(Protocol):
     async def observe(self) -> str:
         """Fingerprint of what the kernel has, "" for nothing of ours."""
 
-    async def apply(self, table: CipherTable) -> str:
+    async def apply(self, table: IpsecTable) -> str:
         """Make it as the table says; returns its fingerprint. At no instant does anything pass in the clear,
         and nothing that passes is lost as long as two nodes have the secret in common that one sends with."""
 
@@ -148,7 +150,7 @@ class Cipher(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Plugged:
+class EndpointRequest:
     """What the Engine asks when it connects a container: our options of the endpoint, as they were given to
     it. `options` are the endpoint's DriverOpts."""
 
@@ -158,7 +160,7 @@ class Plugged:
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinResponse:
     """The answer: link to move into the sandbox and the prefix of its new name; no gateway means that the
     Engine adds its own link for the way out, `isolated` that it must not. `beside`: subnets (CIDR) that are
     reached by this link, too, besides that of its own address."""
@@ -166,16 +168,16 @@ class Joined:
     link: str
     prefix: str
     isolated: bool = False
-    beside: tuple[str, ...] = ()
+    extra_subnets: tuple[str, ...] = ()
 
 
-class Plumber(Protocol):
+class EndpointHandler(Protocol):
     """What the network driver asks of the agent. All calls raise FabricError with a sentence."""
 
-    async def create(self, endpoint: Plugged) -> tuple[tuple[str, ...], str]:
+    async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
         """The endpoint's addresses (CIDR, IPv4 first) and MAC."""
 
-    async def join(self, endpoint: Plugged) -> Joined:
+    async def join(self, endpoint: EndpointRequest) -> JoinResponse:
         """Plug it in; its sandbox exists, its process does not run yet."""
 
     async def leave(self, endpoint_id: str) -> None:
@@ -185,20 +187,20 @@ class Plumber(Protocol):
 class Driver(Protocol):
     """The Engine's network driver, served to the local Engine."""
 
-    async def start(self, plumber: Plumber) -> None:
+    async def start(self, handler: EndpointHandler) -> None:
         """Serve. Raises OSError."""
 
     async def stop(self) -> None:
         """Serve no longer."""
 
 
-Resolve = Callable[[Question], Answer]
+ResolveFunc = Callable[[DnsQuery], DnsAnswer]
 
 
-class Names(Protocol):
+class DnsServers(Protocol):
     """The name servers of this node's networks."""
 
-    def begin(self, resolve: Resolve) -> None:
+    def set_resolver(self, resolve: ResolveFunc) -> None:
         """Answer with this from now on."""
 
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None:
@@ -208,7 +210,7 @@ class Names(Protocol):
     async def withdraw(self, network_id: str) -> None:
         """Serve that network no longer; not served is fine."""
 
-    def changed(self) -> None:
+    def invalidate_cache(self) -> None:
         """Answers may differ from now on: nothing that was remembered counts."""
 
     async def stop(self) -> None:
@@ -218,7 +220,7 @@ class Names(Protocol):
         """Serve nothing any more, and have nobody stand in."""
 
 
-Heard = Callable[[str, int, int], None]
+ReplyCallback = Callable[[str, int, int], None]
 """(peer's address, the question's number, bytes of the question's datagram): it was answered."""
 
 
@@ -226,41 +228,41 @@ class Prober(Protocol):
     """Questions to other nodes on the underlay, and answers to theirs. Only nodes that have the key ask and
     answer; nobody else can make an answer up, nor use an old one again where numbers are not."""
 
-    def begin(self, heard: Heard) -> None:
+    def set_reply_callback(self, on_reply: ReplyCallback) -> None:
         """Tell of answers from now on, in the event loop."""
 
     async def serve(self, local: str, port: int, key: bytes) -> None:
         """Ask and answer from that address; what was served before ends. Raises FabricError."""
 
-    def ask(self, peer: str, number: int, size: int = 0) -> None:
+    def send_probe(self, peer: str, number: int, size: int = 0) -> None:
         """Send one question, at least `size` bytes long, in one piece. Says nothing of its fate."""
 
-    def greet(self, peer: str, number: int) -> None:
+    def send_keepalive(self, peer: str, number: int) -> None:
         """A small question that a peer who greets us, too, answers with his next greeting: half the packets,
         and nobody is woken by them. Any other peer is asked as by `ask`."""
 
-    def greeted(self) -> Sequence[tuple[str, int, float]]:
+    def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """(peer, number, seconds ago) of the answers that came with greetings since the last call."""
 
     async def stop(self) -> None:
         """Neither ask nor answer any more."""
 
 
-class Trials(Protocol):
+class PathProber(Protocol):
     """Trying a network out, for `net doctor`. The first two raise FabricError."""
 
-    async def across(
-        self, namespace: str, here: Station, there: Sequence[Station], size: int, patience: float
-    ) -> frozenset[Station]:
+    async def probe_overlay(
+        self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
+    ) -> frozenset[L2Endpoint]:
         """Who answers a packet of `size` bytes (IP) that goes out of the network's namespace over its VXLAN
         device, in the name of our station `here`."""
 
-    async def answers(
-        self, namespace: str, addresses: Sequence[str], name: str, patience: float
+    async def probe_dns(
+        self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
         """Which of the name servers at these addresses of the namespace answer a question for the name."""
 
-    async def engine_rules(self) -> bool | None:
+    async def has_engine_rules(self) -> bool | None:
         """Whether the kernel has the Engine's own firewall rules, by which containers get out of the machine
         and their own ports are published; None where that cannot be told at the moment."""
 
@@ -269,16 +271,16 @@ class Trials(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class FabricPorts:
+class NetworkPorts:
     """Everything of a node's network. `names` and `driver` serve what the agent gives them when it starts."""
 
     overlay: Overlay
-    sandboxes: Sandboxes
+    sandboxes: SandboxWatcher
     balancer: Balancer
-    mesh: Mesh
-    guard: Guard
-    cipher: Cipher
-    names: Names
+    mesh: RoutingMesh
+    firewall: Firewall
+    ipsec: Ipsec
+    dns: DnsServers
     driver: Driver
     prober: Prober
-    trials: Trials
+    path_prober: PathProber

@@ -24,7 +24,7 @@ class Clock(Protocol):
 class NodeClock(Clock, Protocol):
     """The clocks of the machine that a node runs on."""
 
-    def booted(self) -> Instant:
+    def boot_time(self) -> Instant:
         """When the machine was started, by the wall clock."""
 
 
@@ -66,7 +66,7 @@ class Disk(Protocol):
     def sync(self, path: str) -> None:
         """fdatasync the file."""
 
-    def sync_dir(self, folder: str) -> None:
+    def sync_dir(self, directory: str) -> None:
         """Make creations, renames and removals in `folder` durable."""
 
     def rename(self, old: str, new: str) -> None:
@@ -75,11 +75,11 @@ class Disk(Protocol):
     def unlink(self, path: str) -> None:
         """Remove a file; missing is fine."""
 
-    def mkdir(self, folder: str) -> None:
+    def mkdir(self, directory: str) -> None:
         """Create the folder and its parents (mode 0700); existing is fine."""
 
-    def release(self) -> None:
+    def close_files(self) -> None:
         """Hold no file open: one that somebody else removes would keep its room."""
 
-    async def work(self, job: Callable[[], T]) -> T:
+    async def run_blocking(self, job: Callable[[], T]) -> T:
         """Run blocking work off the event loop, in order of submission, and return its result."""

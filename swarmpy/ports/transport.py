@@ -20,11 +20,11 @@ class Peer:
     address: str = ""
 
 
-class WireError(Exception):
+class TransportError(Exception):
     """The other side could not be reached, broke off, or did not answer in time."""
 
 
-class RefusedError(Exception):
+class RemoteError(Exception):
     """The other side answered with a refusal: a code (see model.errors) and a sentence for the user."""
 
     def __init__(self, code: str, message: str, data: Mapping[str, Any] | None = None) -> None:
@@ -44,13 +44,13 @@ class Channel(Protocol):
     peer: Peer
 
     @property
-    def arriving(self) -> bool:
+    def has_partial_message(self) -> bool:
         """Whether part of a body is here: over a slow connection the rest may take long."""
 
     async def send(self, body: Body) -> None:
         """Send one body, waiting while the other side is slow. Raises WireError."""
 
-    def offer(self, body: Body) -> bool:
+    def try_send(self, body: Body) -> bool:
         """Send one body if nothing has to be waited for; whether it was sent."""
 
     async def recv(self) -> Body:
@@ -65,7 +65,7 @@ ChannelHandler = Callable[[Channel, Body], Awaitable[None]]
 """Handler of an opened channel: (channel, hello body). The channel closes when it returns."""
 
 
-class Wire(Protocol):
+class RpcTransport(Protocol):
     """Calls and channels between nodes, mutually authenticated."""
 
     def on_call(self, method: str, handler: CallHandler) -> None:
@@ -80,7 +80,7 @@ class Wire(Protocol):
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
         """Open a channel. Raises WireError or RefusedError."""
 
-    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         """Whether a machine at that IP address takes or refuses a TCP connection within so many seconds. Its
         kernel does either without any program's help. Nothing is sent, and nothing proves who answers."""
 

@@ -12,17 +12,17 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from swarmpy.sim.fakes.environment import Violation
-from swarmpy.sim.scenarios.consensus import Consensus
+from swarmpy.sim.scenarios.consensus import ConsensusScenario
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
     from swarmpy.sim.scenarios.outcome import Outcome
 
-WORLDS = ("cluster", "consensus")
+SCENARIOS = ("cluster", "consensus")
 
 
-class Tracebacks(logging.Handler):
+class TracebackRecorder(logging.Handler):
     """The first traceback that programs logged: an error for which nobody had a sentence. They go on after
     it, so that nothing else may show it."""
 
@@ -37,34 +37,34 @@ class Tracebacks(logging.Handler):
 
 
 @contextmanager
-def quiet_logs() -> Generator[Tracebacks, None, None]:
+def quiet_logs() -> Generator[TracebackRecorder, None, None]:
     """Programs of a simulation log what befalls them thousands of times a second: nobody reads that."""
-    before, found = logging.root.manager.disable, Tracebacks()
+    before, recorder = logging.root.manager.disable, TracebackRecorder()
     logging.disable(logging.WARNING)
-    logging.root.addHandler(found)
+    logging.root.addHandler(recorder)
     try:
-        yield found
+        yield recorder
     finally:
-        logging.root.removeHandler(found)
+        logging.root.removeHandler(recorder)
         logging.disable(before)
 
 
 def run_seed(
-    world: str, seed: int, *, managers: int | None = None, workers: int | None = None,
+    scenario: str, seed: int, *, managers: int | None = None, workers: int | None = None,
     duration: float | None = None, faults: Sequence[str] | None = None,
     sink: Callable[[str], None] | None = None,
 ) -> Outcome:  # fmt: skip
     """Play one seed."""
     members = managers or (3, 3, 5, 3, 1, 5, 3)[seed % 7]
     with quiet_logs() as tracebacks:
-        if world == "cluster":
-            from swarmpy.sim.scenarios.cluster import Cluster
+        if scenario == "cluster":
+            from swarmpy.sim.scenarios.cluster import ClusterScenario
 
-            others = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
-            outcome = Cluster(seed, managers=min(members, managers or 3), workers=others,
+            worker_count = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
+            outcome = ClusterScenario(seed, managers=min(members, managers or 3), workers=worker_count,
                               duration=duration or 9.0, faults=faults, sink=sink).run()  # fmt: skip
         else:
-            outcome = Consensus(
+            outcome = ConsensusScenario(
                 seed, members=members, duration=duration or 10.0, faults=faults, sink=sink
             ).run()
     if tracebacks.first and outcome.violation is None:
@@ -73,11 +73,11 @@ def run_seed(
 
 
 def first_violation(
-    world: str, seeds: Iterable[int], *, faults: Sequence[str] | None = None
+    scenario: str, seeds: Iterable[int], *, faults: Sequence[str] | None = None
 ) -> Outcome | None:
     """The outcome of the first seed that breaks an invariant, if any does."""
     for seed in seeds:
-        outcome = run_seed(world, seed, faults=faults)
+        outcome = run_seed(scenario, seed, faults=faults)
         if outcome.violation is not None:
             return outcome
     return None

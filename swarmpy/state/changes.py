@@ -5,11 +5,11 @@ What belongs here: the data of a change. What does not: how it is applied (snaps
 
 from __future__ import annotations
 
-from swarmpy.model.codec import Whole
+from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects import AnyObject, kind_of
 
 
-class Put(Whole, frozen=True, tag="put", gc=False):
+class Put(StrictStruct, frozen=True, tag="put", gc=False):
     """Create or replace an object; apply sets its version and times. `cause` says why, for people."""
 
     item: AnyObject
@@ -21,7 +21,7 @@ class Put(Whole, frozen=True, tag="put", gc=False):
         return (kind_of(self.item), self.item.id)
 
 
-class Delete(Whole, frozen=True, tag="delete", gc=False):
+class Delete(StrictStruct, frozen=True, tag="delete", gc=False):
     """Remove an object (`kind` is its table); a missing one is fine."""
 
     kind: str
@@ -37,7 +37,7 @@ class Delete(Whole, frozen=True, tag="delete", gc=False):
 Change = Put | Delete
 
 
-class Request(Whole, frozen=True):
+class RequestRecord(StrictStruct, frozen=True):
     """A request that was carried out and what it answered, so that its retry is not carried out again."""
 
     id: str
@@ -45,7 +45,7 @@ class Request(Whole, frozen=True):
     at: int
 
 
-class Batch(Whole, frozen=True, kw_only=True):
+class Batch(StrictStruct, frozen=True, kw_only=True):
     """One log entry: changes decided on the world of version `based_on`, at cluster time `at` (ns).
 
     On any other world it is refused, identically on every replica.
@@ -54,4 +54,4 @@ class Batch(Whole, frozen=True, kw_only=True):
     based_on: int
     at: int
     changes: tuple[Change, ...]
-    requests: tuple[Request, ...] = ()
+    requests: tuple[RequestRecord, ...] = ()

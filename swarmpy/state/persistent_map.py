@@ -13,49 +13,49 @@ from typing import Any, Generic, TypeVar, cast, overload
 V = TypeVar("V")
 D = TypeVar("D")
 
-LARGE = 2000
+MIN_SHARED_SIZE = 2000
 """Rows from which on a mapping is not copied whole for each change."""
-SHARE = 16
+COMPACTION_RATIO = 16
 """What differs is at most this part of what is shared: beyond, all is copied and shared anew."""
 
 _ABSENT: Any = object()
-_GONE: Any = object()
+_TOMBSTONE: Any = object()
 """Stands beside the shared rows for one of them that was removed."""
 
 
-class Rows(Mapping[str, V]):
+class PersistentMap(Mapping[str, V]):
     """A large mapping: shared rows, and what differs from them."""
 
-    __slots__ = ("_base", "_over", "_size", "_whole")
+    __slots__ = ("_base", "_delta", "_merged", "_size")
 
-    def __init__(self, base: dict[str, V], over: dict[str, V], size: int) -> None:
-        self._base, self._over, self._size = base, over, size
-        self._whole: dict[str, V] | None = None
+    def __init__(self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
+        self._base, self._delta, self._size = base, delta, size
+        self._merged: dict[str, V] | None = None
 
-    def whole(self) -> dict[str, V]:
+    def merged(self) -> dict[str, V]:
         """All rows, as one dict that is not to be changed."""
-        whole = self._whole
-        if whole is None:
-            whole = dict(self._base)
-            for key, value in self._over.items():
-                if value is _GONE:
-                    del whole[key]
+        merged = self._merged
+        if merged is None:
+            merged = dict(self._base)
+            for key, value in self._delta.items():
+                if value is _TOMBSTONE:
+                    del merged[key]
                 else:
-                    whole[key] = value
-            self._whole = whole
-        return whole
+                    merged[key] = value
+            self._merged = merged
+        return merged
 
-    def parts(self) -> tuple[dict[str, V], dict[str, V]]:
+    def layers(self) -> tuple[dict[str, V], dict[str, V]]:
         """What may be shared with a mapping made of this one, and what differs from it, for `edit`."""
-        return (self._base, self._over) if self._whole is None else (self._whole, {})
+        return (self._base, self._delta) if self._merged is None else (self._merged, {})
 
     def __getitem__(self, key: str) -> V:
-        found: V = self._over.get(key, _ABSENT)
-        if found is _ABSENT:
+        value: V = self._delta.get(key, _ABSENT)
+        if value is _ABSENT:
             return self._base[key]
-        if found is _GONE:
+        if value is _TOMBSTONE:
             raise KeyError(key)
-        return found
+        return value
 
     @overload
     def get(self, key: str, /) -> V | None: ...
@@ -63,92 +63,92 @@ class Rows(Mapping[str, V]):
     def get(self, key: str, /, default: V | D) -> V | D: ...
     def get(self, key: str, /, default: Any = None) -> Any:
         """The row, or the default."""
-        found = self._over.get(key, _ABSENT)
-        if found is _ABSENT:
+        value = self._delta.get(key, _ABSENT)
+        if value is _ABSENT:
             return self._base.get(key, default)
-        return default if found is _GONE else found
+        return default if value is _TOMBSTONE else value
 
     def __contains__(self, key: object) -> bool:
-        found = self._over.get(cast("str", key), _ABSENT)
-        return key in self._base if found is _ABSENT else found is not _GONE
+        value = self._delta.get(cast("str", key), _ABSENT)
+        return key in self._base if value is _ABSENT else value is not _TOMBSTONE
 
     def __len__(self) -> int:
         return self._size
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self.whole())
+        return iter(self.merged())
 
     def keys(self) -> KeysView[str]:
         """All keys."""
-        return self.whole().keys()
+        return self.merged().keys()
 
     def values(self) -> ValuesView[V]:
         """All rows."""
-        return self.whole().values()
+        return self.merged().values()
 
     def items(self) -> ItemsView[str, V]:
         """All keys and rows."""
-        return self.whole().items()
+        return self.merged().items()
 
 
-class Edit(Generic[V]):
+class MapEditor(Generic[V]):
     """A large mapping that is being made of another one, which stays as it is."""
 
-    __slots__ = ("_base", "_over", "_size")
+    __slots__ = ("_base", "_delta", "_size")
 
     def __init__(self, old: Mapping[str, V]) -> None:
         self._size = len(old)
-        if isinstance(old, Rows):
-            base, over = old.parts()
-            self._base, self._over = base, dict(over)
+        if isinstance(old, PersistentMap):
+            base, delta = old.layers()
+            self._base, self._delta = base, dict(delta)
         else:
-            self._base, self._over = cast("dict[str, V]", old), {}
+            self._base, self._delta = cast("dict[str, V]", old), {}
 
     def get(self, key: str) -> V | None:
         """The row, or None."""
-        found = self._over.get(key, _ABSENT)
-        if found is _ABSENT:
+        value = self._delta.get(key, _ABSENT)
+        if value is _ABSENT:
             return self._base.get(key)
-        return None if found is _GONE else found
+        return None if value is _TOMBSTONE else value
 
     def __contains__(self, key: str) -> bool:
-        found = self._over.get(key, _ABSENT)
-        return key in self._base if found is _ABSENT else found is not _GONE
+        value = self._delta.get(key, _ABSENT)
+        return key in self._base if value is _ABSENT else value is not _TOMBSTONE
 
     def __setitem__(self, key: str, value: V) -> None:
-        found = self._over.get(key, _ABSENT)
-        if found is _GONE or (found is _ABSENT and key not in self._base):
+        current = self._delta.get(key, _ABSENT)
+        if current is _TOMBSTONE or (current is _ABSENT and key not in self._base):
             self._size += 1
-        self._over[key] = value
+        self._delta[key] = value
 
     def pop(self, key: str, default: None = None) -> V | None:
         """Remove the row and return it, None where there is none."""
-        found = self.get(key)
+        value = self.get(key)
         if key in self:
             self._size -= 1
             if key in self._base:
-                self._over[key] = _GONE
+                self._delta[key] = _TOMBSTONE
             else:
-                del self._over[key]
-        return found
+                del self._delta[key]
+        return value
 
-    def done(self) -> Mapping[str, V]:
+    def finish(self) -> Mapping[str, V]:
         """The new mapping. The edit is over."""
-        rows = Rows(self._base, self._over, self._size)
-        if self._size < LARGE or len(self._over) * SHARE > len(self._base):
-            return rows.whole()
+        rows = PersistentMap(self._base, self._delta, self._size)
+        if self._size < MIN_SHARED_SIZE or len(self._delta) * COMPACTION_RATIO > len(self._base):
+            return rows.merged()
         return rows
 
 
-Edited = dict[str, V] | Edit[V]
+EditableMap = dict[str, V] | MapEditor[V]
 """A mapping that is being made of another one. Both are read and changed alike."""
 
 
-def edited(old: Mapping[str, V]) -> Edited[V]:
+def begin_edit(old: Mapping[str, V]) -> EditableMap[V]:
     """A copy to change; the old mapping stays as it is."""
-    return Edit(old) if len(old) >= LARGE else dict(old)
+    return MapEditor(old) if len(old) >= MIN_SHARED_SIZE else dict(old)
 
 
-def done(edit: Edited[V]) -> Mapping[str, V]:
+def finish_edit(edit: EditableMap[V]) -> Mapping[str, V]:
     """The new mapping. The edit is over."""
-    return edit if isinstance(edit, dict) else edit.done()
+    return edit if isinstance(edit, dict) else edit.finish()

@@ -10,41 +10,41 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from swarmpy.state.changes import Request
+from swarmpy.state.changes import RequestRecord
 
-KEPT = 10_000
+MAX_REQUESTS = 10_000
 """So many are remembered, and up to one part more."""
-PART = 500
+CHUNK_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
+class RequestCache:
     """The requests, oldest first. All parts but the youngest are full, so that whoever reads them from a
     snapshot forgets the same ones as whoever was there. (Who was there before there were parts may have begun
     them elsewhere, and remembers up to one part more or less.)"""
 
-    _parts: tuple[Mapping[str, Request], ...] = ()
+    _chunks: tuple[Mapping[str, RequestRecord], ...] = ()
 
-    def get(self, request_id: str) -> Request | None:
+    def get(self, request_id: str) -> RequestRecord | None:
         """The request with that id, None where it is not remembered."""
-        return next((part[request_id] for part in reversed(self._parts) if request_id in part), None)
+        return next((chunk[request_id] for chunk in reversed(self._chunks) if request_id in chunk), None)
 
-    def __iter__(self) -> Iterator[Request]:
-        for part in self._parts:
-            yield from part.values()
+    def __iter__(self) -> Iterator[RequestRecord]:
+        for chunk in self._chunks:
+            yield from chunk.values()
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self._chunks))
 
-    def after(self, requests: Iterable[Request]) -> Answered:
+    def extended(self, requests: Iterable[RequestRecord]) -> RequestCache:
         """These and younger ones; the oldest are forgotten."""
-        parts = list(self._parts)
-        young = dict(parts.pop()) if parts else {}
+        chunks = list(self._chunks)
+        newest = dict(chunks.pop()) if chunks else {}
         for request in requests:
-            if len(young) >= PART:
-                parts.append(young)
-                young = {}
-            young[request.id] = request
-        if young:
-            parts.append(young)
-        return Answered(tuple(parts[-(KEPT // PART + 1) :]))
+            if len(newest) >= CHUNK_SIZE:
+                chunks.append(newest)
+                newest = {}
+            newest[request.id] = request
+        if newest:
+            chunks.append(newest)
+        return RequestCache(tuple(chunks[-(MAX_REQUESTS // CHUNK_SIZE + 1) :]))

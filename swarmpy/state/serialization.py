@@ -21,119 +21,120 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Cluster
-from swarmpy.state.changes import Request
-from swarmpy.state.request_cache import Answered
-from swarmpy.state.snapshot import Snapshot, build_indexes
+from swarmpy.state.changes import RequestRecord
+from swarmpy.state.request_cache import RequestCache
+from swarmpy.state.snapshot import ClusterState, build_indexes
 from swarmpy.state.table import Table
 
-MOST = 500
+MAX_CHUNK_OBJECTS = 500
 """Objects of one part at most."""
-MARK = b"SWW2"
+MAGIC = b"SWW2"
 _LENGTH = struct.Struct(">I")
 
 
-ImagePart: Any = msgspec.defstruct(
-    "ImagePart",
+SnapshotChunk: Any = msgspec.defstruct(
+    "SnapshotChunk",
     [
         ("version", int, 0),
         ("at", int, 0),
         ("cluster", Cluster | None, None),
         *((kind.table, GenericAlias(tuple, (kind.type, ...)), ()) for kind in REGISTRY.values()),
-        ("requests", tuple[Request, ...], ()),
+        ("requests", tuple[RequestRecord, ...], ()),
     ],
-    bases=(codec.Whole,),
+    bases=(codec.StrictStruct,),
     module=__name__,
     frozen=True,
     kw_only=True,
+    rename={kind.table: kind.stored_table for kind in REGISTRY.values()},
 )
 """Some of a Snapshot, with a field for each table. `version`, `at` and `cluster` are those of the first part.
 An empty table is not written, so a new kind changes no snapshot until it is used."""
 
 _TABLES = tuple(kind.table for kind in REGISTRY.values())
-PIECES = (*_TABLES, "requests")
+SECTIONS = (*_TABLES, "requests")
 """What an image holds behind its head, in this order."""
 
 
-def save(world: Snapshot) -> bytearray:
+def save(state: ClusterState) -> bytearray:
     """Encode the world, equal worlds to equal bytes."""
-    data = bytearray(head(world))
-    for name in PIECES:
-        for part in parts(world, name):
-            data += part
+    data = bytearray(encode_header(state))
+    for name in SECTIONS:
+        for chunk in encode_section(state, name):
+            data += chunk
     return data
 
 
-def head(world: Snapshot) -> bytes:
+def encode_header(state: ClusterState) -> bytes:
     """The beginning of an image: all that is in no table."""
-    return MARK + _framed(ImagePart(version=world.version, at=world.at, cluster=world.cluster))
+    return MAGIC + _frame(SnapshotChunk(version=state.version, at=state.at, cluster=state.cluster))
 
 
-def parts(world: Snapshot, name: str) -> Iterator[bytes]:
+def encode_section(state: ClusterState, name: str) -> Iterator[bytes]:
     """The parts of an image with one of its PIECES."""
-    items = world.requests if name == "requests" else _ordered(getattr(world, name).rows)
-    for taken in _taken(items):
-        filled: dict[str, Any] = {name: taken}
-        yield _framed(ImagePart(**filled))
+    items = state.requests if name == "requests" else _sorted_by_id(getattr(state, name).rows)
+    for batch in _batched(items):
+        fields: dict[str, Any] = {name: batch}
+        yield _frame(SnapshotChunk(**fields))
 
 
-def _framed(part: ImagePart) -> bytes:
-    encoded = codec.encode(part)
+def _frame(chunk: SnapshotChunk) -> bytes:
+    encoded = codec.encode(chunk)
     return _LENGTH.pack(len(encoded)) + encoded
 
 
-def _ordered(rows: Mapping[str, Any]) -> Iterator[Any]:
+def _sorted_by_id(rows: Mapping[str, Any]) -> Iterator[Any]:
     """The objects by id. A hundred thousand ids are not sorted in one call either: by their first letter."""
-    heads: dict[str, list[str]] = {}
+    by_prefix: dict[str, list[str]] = {}
     for key in rows:
-        heads.setdefault(key[:1], []).append(key)
-    for head in sorted(heads):
-        for key in sorted(heads[head]):
+        by_prefix.setdefault(key[:1], []).append(key)
+    for prefix in sorted(by_prefix):
+        for key in sorted(by_prefix[prefix]):
             yield rows[key]
 
 
-def _taken(items: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
+def _batched(items: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
     """The items, MOST at a time."""
-    left = iter(items)
-    while taken := tuple(islice(left, MOST)):
-        yield taken
+    remaining = iter(items)
+    while batch := tuple(islice(remaining, MAX_CHUNK_OBJECTS)):
+        yield batch
 
 
-def load(data: bytes | bytearray | memoryview) -> Snapshot:
+def load(data: bytes | bytearray | memoryview) -> ClusterState:
     """Decode a saved world. Raises codec.CodecError."""
     rows: dict[str, dict[str, Any]] = {name: {} for name in _TABLES}
-    first: ImagePart | None = None
-    requests: list[Request] = []
-    for piece in pieces(memoryview(data)):
-        part = codec.decode(ImagePart, piece)
-        first = first or part
+    first: SnapshotChunk | None = None
+    requests: list[RequestRecord] = []
+    for encoded in split_chunks(memoryview(data)):
+        chunk = codec.decode(SnapshotChunk, encoded)
+        first = first or chunk
         for name, items in rows.items():
-            items.update((one.id, one) for one in getattr(part, name))
-        requests += part.requests
+            items.update((item.id, item) for item in getattr(chunk, name))
+        requests += chunk.requests
     if first is None:
         raise codec.CodecError("the image of the world is empty")
     tables: dict[str, Any] = {name: Table(items) for name, items in rows.items()}
-    return Snapshot(
+    return ClusterState(
         version=first.version,
         at=first.at,
         cluster=first.cluster,
-        requests=Answered().after(requests),
+        requests=RequestCache().extended(requests),
         indexes=build_indexes(tables),
         **tables,
     )
 
 
-def pieces(data: memoryview) -> Iterator[memoryview]:
+def split_chunks(data: memoryview) -> Iterator[memoryview]:
     """The parts; an image from before there were parts is one."""
-    if data[: len(MARK)] != MARK:
+    if data[: len(MAGIC)] != MAGIC:
         yield data
         return
-    at = len(MARK)
-    while at < len(data):
-        if at + _LENGTH.size > len(data):
+    offset = len(MAGIC)
+    while offset < len(data):
+        if offset + _LENGTH.size > len(data):
             raise codec.CodecError("the image of the world is cut short")
-        (size,) = _LENGTH.unpack_from(data, at)
-        at += _LENGTH.size
-        if at + size > len(data):
+        (size,) = _LENGTH.unpack_from(data, offset)
+        offset += _LENGTH.size
+        if offset + size > len(data):
             raise codec.CodecError("the image of the world is cut short")
-        yield data[at : at + size]
-        at += size
+        yield data[offset : offset + size]
+        offset += size

@@ -18,18 +18,18 @@ from swarmpy.model.objects import (
     AnyObject,
     Cluster,
     Config,
-    Guest,
     Network,
     Node,
     Object,
     Secret,
     Service,
+    StandaloneContainer,
     Task,
     kind_of,
 )
 from swarmpy.state.changes import Batch, Change, Put
-from swarmpy.state.persistent_map import Edited, done, edited
-from swarmpy.state.request_cache import Answered
+from swarmpy.state.persistent_map import EditableMap, begin_edit, finish_edit
+from swarmpy.state.request_cache import RequestCache
 from swarmpy.state.table import O, Table
 
 Index = Mapping[str, Mapping[str, O]]
@@ -42,7 +42,7 @@ _EMPTY: Mapping[str, Any] = {}
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class ClusterState:
     """The world at a version (the log index of the last batch applied) and cluster time `at` (ns)."""
 
     version: int = 0
@@ -52,10 +52,10 @@ class Snapshot:
     services: Table[Service] = field(default_factory=Table)
     tasks: Table[Task] = field(default_factory=Table)
     networks: Table[Network] = field(default_factory=Table)
-    guests: Table[Guest] = field(default_factory=Table)
+    standalone_containers: Table[StandaloneContainer] = field(default_factory=Table)
     secrets: Table[Secret] = field(default_factory=Table)
     configs: Table[Config] = field(default_factory=Table)
-    requests: Answered = field(default_factory=Answered)
+    requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 
     # ---- any kind
@@ -68,7 +68,7 @@ class Snapshot:
     def revisions(self, kind: Kind[O], name: str) -> list[O]:
         """The objects with that name, oldest revision first; case does not matter."""
         found = self.indexes[kind.name, NAME_INDEX].get(name.lower(), _EMPTY)
-        return sorted((one for one in found.values() if not kind.removed(one)), key=kind.revision)
+        return sorted((item for item in found.values() if not kind.removed(item)), key=kind.revision)
 
     def named(self, kind: Kind[O], name: str) -> O | None:
         """The current object with that name, for kinds whose names are unique."""
@@ -82,10 +82,10 @@ class Snapshot:
         """The objects that users see, by ID."""
         return [item for item in self.table(kind) if self.is_listed(kind, item)]
 
-    def users(self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
+    def services_using(self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
         """The services that refer to any of these objects, by ID."""
         wanted = {(kind.name, key) for key in ids}
-        return [one for one in self.services if not wanted.isdisjoint(SERVICE.references(one))]
+        return [service for service in self.services if not wanted.isdisjoint(SERVICE.references(service))]
 
     # ---- particular indexes
 
@@ -95,17 +95,17 @@ class Snapshot:
 
     def ingress_network(self) -> Network | None:
         """The network of the routing mesh."""
-        return next((one for one in self.networks.rows.values() if one.view.ingress), None)
+        return next((row for row in self.networks.rows.values() if row.view.ingress), None)
 
-    def bucket_in(self, network_id: str) -> Mapping[str, Task] | None:
+    def task_map_in(self, network_id: str) -> Mapping[str, Task] | None:
         """The tasks with a place in a network as one shared mapping, like `bucket`."""
         return self.indexes["task", "network"].get(network_id)
 
-    def guests_in(self, network_id: str) -> Mapping[str, Guest] | None:
+    def standalones_in(self, network_id: str) -> Mapping[str, StandaloneContainer] | None:
         """The guests with a place in a network as one shared mapping, like `bucket`."""
         return self.indexes["guest", "network"].get(network_id)
 
-    def guests_on(self, node_id: str) -> Mapping[str, Guest] | None:
+    def standalones_on(self, node_id: str) -> Mapping[str, StandaloneContainer] | None:
         """The guests on a node as one shared mapping, like `bucket`."""
         return self.indexes["guest", "node"].get(node_id)
 
@@ -131,25 +131,25 @@ class Snapshot:
         """Whether the node has any task, ended ones included."""
         return node_id in self.indexes["task", "node"]
 
-    def lost_nodes(self) -> list[str]:
+    def removed_nodes_with_tasks(self) -> list[str]:
         """Ids of nodes that are no longer members but still have tasks, sorted."""
         return sorted(self.indexes["task", "node"].keys() - self.nodes.rows.keys())
 
-    def unplaced(self) -> list[Task]:
+    def unassigned_tasks(self) -> list[Task]:
         """Tasks that are not yet assigned (observed state before ASSIGNED), by id."""
         rows = self.indexes["task", "unplaced"].get("", _EMPTY)
         return [rows[key] for key in sorted(rows)]
 
-    def bucket(self, service_id: str) -> Mapping[str, Task] | None:
+    def task_map_of(self, service_id: str) -> Mapping[str, Task] | None:
         """The tasks of a service as one shared mapping: the same object for as long as none of them
         changed, so that a reader can tell cheaply that nothing happened."""
         return self.indexes["task", "service"].get(service_id)
 
-    def bucket_on(self, node_id: str) -> Mapping[str, Task] | None:
+    def task_map_on(self, node_id: str) -> Mapping[str, Task] | None:
         """The tasks of a node as one shared mapping, like `bucket`."""
         return self.indexes["task", "node"].get(node_id)
 
-    def orphan_services(self) -> list[str]:
+    def removed_services_with_tasks(self) -> list[str]:
         """Ids of removed services that still have tasks, sorted."""
         return sorted(self.indexes["task", "service"].keys() - self.services.rows.keys())
 
@@ -160,7 +160,9 @@ class Snapshot:
         found: AnyObject | None = self.table(REGISTRY[kind]).get(key)
         return found
 
-    def evolve(self, changes: Iterable[Change], index: int | None = None, at: int | None = None) -> Snapshot:
+    def with_changes(
+        self, changes: Iterable[Change], index: int | None = None, at: int | None = None
+    ) -> ClusterState:
         """The world after the changes committed at log `index`.
 
         Without an index it is a draft: what would be, still of this world's version, with the objects
@@ -169,10 +171,10 @@ class Snapshot:
         """
         time = self.at if at is None else max(at, self.at)
         stamp = self.version + 1 if index is None else index
-        return _Editor(self, stamp, time).run(changes, self.version if index is None else index)
+        return _StateEditor(self, stamp, time).run(changes, self.version if index is None else index)
 
 
-class _Buckets(dict[str, Edited[O]]):
+class _IndexEditor(dict[str, EditableMap[O]]):
     """An index being changed: those of its buckets that are."""
 
     __slots__ = ("base",)
@@ -180,22 +182,22 @@ class _Buckets(dict[str, Edited[O]]):
     def __init__(self, base: Index[O]) -> None:
         self.base = base
 
-    def __missing__(self, key: str) -> Edited[O]:
-        bucket = self[key] = edited(self.base.get(key, {}))
+    def __missing__(self, key: str) -> EditableMap[O]:
+        bucket = self[key] = begin_edit(self.base.get(key, {}))
         return bucket
 
     def result(self) -> Index[O]:
         """The index with its changes; empty buckets go."""
         if not self:
             return self.base
-        merged = edited(self.base)
+        merged = begin_edit(self.base)
         for key, edit in self.items():
-            bucket = done(edit)
+            bucket = finish_edit(edit)
             if bucket:
                 merged[key] = bucket
             else:
                 merged.pop(key, None)
-        return done(merged)
+        return finish_edit(merged)
 
 
 class _TableEditor(Generic[O]):
@@ -203,12 +205,12 @@ class _TableEditor(Generic[O]):
 
     __slots__ = ("base", "indexes", "keys", "rows")
 
-    def __init__(self, world: Snapshot, kind: Kind[O]) -> None:
-        self.base = world.table(kind)
-        self.rows = edited(self.base.rows)
+    def __init__(self, state: ClusterState, kind: Kind[O]) -> None:
+        self.base = state.table(kind)
+        self.rows = begin_edit(self.base.rows)
         self.keys: list[str] = []
-        self.indexes: list[tuple[IndexName, Callable[[O], tuple[str, ...]], _Buckets[O]]] = [
-            ((kind.name, name), keys_of, _Buckets(world.indexes[kind.name, name]))
+        self.indexes: list[tuple[IndexName, Callable[[O], tuple[str, ...]], _IndexEditor[O]]] = [
+            ((kind.name, name), keys_of, _IndexEditor(state.indexes[kind.name, name]))
             for name, keys_of in kind.indexes.items()
         ]
 
@@ -233,35 +235,38 @@ class _TableEditor(Generic[O]):
                     buckets[key].pop(item_id, None)
 
 
-class _Editor(dict[str, _TableEditor[Any]]):
+class _StateEditor(dict[str, _TableEditor[Any]]):
     """The tables being changed, by kind. Each is copied once, on its first change."""
 
-    def __init__(self, base: Snapshot, index: int, at: int) -> None:
+    def __init__(self, base: ClusterState, index: int, at: int) -> None:
         self.base, self.index, self.at = base, index, at
 
     def __missing__(self, kind: str) -> _TableEditor[Any]:
         table = self[kind] = _TableEditor(self.base, REGISTRY[kind])
         return table
 
-    def run(self, changes: Iterable[Change], version: int) -> Snapshot:
+    def run(self, changes: Iterable[Change], version: int) -> ClusterState:
         cluster = self.base.cluster
         for change in changes:
             if not isinstance(change, Put):
                 self[change.kind].delete(change.id)
             elif isinstance(item := change.item, Cluster):
-                cluster = self._stamped(item, cluster)
+                cluster = self._stamp(item, cluster)
             else:
                 table = self[kind_of(item)]
                 old = table.rows.get(item.id)
-                table.put(self._stamped(item, old), old)
+                table.put(self._stamp(item, old), old)
         tables: dict[str, Any] = {
-            REGISTRY[kind].table: one.base.changed(done(one.rows), one.keys) for kind, one in self.items()
+            REGISTRY[kind].table: one.base.with_rows(finish_edit(one.rows), one.keys)
+            for kind, one in self.items()
         }
         indexes = dict(self.base.indexes)
-        indexes.update((name, buckets.result()) for one in self.values() for name, _, buckets in one.indexes)
+        indexes.update(
+            (name, buckets.result()) for entry in self.values() for name, _, buckets in entry.indexes
+        )
         return replace(self.base, version=version, at=self.at, cluster=cluster, indexes=indexes, **tables)
 
-    def _stamped(self, item: O, old: Object | None) -> O:
+    def _stamp(self, item: O, old: Object | None) -> O:
         return msgspec.structs.replace(
             item, version=self.index, updated_at=self.at,
             created_at=old.created_at if old is not None else (item.created_at or self.at),
@@ -281,14 +286,14 @@ def build_indexes(tables: Mapping[str, Table[Any]]) -> dict[IndexName, Index[Any
     return indexes
 
 
-def apply(world: Snapshot, batch: Batch, index: int) -> tuple[Snapshot, bool]:
+def apply(state: ClusterState, batch: Batch, index: int) -> tuple[ClusterState, bool]:
     """The world after the batch committed at log `index`, and whether it was accepted.
 
     A batch that was decided on another world changes nothing: every replica refuses it alike.
     """
-    if batch.based_on != world.version:
-        return world, False
-    after = world.evolve(batch.changes, index, batch.at)
+    if batch.based_on != state.version:
+        return state, False
+    after = state.with_changes(batch.changes, index, batch.at)
     if batch.requests:
-        after = replace(after, requests=world.requests.after(batch.requests))
+        after = replace(after, requests=state.requests.extended(batch.requests))
     return after, True

@@ -14,13 +14,13 @@ from swarmpy.model.objects import Object
 
 O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
 
-TRAIL = 1000
-KEYS = 50_000
+MAX_HISTORY = 1000
+MAX_HISTORY_KEYS = 50_000
 """Changes that a table remembers at most, and ids that they touched: a leader makes a draft for each command
 of a batch and for each step of a plan, and the next world shares but what was before them."""
 
 
-class Trace:
+class TableChange:
     """One change of a table: the ids that it touched. No two are the same, so a table's last trace says
     which table it is, and its earlier ones which tables it was made of."""
 
@@ -37,7 +37,9 @@ class Table(Generic[O]):
     """Objects of one kind by id."""
 
     rows: Mapping[str, O] = field(default_factory=dict)
-    trail: tuple[Trace, ...] = field(default_factory=lambda: (Trace(),), compare=False, repr=False)
+    history: tuple[TableChange, ...] = field(
+        default_factory=lambda: (TableChange(),), compare=False, repr=False
+    )
     """The last changes that made it, oldest first. Nothing but a shorter way for `differing`."""
 
     def get(self, key: str) -> O | None:
@@ -58,32 +60,32 @@ class Table(Generic[O]):
         rows = self.rows
         return (rows[key] for key in sorted(rows))
 
-    def changed(self, rows: Mapping[str, O], keys: Iterable[str]) -> Table[O]:
+    def with_rows(self, rows: Mapping[str, O], keys: Iterable[str]) -> Table[O]:
         """The table with other rows, of which only those of the keys may differ."""
-        trail = self.trail
-        if len(trail) >= TRAIL or trail[-1].total - trail[0].total > KEYS:
-            trail = trail[len(trail) // 2 :]
-        return Table(rows, (*trail, Trace(keys, trail[-1].total)))
+        history = self.history
+        if len(history) >= MAX_HISTORY or history[-1].total - history[0].total > MAX_HISTORY_KEYS:
+            history = history[len(history) // 2 :]
+        return Table(rows, (*history, TableChange(keys, history[-1].total)))
 
 
-def differing(old: Table[O], new: Table[O]) -> set[str]:
+def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
     """Ids of all objects that are not the same in both tables, and maybe of some that are. Costs what was
     changed since the table that both were made of, if that is not long ago, else what they hold."""
     if old is new:
         return set()
     touched: set[str] = set()
-    ours, theirs = len(old.trail) - 1, len(new.trail) - 1
-    while ours >= 0 and theirs >= 0:
-        one, other = old.trail[ours], new.trail[theirs]
-        if one is other:
+    old_position, new_position = len(old.history) - 1, len(new.history) - 1
+    while old_position >= 0 and new_position >= 0:
+        old_change, new_change = old.history[old_position], new.history[new_position]
+        if old_change is new_change:
             return touched
         # Totals grow with each trace. So of two different ones the one with more is in its own table alone.
-        if one.total >= other.total:
-            touched |= one.keys
-            ours -= 1
-        if other.total >= one.total:
-            touched |= other.keys
-            theirs -= 1
+        if old_change.total >= new_change.total:
+            touched |= old_change.keys
+            old_position -= 1
+        if new_change.total >= old_change.total:
+            touched |= new_change.keys
+            new_position -= 1
     before, after = old.rows, new.rows
     changed = {key for key, item in after.items() if before.get(key) is not item}
     return changed | (before.keys() - after.keys())

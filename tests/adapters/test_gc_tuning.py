@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from swarmpy.adapters import gc_tuning as module
-from swarmpy.adapters.gc_tuning import Heap, memory
+from swarmpy.adapters.gc_tuning import GcTuner, rss_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -23,13 +23,13 @@ class Thing:
 
 
 @pytest.fixture(autouse=True)
-def heap() -> Iterator[Heap]:
+def heap() -> Iterator[GcTuner]:
     was = gc.isenabled()
     gc.disable()  # collections are the test's own
-    heap = Heap()
-    heap.begin()
+    heap = GcTuner()
+    heap.install()
     yield heap
-    gc.callbacks.remove(heap._collected)
+    gc.callbacks.remove(heap._on_collection)
     gc.unfreeze()
     if was:
         gc.enable()
@@ -53,14 +53,14 @@ def test_new_garbage_is_found_at_once() -> None:
 
 
 async def test_garbage_that_was_set_aside_is_found_as_memory_grows_and_in_time(
-    heap: Heap, monkeypatch: pytest.MonkeyPatch
+    heap: GcTuner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A few objects can hold much: the journal of a log that was stopped, for one."""
-    monkeypatch.setattr(module, "LOOK", 0.01)
-    watching = asyncio.create_task(heap.watch())
+    monkeypatch.setattr(module, "CHECK_INTERVAL", 0.01)
+    watching = asyncio.create_task(heap.run())
     for large in (True, False):
         gone: list[int] = []
-        thing = Thing(memory() if large else 0)
+        thing = Thing(rss_bytes() if large else 0)
         weakref.finalize(thing, gone.append, 1)
         gc.collect()
         del thing
@@ -69,7 +69,7 @@ async def test_garbage_that_was_set_aside_is_found_as_memory_grows_and_in_time(
         if not large:
             await asyncio.sleep(0.1)
             assert gone == []
-            monkeypatch.setattr(module, "LONG", 0.0)
+            monkeypatch.setattr(module, "FULL_GC_INTERVAL", 0.0)
         async with asyncio.timeout(10):
             while not gone:
                 await asyncio.sleep(0.01)

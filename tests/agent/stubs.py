@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
-from swarmpy.ports import Disk, Engine, FabricPorts
+from swarmpy.ports import Disk, Engine, NetworkPorts
 
 
 class StubState(LocalState):
@@ -25,7 +25,7 @@ class StubState(LocalState):
 
 
 class NullLinkListener:
-    def links_seen(self, *_: object) -> None:
+    def links_polled(self, *_: object) -> None:
         pass
 
 
@@ -51,10 +51,10 @@ class NullTaskNetwork:
 def fabric_worker(
     node_id: str,
     address: str,
-    ports: FabricPorts,
+    ports: NetworkPorts,
     disk: Disk,
     state: LocalState,
     applied: Callable[[int], None] = lambda _seq: None,
-) -> FabricWorker:
+) -> NetworkReconciler:
     """Return a network reconciler that has no task worker or link monitor to notify."""
-    return FabricWorker(node_id, address, ports, disk, state, NullLinkListener(), lambda: None, applied)
+    return NetworkReconciler(node_id, address, ports, disk, state, NullLinkListener(), lambda: None, applied)

@@ -8,16 +8,16 @@ from typing import Any, cast
 
 import pytest
 
-from swarmpy.agent.limiter import PATIENCE, Turns
-from swarmpy.agent.tasks.executor import HANGS, YIELDS, Hands
-from swarmpy.agent.tasks.images import PULLS
+from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
+from swarmpy.agent.tasks.executor import CREATE_MAX_HOLD, CREATE_YIELD_TIMEOUT, TaskExecutor
+from swarmpy.agent.tasks.images import MAX_CONCURRENT_PULLS
 from swarmpy.plan.agent.tasks.model import Create, Pull, Start
 from swarmpy.sim.runtime.loop import SimLoop
 
 
-async def take(turns: Turns, began: dict[int, float], number: int, seconds: float) -> None:
-    async with turns.turn():
-        began[number] = asyncio.get_running_loop().time()
+async def take(turns: ConcurrencyLimiter, started: dict[int, float], number: int, seconds: float) -> None:
+    async with turns.acquire():
+        started[number] = asyncio.get_running_loop().time()
         await asyncio.sleep(seconds)
 
 
@@ -33,18 +33,18 @@ def test_what_hangs_makes_room() -> None:
     """Two volumes that are not mounted keep no other container of the node from starting."""
 
     async def scene() -> None:
-        turns, began = Turns(2), dict[int, float]()
-        hanging = [asyncio.create_task(take(turns, began, number, 1e9)) for number in range(2)]
-        await asyncio.gather(*(take(turns, began, number, 1) for number in range(2, 8)))
+        turns, started = ConcurrencyLimiter(2), dict[int, float]()
+        hanging = [asyncio.create_task(take(turns, started, number, 1e9)) for number in range(2)]
+        await asyncio.gather(*(take(turns, started, number, 1) for number in range(2, 8)))
         # One goes on; that it ends shows that it is not the machine that is slow.
-        expected = [0, 0, PATIENCE, *(PATIENCE + 1 + number // 2 for number in range(5))]
-        assert [began[number] for number in range(8)] == pytest.approx(expected)
+        expected = [0, 0, MAX_HOLD_TIME, *(MAX_HOLD_TIME + 1 + number // 2 for number in range(5))]
+        assert [started[number] for number in range(8)] == pytest.approx(expected)
         for task in hanging:
             task.cancel()
         await asyncio.gather(*hanging, return_exceptions=True)
         freed = asyncio.get_running_loop().time()
-        await asyncio.gather(*(take(turns, began, number, 1) for number in range(10, 14)))
-        since = [began[number] - freed for number in range(10, 14)]
+        await asyncio.gather(*(take(turns, started, number, 1) for number in range(10, 14)))
+        since = [started[number] - freed for number in range(10, 14)]
         assert since == pytest.approx([0, 0, 1, 1]), "turns were lost or made"
 
     in_virtual_time(scene())
@@ -55,12 +55,12 @@ def test_looking_whether_anything_moves_takes_no_time() -> None:
     nothing else time stands still."""
 
     async def scene() -> None:
-        turns, began = Turns(1), dict[int, float]()
+        turns, started = ConcurrencyLimiter(1), dict[int, float]()
         await asyncio.sleep(2.3)  # (2.3 + 30) - 2.3 < 30
-        hanging = asyncio.create_task(take(turns, began, 0, 1e9))
+        hanging = asyncio.create_task(take(turns, started, 0, 1e9))
         await asyncio.sleep(0)
-        await take(turns, began, 1, 1)
-        assert began == pytest.approx({0: 2.3, 1: 2.3 + PATIENCE})
+        await take(turns, started, 1, 1)
+        assert started == pytest.approx({0: 2.3, 1: 2.3 + MAX_HOLD_TIME})
         hanging.cancel()
         await asyncio.gather(hanging, return_exceptions=True)
 
@@ -71,10 +71,10 @@ def test_a_slow_machine_is_not_made_slower() -> None:
     """Where every start took more than half a minute, each made room for another, and soon sixty were under way."""
 
     async def scene() -> None:
-        turns, began = Turns(2), dict[int, float]()
-        slow = 2 * PATIENCE + 1
-        await asyncio.gather(*(take(turns, began, number, slow) for number in range(20)))
-        most = max(sum(at <= now < at + slow for at in began.values()) for now in began.values())
+        turns, started = ConcurrencyLimiter(2), dict[int, float]()
+        slow = 2 * MAX_HOLD_TIME + 1
+        await asyncio.gather(*(take(turns, started, number, slow) for number in range(20)))
+        most = max(sum(at <= now < at + slow for at in started.values()) for now in started.values())
         assert most <= 4
 
     in_virtual_time(scene())
@@ -98,10 +98,10 @@ def test_what_is_made_starts_before_more_is_made() -> None:
 
     async def scene() -> None:
         engine = Slow()
-        hands = Hands(cast(Any, engine), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = TaskExecutor(cast(Any, engine), cast(Any, None), cast(Any, None), cast(Any, None))
 
         async def both(name: str) -> None:
-            await hands.act(Start(name, await hands.act(Create(name, name, {}, ()))))
+            await executor.execute(Start(name, await executor.execute(Create(name, name, {}, ()))))
 
         await asyncio.gather(*(both(name) for name in "abcdefgh"))
         assert engine.done.index("a started") < engine.done.index("c made")
@@ -122,15 +122,15 @@ def test_what_hangs_while_it_is_made_holds_up_no_start() -> None:
             await asyncio.sleep(1)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
-        making = [asyncio.ensure_future(hands.act(Create(name, name, {}, ()))) for name in "abcd"]
+        executor = TaskExecutor(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+        making = [asyncio.ensure_future(executor.execute(Create(name, name, {}, ()))) for name in "abcd"]
         await asyncio.sleep(1)
-        await hands.act(Start("ready", "ready"))
+        await executor.execute(Start("ready", "ready"))
         assert asyncio.get_running_loop().time() == pytest.approx(2)
-        await hands.act(Create("e", "e", {}, ()))
-        assert asyncio.get_running_loop().time() <= 5 * HANGS
-        for one in making:
-            one.cancel()
+        await executor.execute(Create("e", "e", {}, ()))
+        assert asyncio.get_running_loop().time() <= 5 * CREATE_MAX_HOLD
+        for item in making:
+            item.cancel()
 
     in_virtual_time(scene())
 
@@ -146,33 +146,33 @@ def test_starts_that_hang_keep_nothing_from_being_made() -> None:
             await asyncio.sleep(120)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = TaskExecutor(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
 
         async def again(name: str) -> None:
             while True:
-                await hands.act(Start(name, name))
+                await executor.execute(Start(name, name))
 
         starting = [asyncio.ensure_future(again(str(number))) for number in range(20)]
         await asyncio.sleep(300)
         for name in "abc":
-            await hands.act(Create(name, name, {}, ()))
-        assert asyncio.get_running_loop().time() <= 300 + 3 * YIELDS
-        for one in starting:
-            one.cancel()
+            await executor.execute(Create(name, name, {}, ()))
+        assert asyncio.get_running_loop().time() <= 300 + 3 * CREATE_YIELD_TIMEOUT
+        for item in starting:
+            item.cancel()
 
     in_virtual_time(scene())
 
 
 def test_who_gives_up_waiting_takes_no_turn_along() -> None:
     async def scene() -> None:
-        turns, began = Turns(1), dict[int, float]()
-        first = asyncio.create_task(take(turns, began, 0, 2))
+        turns, started = ConcurrencyLimiter(1), dict[int, float]()
+        first = asyncio.create_task(take(turns, started, 0, 2))
         await asyncio.sleep(1)
-        second = asyncio.create_task(take(turns, began, 1, 2))
+        second = asyncio.create_task(take(turns, started, 1, 2))
         await asyncio.sleep(0.5)
         second.cancel()
-        await asyncio.gather(first, take(turns, began, 2, 2))
-        assert began == pytest.approx({0: 0, 2: 2})
+        await asyncio.gather(first, take(turns, started, 2, 2))
+        assert started == pytest.approx({0: 0, 2: 2})
 
     in_virtual_time(scene())
 
@@ -185,13 +185,16 @@ def test_images_that_take_long_keep_no_other_from_being_pulled() -> None:
             await asyncio.sleep(1e9 if image == "huge" else 1)
 
     async def scene() -> None:
-        hands = Hands(cast(Any, Registry()), cast(Any, None), cast(Any, None), cast(Any, None))
-        slow = [asyncio.create_task(hands.act(Pull(str(number), "huge"))) for number in range(PULLS)]
+        executor = TaskExecutor(cast(Any, Registry()), cast(Any, None), cast(Any, None), cast(Any, None))
+        slow = [
+            asyncio.create_task(executor.execute(Pull(str(number), "huge")))
+            for number in range(MAX_CONCURRENT_PULLS)
+        ]
         await asyncio.sleep(0)
-        async with asyncio.timeout(PATIENCE + 2):
-            await hands.act(Pull("t", "small"))
-        for one in slow:
-            one.cancel()
+        async with asyncio.timeout(MAX_HOLD_TIME + 2):
+            await executor.execute(Pull("t", "small"))
+        for item in slow:
+            item.cancel()
         await asyncio.gather(*slow, return_exceptions=True)
 
     in_virtual_time(scene())

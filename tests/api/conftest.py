@@ -54,20 +54,20 @@ class Rig:
 @pytest.fixture
 async def rig() -> AsyncIterator[Rig]:
     # Not tmp_path: a unix socket's path may have 107 characters at most.
-    folder = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
-    engine = FakeEngine(folder / "engine.sock")
+    directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
+    engine = FakeEngine(directory / "engine.sock")
     await engine.start()
     control = FakeControl()
     local = FakeLocal(control)
     local.engine_networks = engine.networks
     clock = FakeClock()
     server = ApiServer(local, f"unix://{engine.path}", clock=clock, entropy=FakeEntropy())
-    await server.start(folder / "api.sock")
-    session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(folder / "api.sock")))
+    await server.start(directory / "api.sock")
+    session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))
     try:
-        yield Rig(folder / "api.sock", engine, control, local, server, session, clock)
+        yield Rig(directory / "api.sock", engine, control, local, server, session, clock)
     finally:
         await session.close()
         await server.stop()
         await engine.stop()
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)

@@ -117,8 +117,12 @@ class FakeEngine:
             return 200, list(self.networks.values())
         if words == ["prune"]:
             return 200, {"NetworksDeleted": ["idle"]}
-        named = [one for one in self.networks.values() if words[0] in (one["Id"], one["Name"])]
-        found = named or [one for one in self.networks.values() if str(one["Id"]).startswith(words[0])]
+        named = [
+            network for network in self.networks.values() if words[0] in (network["Id"], network["Name"])
+        ]
+        found = named or [
+            network for network in self.networks.values() if str(network["Id"]).startswith(words[0])
+        ]
         if not found:
             return 404, {"message": f"network {words[0]} not found"}
         if method == "DELETE":

@@ -12,12 +12,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.api.resources.networks import LABEL
+from swarmpy.api.resources.networks import NETWORK_LABEL
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
-from swarmpy.model.diagnostics import Held
-from swarmpy.model.errors import NotFound, Refusal, Unavailable
+from swarmpy.model.diagnostics import NetworkSyncStatus
+from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Cluster, Description, Guest, Node, NodeStatus, Task, TaskStatus
+from swarmpy.model.objects import (
+    Cluster,
+    Node,
+    NodeDescription,
+    NodeStatus,
+    StandaloneContainer,
+    Task,
+    TaskStatus,
+)
 from swarmpy.pki import ca, tokens
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network
@@ -25,7 +33,7 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import (
     AttachRequest,
-    Examination,
+    Diagnosis,
     InitRequest,
     JoinRequest,
     LogQuery,
@@ -34,7 +42,7 @@ from swarmpy.ports import (
     TaskLogFrame,
 )
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 START = 1_700_000_000_123_456_000
 STEP = 1_000_000
@@ -67,9 +75,9 @@ class FakeEntropy:
 def make_node(number: int, role: Role, certificate: str) -> Node:
     return Node(
         id=f"node{number}".ljust(25, "0"),
-        spec=json.dumps({"Role": role.word, "Availability": "active", "Labels": {"rack": f"r{number}"}}),
+        spec=json.dumps({"Role": role.api_name, "Availability": "active", "Labels": {"rack": f"r{number}"}}),
         role=role,
-        description=Description(
+        description=NodeDescription(
             hostname=f"host{number}", os="linux", architecture="x86_64", nano_cpus=4_000_000_000,
             memory_bytes=8 * GIB, engine_version="20.10.24", engine_labels={"disk": "ssd"},
             plugins=(("Network", "bridge"),), feature_level=1,
@@ -84,7 +92,7 @@ class FakeControl:
     """ports.Control without a log: commands are admitted and planned at once."""
 
     def __init__(self) -> None:
-        authority = ca.Authority.create(START)
+        authority = ca.CertificateAuthority.create(START)
         digest = authority.digest()
         cluster = Cluster(
             id="cluster".ljust(25, "0"),
@@ -94,35 +102,35 @@ class FakeControl:
         )
         items = [
             cluster,
-            network.first(cluster, START),
+            network.initial_ingress(cluster, START),
             *(make_node(n, Role.MANAGER if n == 1 else Role.WORKER, "pem") for n in (1, 2, 3)),
         ]
         # A moment earlier: giving the nodes their addresses in the mesh's network takes one step of time.
-        self.current = Snapshot().evolve([Put(item) for item in items], 1, START - STEP)
+        self.current = ClusterState().with_changes([Put(item) for item in items], 1, START - STEP)
         self.reachable = frozenset({"node1".ljust(25, "0")})
-        self.broken: Refusal | None = None
+        self.broken: ClusterError | None = None
         self.frames: list[TaskLogFrame] = []
         self.follow: asyncio.Queue[TaskLogFrame] = asyncio.Queue()
         self.commands: list[AnyCommand] = []
         self.queries: list[LogQuery] = []
         self.examined: list[tuple[str, ...]] = []
-        self.examination = Examination((), (), (), 0, ())
-        self.held: dict[str, Held] = {}
+        self.examination = Diagnosis((), (), (), 0, ())
+        self.held: dict[str, NetworkSyncStatus] = {}
         self._reading = 0
         self._readers = asyncio.Condition()
         self._moved = asyncio.Event()
-        self._watchers: list[Callable[[Snapshot, Snapshot], None]] = []
+        self._watchers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.settle()
 
     def evolve(self, changes: list[Change]) -> None:
-        world = self.current
-        self.current = world.evolve(changes, world.version + 1, world.at + STEP)
+        state = self.current
+        self.current = state.with_changes(changes, state.version + 1, state.at + STEP)
         moved, self._moved = self._moved, asyncio.Event()
         moved.set()
         for watcher in tuple(self._watchers):
-            watcher(world, self.current)
+            watcher(state, self.current)
 
-    def watch(self, watcher: Callable[[Snapshot, Snapshot], None]) -> Callable[[], None]:
+    def watch(self, watcher: Callable[[ClusterState, ClusterState], None]) -> Callable[[], None]:
         self._watchers.append(watcher)
         return lambda: self._watchers.remove(watcher)
 
@@ -139,7 +147,7 @@ class FakeControl:
                 return
         raise AssertionError("the cluster does not settle")
 
-    async def world(self) -> Snapshot:
+    async def read_state(self) -> ClusterState:
         if self.broken is not None:
             raise self.broken
         return self.current
@@ -147,7 +155,7 @@ class FakeControl:
     def stop_unwanted(self) -> None:
         """All tasks that are to stop have stopped."""
         unwanted = [task for task in self.current.tasks if task.desired > TaskState.RUNNING]
-        self.evolve([Put(replace(one, status=TaskStatus(state=TaskState.SHUTDOWN))) for one in unwanted])
+        self.evolve([Put(replace(item, status=TaskStatus(state=TaskState.SHUTDOWN))) for item in unwanted])
         self.evolve(list(reconcile.plan(self.current.at, self.current).changes))
 
     async def submit(self, command: AnyCommand) -> Result:
@@ -162,10 +170,10 @@ class FakeControl:
     async def managers(self) -> ManagersView:
         return ManagersView(leader="node1".ljust(25, "0"), reachable=self.reachable)
 
-    async def world_and_managers(self) -> tuple[Snapshot, ManagersView]:
-        return await self.world(), await self.managers()
+    async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
+        return await self.read_state(), await self.managers()
 
-    async def changed(self, since: int, *, timeout: float = 30.0) -> Snapshot:
+    async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
         try:
             async with asyncio.timeout(timeout):
                 while self.current.version <= since:
@@ -196,15 +204,15 @@ class FakeControl:
         async with self._readers:
             await self._readers.wait_for(lambda: self._reading == number)
 
-    async def examine(self, networks: tuple[str, ...]) -> Examination:
+    async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
         self.examined.append(networks)
         return self.examination
 
-    async def told(self, network_id: str) -> Mapping[str, Held]:
+    async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         return self.held
 
-    def explain(self, world: Snapshot, reference: str) -> Mapping[str, Any]:
-        if world.service_named(reference) is None:
+    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
+        if state.service_named(reference) is None:
             raise NotFound(f"nothing is called {reference}")
         return {"reference": reference, "why": "because"}
 
@@ -219,7 +227,7 @@ def _agent(task: Task) -> Task | None:
         goal = TaskState.READY
     else:
         return None
-    status = TaskStatus(state=goal, at=START, message=goal.word, container_id="c" * 64, pid=42)
+    status = TaskStatus(state=goal, at=START, message=goal.api_name, container_id="c" * 64, pid=42)
     return replace(task, status=status)
 
 
@@ -236,7 +244,7 @@ class FakeLocal:
         self.expected: set[str] = set()
         self.engine_networks: dict[str, Any] | None = None
         """The Engine's, where what is attached is to be seen."""
-        self.refusal: Refusal | None = None
+        self.error: ClusterError | None = None
 
     def become(self, state: str, *, manager: bool = False) -> None:
         self.shown = NodeView(state=state, is_manager=manager)
@@ -259,38 +267,38 @@ class FakeLocal:
         self._call(request)
         self.shown = NodeView(state="active", node_id="node2".ljust(25, "0"))
 
-    async def attach(self, request: AttachRequest) -> tuple[Guest, dict[str, LocalNetwork]]:
+    async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, dict[str, LocalNetwork]]:
         control = self.control_plane
         assert control is not None
         command = AttachContainer(
-            id=request.guest_id, node=self.shown.node_id, name=request.name, hostname=request.hostname,
+            id=request.standalone_id, node=self.shown.node_id, name=request.name, hostname=request.hostname,
             container_id=request.container_id, networks=request.networks,
         )  # fmt: skip
         await control.submit(command)
-        self.expected.add(request.guest_id)
-        world = control.current
-        guest = world.guests[request.guest_id]
-        found = [world.networks[place.network_id] for place in guest.networks]
+        self.expected.add(request.standalone_id)
+        state = control.current
+        standalone = state.standalone_containers[request.standalone_id]
+        found = [state.networks[place.network_id] for place in standalone.networks]
         if self.engine_networks is not None:
-            for one in found:
-                self.engine_networks[one.name] = {
-                    "Name": one.name,
+            for item in found:
+                self.engine_networks[item.name] = {
+                    "Name": item.name,
                     "Id": "ab" * 32,
-                    "Labels": {LABEL: one.id},
+                    "Labels": {NETWORK_LABEL: item.id},
                 }
-        return guest, {
-            one.id: LocalNetwork(
-                one.name, servers=(one.subnets[0].gateway,), subnets=(one.subnets[0].subnet,)
+        return standalone, {
+            entry.id: LocalNetwork(
+                entry.name, dns_servers=(entry.subnets[0].gateway,), subnets=(entry.subnets[0].subnet,)
             )
-            for one in found
+            for entry in found
         }
 
-    def arrived(self, guest_id: str) -> None:
-        self.expected.remove(guest_id)
+    def finish_attach(self, standalone_id: str) -> None:
+        self.expected.remove(standalone_id)
 
-    async def detach(self, guest_id: str, networks: tuple[str, ...] = ()) -> None:
+    async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
         assert self.control_plane is not None
-        command = DetachContainer(id=guest_id, node=self.shown.node_id, networks=networks)
+        command = DetachContainer(id=standalone_id, node=self.shown.node_id, networks=networks)
         await self.control_plane.submit(command)
 
     async def leave(self, *, force: bool = False) -> None:
@@ -299,8 +307,8 @@ class FakeLocal:
 
     def _call(self, what: object) -> None:
         self.calls.append(what)
-        if self.refusal is not None:
-            raise self.refusal
+        if self.error is not None:
+            raise self.error
 
 
 NO_LEADER = Unavailable("The swarm does not have a leader.")

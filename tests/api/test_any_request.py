@@ -32,18 +32,18 @@ class House:
     """A server for many requests, and the cluster behind it."""
 
     def __init__(self) -> None:
-        self.folder = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
+        self.directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
         self.runner = asyncio.Runner()
         self.runner.run(self._begin())
 
     async def _begin(self) -> None:
-        self.engine = FakeEngine(self.folder / "engine.sock")
+        self.engine = FakeEngine(self.directory / "engine.sock")
         await self.engine.start()
         self.local = FakeLocal(FakeControl())
         self.server = ApiServer(
             self.local, f"unix://{self.engine.path}", clock=FakeClock(), entropy=FakeEntropy()
         )
-        await self.server.start(self.folder / "api.sock")
+        await self.server.start(self.directory / "api.sock")
         found = [(method, path) for method, path, _ in self.server.routes.all if path != "/events"]
         self.routes = sorted([*found, *((method, "/v{version}" + path) for method, path in found)])
 
@@ -57,7 +57,7 @@ class House:
         return control
 
     async def ask(self, method: str, target: str, body: bytes) -> tuple[int, bytes, bytes]:
-        reader, writer = await asyncio.open_unix_connection(str(self.folder / "api.sock"))
+        reader, writer = await asyncio.open_unix_connection(str(self.directory / "api.sock"))
         try:
             writer.write(
                 f"{method} {target} HTTP/1.1\r\nHost: d\r\nContent-Type: application/json\r\n"
@@ -77,7 +77,7 @@ class House:
     def close(self) -> None:
         self.runner.run(self._end())
         self.runner.close()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
 
 @pytest.fixture(scope="module")

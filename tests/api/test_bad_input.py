@@ -190,9 +190,9 @@ async def test_slow_heads_do_not_keep_others_out(rig: Rig) -> None:
     try:
         for _, writer in slow:
             writer.write(b"GET /services HTTP/1.1\r\nX-Slow: ")
-        began = virtual_now()
+        started = virtual_now()
         assert (await rig.call("GET", "/services"))[0] == 200
-        assert virtual_now() - began < 1
+        assert virtual_now() - started < 1
     finally:
         for _, writer in slow:
             writer.transport.abort()

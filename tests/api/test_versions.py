@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from swarmpy.api.proxy.engine_client import (
-    DEFAULT_API,
-    DEFAULT_MIN_API,
-    EngineAbsentError,
+    DEFAULT_API_VERSION,
+    DEFAULT_MIN_API_VERSION,
     EngineClient,
-    Reply,
+    EngineResponse,
+    EngineUnavailableError,
 )
 from tests.api.conftest import Rig
 
@@ -47,14 +47,14 @@ async def test_an_engine_that_hangs_holds_up_the_clusters_requests_once() -> Non
     class Hanging(EngineClient):
         asked = 0
 
-        async def request(self, *_words: Any, **_more: Any) -> Reply:
+        async def request(self, *_words: Any, **_more: Any) -> EngineResponse:
             self.asked += 1
             await asyncio.sleep(0.05)
-            raise EngineAbsentError("it did not answer in time")
+            raise EngineUnavailableError("it did not answer in time")
 
     engine = Hanging("/nowhere")
     found = await asyncio.gather(*(engine.versions() for _ in range(10)))
-    assert set(found) == {(DEFAULT_API, DEFAULT_MIN_API)}
+    assert set(found) == {(DEFAULT_API_VERSION, DEFAULT_MIN_API_VERSION)}
     assert engine.asked == 1
     await asyncio.sleep(0.3)
     await engine.versions()

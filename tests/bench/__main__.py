@@ -52,7 +52,7 @@ BENCHES = (
     Bench("cluster", 8, "how soon a cluster starts, heals, and sends requests elsewhere"),
     Bench("under_load", 15, "requests that fail while a cluster is changed", trial=("--requests", "500")),
     Bench("balancer", 2, "programming services, and opening a connection", trial=(*ONCE, "--connections", "500")),
-    Bench("passing", 2, "throughput and latency by virtual addresses and the mesh", trial=ONCE),
+    Bench("throughput", 2, "throughput and latency by virtual addresses and the mesh", trial=ONCE),
     Bench("adoption", 5, "1,000 containers on one node: programmed, adopted, changed", trial=(*ONCE, "--endpoints", "50")),
     Bench("idle_network", 2, "what a node's networks cost while nothing happens", trial=("--seconds", "2")),
     Bench("forwarding", 1, "how fast forwarding entries reach the kernel"),
@@ -97,7 +97,7 @@ def main() -> int:
         prog="python -m tests.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )  # fmt: skip
     parser.add_argument("--list", action="store_true", help="say what there is, and measure nothing")
-    parser.add_argument("--only", action="append", choices=[one.name for one in BENCHES], default=[])
+    parser.add_argument("--only", action="append", choices=[bench.name for bench in BENCHES], default=[])
     parser.add_argument("--budget", type=float, default=float("inf"), metavar="MINUTES")
     parser.add_argument("--trial", action="store_true", help="each as short as it goes; writes nothing")
     options = parser.parse_args()
@@ -106,14 +106,14 @@ def main() -> int:
             print(f"{bench.name:14} {bench.minutes:3g} min  {bench.about}")
         print(f"{'':14} {sum(bench.minutes for bench in BENCHES):3g} min in all")
         return 0
-    interrupts.once()
+    interrupts.install_handlers()
     ended = {}
     for bench in chosen(options.only, options.budget):
         print(f"\n==== {bench.name}: {bench.about} (about {bench.minutes:g} minutes)", flush=True)
-        began = time.monotonic()
+        started = time.monotonic()
         wrong = run(bench, trial=options.trial)
         ended[bench.name] = wrong
-        minutes = (time.monotonic() - began) / 60
+        minutes = (time.monotonic() - started) / 60
         print(f"==== {bench.name}: {wrong or 'done'} ({minutes:.1f} minutes)", flush=True)
     failed = {name: wrong for name, wrong in ended.items() if wrong}
     print(f"\n{len(ended) - len(failed)} of {len(ended)} benches did their work")

@@ -25,15 +25,15 @@ import msgspec
 import uvloop
 
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.dns import NameServers
+from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.agent import journal
-from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.messages import Networks
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, difference
-from swarmpy.ports import FabricPorts, Plug
+from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.ports import NetworkPorts, VethPort
 from tests.agent.network.test_firewall import Quiet
 from tests.agent.stubs import StubState, fabric_worker
 from tests.bench.results import OURS, Notes, table
@@ -80,28 +80,28 @@ class Machine:
     """The node, whose kernel outlives its agents."""
 
     def __init__(self, lab: Lab, folder: Path) -> None:
-        self.lab, self.folder = lab, folder
+        self.lab, self.directory = lab, folder
         self.disk = FileDisk(folder / "state")
         self.home = lab.space("node")
         self.sandboxes: dict[str, Sandbox] = {}
         self.overlay = self.fresh_overlay()
 
     def fresh_overlay(self) -> KernelOverlay:
-        return KernelOverlay(str(self.folder / "spaces"), self.home)
+        return KernelOverlay(str(self.directory / "spaces"), self.home)
 
-    def agent(self) -> FabricWorker:
+    def agent(self) -> NetworkReconciler:
         """One that begins now."""
         still = Still()
-        ports = FabricPorts(
-            overlay=self.overlay, sandboxes=still, balancer=NftBalancer(), mesh=still, guard=still, cipher=still,
-            names=NameServers(), driver=still, prober=still, trials=still,
+        ports = NetworkPorts(
+            overlay=self.overlay, sandboxes=still, balancer=NftBalancer(), mesh=still, firewall=still, ipsec=still,
+            dns=NetworkDnsServers(), driver=still, prober=still, path_prober=still,
         )  # fmt: skip
         return fabric_worker(NODE, LOCAL, ports, self.disk, StubState(lambda: self.sandboxes))
 
     async def contain(self, number: int) -> None:
         """A container at the endpoint, without its process."""
         key = f"t{number:05}"
-        end = await self.overlay.plug(Plug(key, NETWORK, mac(number), MTU))
+        end = await self.overlay.add_veth(VethPort(key, NETWORK, mac(number), MTU))
         space = self.lab.space(f"c{number}")
         ip(f"-n {Lab.name(self.home)} link set {end} netns {Lab.name(space)} name eth0")
         ip(f"-n {Lab.name(space)} address add {address(number)}/16 dev eth0")
@@ -115,29 +115,29 @@ class Machine:
         self.disk.close()
 
 
-def told(table: NetworkTable, seq: int, before: NetworkTable | None = None) -> Networks:
-    return Networks(seq=seq, full=before is None, deltas=(difference(before, table),), removed=())
+def told(table: NetworkTable, seq: int, before: NetworkTable | None = None) -> NetworkUpdates:
+    return NetworkUpdates(seq=seq, full=before is None, deltas=(compute_delta(before, table),), removed=())
 
 
-async def done(agent: FabricWorker, count: int, vips: int) -> None:
+async def done(agent: NetworkReconciler, count: int, vips: int) -> None:
     """Every container's namespace holds what it needs, and names are answered."""
     while True:
         programmed = agent._rules.tables()
-        whole = len(programmed) == count and all(len(one.services) == vips for one in programmed.values())
-        if whole and agent._rules.served and len(agent._done_with) == count:
+        whole = len(programmed) == count and all(len(item.services) == vips for item in programmed.values())
+        if whole and agent._rules.dns_addresses and len(agent._ready_sandboxes) == count:
             return
         await asyncio.sleep(0.02)
 
 
-async def life(agent: FabricWorker, work: Callable[[], asyncio.Future[None]]) -> float:
+async def life(agent: NetworkReconciler, work: Callable[[], asyncio.Future[None]]) -> float:
     """Seconds until the work is done; the agent runs until then."""
     running = asyncio.create_task(agent.run())
-    began = time.perf_counter()
+    started = time.perf_counter()
     await work()
-    spent = time.perf_counter() - began
+    spent = time.perf_counter() - started
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-    await agent.ports.names.stop()
+    await agent.ports.dns.stop()
     return spent
 
 
@@ -145,24 +145,24 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
     count, services = options.endpoints, options.services
     table = table_of(count, services)
     first = machine.agent()
-    first.take(told(table, 1))
-    await first.prepare(NETWORK)
-    began = time.perf_counter()
+    first.update_tables(told(table, 1))
+    await first.ensure_network(NETWORK)
+    started = time.perf_counter()
     for number in range(count):
         await machine.contain(number)
-    print(f"{count} namespaces made in {time.perf_counter() - began:.1f} s", flush=True)
+    print(f"{count} namespaces made in {time.perf_counter() - started:.1f} s", flush=True)
     notes.add(
         "initial programming of all containers (s)",
         OURS,
         await life(first, lambda: done(first, count, services)),
     )
-    whole = journal.KeptNetworks(tables={NETWORK: table})
+    whole = journal.SavedNetworks(tables={NETWORK: table})
     for turn in range(options.rounds):
         machine.overlay.close()
         machine.overlay = machine.fresh_overlay()
-        await machine.disk.work(lambda: journal.save_networks(machine.disk, whole))
+        await machine.disk.run_blocking(lambda: journal.save_networks(machine.disk, whole))
         again = machine.agent()
-        again.remember(journal.load_networks(machine.disk))
+        again.restore(journal.load_networks(machine.disk))
         notes.add(
             "restarted agent verifies all containers (s)",
             OURS,
@@ -175,19 +175,19 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
                 ServiceEntry(id=f"z{turn}", name=f"late{turn}", vips=("10.60.250.1",)),
             ),
         )
-        again.take(told(more, 2, table))
+        again.update_tables(told(more, 2, table))
         notes.add(
             "one service change reaches all containers (s)",
             OURS,
             await life(again, lambda again=again: done(again, count, services + 1)),
         )
-        again.take(told(table, 3, more))
+        again.update_tables(told(table, 3, more))
         await life(again, lambda again=again: done(again, count, services))
 
 
-async def bench(lab: Lab, folder: Path, options: argparse.Namespace, notes: Notes) -> None:
-    machine = Machine(lab, folder)
-    (folder / "spaces").mkdir()
+async def bench(lab: Lab, directory: Path, options: argparse.Namespace, notes: Notes) -> None:
+    machine = Machine(lab, directory)
+    (directory / "spaces").mkdir()
     lab.bridge("under")
     lab.plug(machine.home, "eth0", "under", f"{LOCAL}/24")
     try:
@@ -207,20 +207,20 @@ def main() -> None:
     options = parser.parse_args()
     notes = Notes()
     with Report("tests.bench.adoption", write=options.write) as report:
-        in_a_lab(lambda lab, folder: bench(lab, folder, options, notes))
+        in_a_lab(lambda lab, directory: bench(lab, directory, options, notes))
         report.add(*table(notes.figures))
 
 
 def in_a_lab(work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
     """Have the work done with namespaces and a folder that are gone afterwards."""
     lab = Lab()
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         try:
-            return uvloop.run(work(lab, Path(folder)))
+            return uvloop.run(work(lab, Path(directory)))
         finally:
             lab.close()
             # The overlay binds its folder onto itself with its first namespace.
-            subprocess.run(["umount", f"{folder}/spaces"], capture_output=True, check=False)
+            subprocess.run(["umount", f"{directory}/spaces"], capture_output=True, check=False)
 
 
 if __name__ == "__main__":

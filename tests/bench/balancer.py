@@ -25,7 +25,7 @@ import time
 from collections.abc import Callable
 
 from swarmpy.adapters.linux import conntrack
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.bench.results import OURS, Notes, table
@@ -79,9 +79,9 @@ def spawned(commands: str) -> None:
 
 
 def timed(work: Callable[[], object]) -> float:
-    began = time.perf_counter()
+    started = time.perf_counter()
     work()
-    return (time.perf_counter() - began) * 1000
+    return (time.perf_counter() - started) * 1000
 
 
 def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
@@ -98,21 +98,21 @@ def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
                     "minimal transaction",
                     lambda run=run: run("add table inet bench\ndelete table inet bench\n"),
                 ),
-                ("initial programming", lambda one=balancer: one._apply(space, first, None)),
-                ("one backend added", lambda one=balancer: one._apply(space, second, first)),
-                ("one backend removed", lambda one=balancer: one._apply(space, first, second)),
-                ("no change", lambda one=balancer: one._apply(space, first, first)),
-                ("full rewrite, no cached state", lambda one=balancer: one._apply(space, second, None)),
+                ("initial programming", lambda item=balancer: item._apply(space, first, None)),
+                ("one backend added", lambda item=balancer: item._apply(space, second, first)),
+                ("one backend removed", lambda item=balancer: item._apply(space, first, second)),
+                ("no change", lambda item=balancer: item._apply(space, first, first)),
+                ("full rewrite, no cached state", lambda item=balancer: item._apply(space, second, None)),
                 ("all rules removed", balancer._clear),
             )
             for name, work in steps:
-                notes.add(f"{name}: {TOOK}", way, inside(space, timed, work))
-        looked = inside(space, timed, lambda: conntrack.cut(lambda flow: False))
+                notes.add(f"{name}: {TOOK}", way, run_in_netns(space, timed, work))
+        looked = run_in_netns(space, timed, lambda: conntrack.delete_flows(lambda flow: False))
         notes.add(f"conntrack table scan: {TOOK}", OURS, looked)
 
 
 def listening(space: str) -> socket.socket:
-    made = inside(space, socket.socket)
+    made = run_in_netns(space, socket.socket)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     made.bind(("", PORT))
     made.listen(BATCH)
@@ -123,7 +123,7 @@ def listening(space: str) -> socket.socket:
 def batch(address: str, servers: list[socket.socket]) -> float:
     """µs of one connection, opened, greeted and closed by the thread that serves it. `servers` take turns."""
     turn, count = 0, len(servers)
-    began = time.perf_counter()
+    started = time.perf_counter()
     for _ in range(BATCH):
         client = socket.socket()
         client.connect((address, PORT))
@@ -139,7 +139,7 @@ def batch(address: str, servers: list[socket.socket]) -> float:
         served.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CUT)
         client.close()
         served.close()
-    return (time.perf_counter() - began) / BATCH * 1e6
+    return (time.perf_counter() - started) / BATCH * 1e6
 
 
 def in_turn(rounds: int, measure: Callable[[str], float]) -> dict[str, list[float]]:
@@ -158,7 +158,7 @@ def opening(spaces: dict[str, str], homes: list[str], options: argparse.Namespac
     def measure(name: str) -> float:
         address = WAYS[name][2]
         balanced = address == VIP and WAYS[name][1]
-        return inside(spaces[name], batch, address, servers if balanced else servers[:1])
+        return run_in_netns(spaces[name], batch, address, servers if balanced else servers[:1])
 
     in_turn(3, measure)
     found = in_turn(options.rounds * options.connections // BATCH, measure)
@@ -214,9 +214,11 @@ def clients(lab: Lab, options: argparse.Namespace) -> dict[str, str]:
         space = spaces[name] = lab.space(f"c{number}")
         lab.plug(space, "eth0", "br0", f"10.50.0.{number}/24")
         if others:
-            inside(space, libnftables.run, others)
+            run_in_netns(space, libnftables.run, others)
         if ours:
-            inside(space, NftBalancer()._apply, space, table_of(options.services, options.backends), None)
+            run_in_netns(
+                space, NftBalancer()._apply, space, table_of(options.services, options.backends), None
+            )
     return spaces
 
 

@@ -29,7 +29,7 @@ from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import BALANCERS, Lab, Node
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
     ENOUGH,
@@ -71,10 +71,10 @@ def create(one: Contender, notes: Notes, replicas: int) -> None:
     """A service of so many tasks: when the first, the middle and the last container started."""
     name = f"create-{replicas}"
     with watching(one.lab) as watched:
-        spent, began = _spent(one.lab), time.time()
+        spent, started_at = _spent(one.lab), time.time()
         one.create(name, replicas)
-        started = [at - began for at in _await(watched, "start", name, replicas)]
-        _starts(notes, one.name, started, _share(one.lab, spent, began))
+        started = [at - started_at for at in _await(watched, "start", name, replicas)]
+        _starts(notes, one.name, started, _share(one.lab, spent, started_at))
     one.remove(name)
 
 
@@ -105,26 +105,26 @@ def _starts(notes: Notes, who: str, started: list[float], share: float) -> None:
 def plain_starts(lab: Lab, notes: Notes, count: int) -> None:
     """The same number of containers, straight from the Engines."""
     with watching(lab) as watched:
-        spent, began = _spent(lab), time.time()
+        spent, started_at = _spent(lab), time.time()
         with plain(lab, count):
-            started = [at - began for at in _await(watched, "start", "plain", count)]
-            _starts(notes, LIMIT, started, _share(lab, spent, began))
+            started = [at - started_at for at in _await(watched, "start", "plain", count)]
+            _starts(notes, LIMIT, started, _share(lab, spent, started_at))
 
 
 def plain_scale(lab: Lab, notes: Notes) -> None:
     """90 of them beside 10 that run already, and their end."""
     with plain(lab, 10), watching(lab) as watched:
-        began = time.time()
+        started_at = time.time()
         with plain(lab, 90):
             started = _await(watched, "start", "plain", 90)
-            _scaled(notes, LIMIT, [at - began for at in started])
-            began = time.time()
-        _shrunk(notes, LIMIT, watched, "plain", began)
+            _scaled(notes, LIMIT, [at - started_at for at in started])
+            started_at = time.time()
+        _shrunk(notes, LIMIT, watched, "plain", started_at)
 
 
-def _shrunk(notes: Notes, who: str, watched: Watched, service: str, began: float) -> None:
+def _shrunk(notes: Notes, who: str, watched: Watched, service: str, started: float) -> None:
     for what, event in (("stopped", "die"), ("removed", "destroy")):
-        notes.add(f"scale 100 to 10: all {what} (s)", who, _await(watched, event, service, 90)[-1] - began)
+        notes.add(f"scale 100 to 10: all {what} (s)", who, _await(watched, event, service, 90)[-1] - started)
 
 
 def _scaled(notes: Notes, who: str, started: list[float]) -> None:
@@ -160,7 +160,7 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
         made = [job.result() for job in jobs]
     yield
     with ThreadPoolExecutor(len(made)) as pool:
-        for ending in [pool.submit(end, *one) for one in made]:
+        for ending in [pool.submit(end, *item) for item in made]:
             ending.result()
 
 
@@ -169,10 +169,10 @@ def rolling(one: Contender, notes: Notes) -> None:
     one.create("rolling", 20)
     _await_running(one, "rolling", 20)
     with watching(one.lab) as watched:
-        began = time.time()
+        started = time.time()
         one.update("rolling", _touched)
         last = _await(watched, "start", "rolling", 20)[-1]
-    notes.add("rolling update of 20, two at a time: last container (s)", one.name, last - began)
+    notes.add("rolling update of 20, two at a time: last container (s)", one.name, last - started)
     one.remove("rolling")
 
 
@@ -185,7 +185,7 @@ def _await_running(one: Contender, name: str, replicas: int) -> None:
         found = [each for node in one.lab.members for each in containers(one.lab, node, name)]
         return sum(each["State"] == "running" for each in found) == replicas
 
-    until(run, ENOUGH, f"{replicas} of {name} run")
+    wait_until(run, ENOUGH, f"{replicas} of {name} run")
 
 
 def scale(one: Contender, notes: Notes) -> None:
@@ -193,14 +193,14 @@ def scale(one: Contender, notes: Notes) -> None:
     one.create("scaled", 10)
     _await_running(one, "scaled", 10)
     with watching(one.lab) as watched:
-        began = time.time()
+        started_at = time.time()
         one.update("scaled", lambda spec: spec["Mode"]["Replicated"].update(Replicas=100))
         started = _await(watched, "start", "scaled", 90)
-    _scaled(notes, one.name, [at - began for at in started])
+    _scaled(notes, one.name, [at - started_at for at in started])
     with watching(one.lab) as watched:
-        began = time.time()
+        started_at = time.time()
         one.update("scaled", lambda spec: spec["Mode"]["Replicated"].update(Replicas=10))
-        _shrunk(notes, one.name, watched, "scaled", began)
+        _shrunk(notes, one.name, watched, "scaled", started_at)
     one.remove("scaled")
 
 
@@ -216,10 +216,10 @@ def failover(one: Contender, notes: Notes, what: str, killed: str) -> None:
             return False
         return True
 
-    began = time.monotonic()
+    started = time.monotonic()
     labs.kill(one.lab, leader, killed)
-    until(written, ENOUGH, "a write is taken")
-    notes.add(f"{what}: {HEALED}", one.name, time.monotonic() - began)
+    wait_until(written, ENOUGH, "a write is taken")
+    notes.add(f"{what}: {HEALED}", one.name, time.monotonic() - started)
     _start_again(one, leader)
     _await_whole(one)
     for service in one.ask(other, "GET", "/services"):
@@ -228,9 +228,11 @@ def failover(one: Contender, notes: Notes, what: str, killed: str) -> None:
 
 def _start_again(one: Contender, node: Node) -> None:
     """Whatever of it was killed."""
-    if nodes.init_of(one.lab, node) is None:
+    if nodes.init_process(one.lab, node) is None:
         labs.start(one.lab, node, "node")
-    if nodes.program(one.lab, node, one.program) is None:  # with its node, this lab starts the Engine only
+    if (
+        nodes.find_program(one.lab, node, one.program) is None
+    ):  # with its node, this lab starts the Engine only
         one.revive(node)
 
 
@@ -244,7 +246,7 @@ def _await_whole(one: Contender) -> None:
         except Refused:
             return False  # one that begins anew does not know yet who leads
 
-    until(whole, ENOUGH, "all are ready again")
+    wait_until(whole, ENOUGH, "all are ready again")
 
 
 def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
@@ -255,10 +257,10 @@ def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
     _await_running(one, "moved", 10)
     lost = len(containers(one.lab, victim, "moved"))
     with watching(one.lab, rest) as watched:
-        began = time.time()
+        started = time.time()
         labs.kill(one.lab, victim, "node")
         last = _await(watched, "start", "moved", lost)[-1]
-    notes.add(f"{what}: {HEALED}", one.name, last - began)
+    notes.add(f"{what}: {HEALED}", one.name, last - started)
     _start_again(one, victim)
     _await_whole(one)
     one.remove("moved")
@@ -297,7 +299,7 @@ def _rest(lab: Lab, notes: Notes, who: str, seconds: float = 30.0) -> None:
 
 def _cost(lab: Lab, node: Node) -> tuple[float, float]:
     """(processor seconds so far, MiB held now) of the node's Engine, containerd and daemon."""
-    init = nodes.must_run(lab, node)
+    init = nodes.require_running(lab, node)
     space, spent, held = os.readlink(f"/proc/{init.pid}/ns/pid"), 0.0, 0.0
     for entry in Path("/proc").iterdir():
         try:
@@ -322,13 +324,13 @@ CHARTS = (
      ("CPU (% of a core)", "memory (MiB)")),
 )  # fmt: skip
 CORE: dict[str, Callable[[Contender, Notes], None]] = {
-    "create-100": lambda one, notes: create(one, notes, 100),
-    "create-200": lambda one, notes: create(one, notes, 200),
+    "create-100": lambda item, notes: create(item, notes, 100),
+    "create-200": lambda item, notes: create(item, notes, 200),
     "scale": scale,
     "rolling": rolling,
     "idle": idle,
-    "failover": lambda one, notes: failover(one, notes, "leader process killed", one.program),
-    "leader-loss": lambda one, notes: failover(one, notes, "leader machine killed", "node"),
+    "failover": lambda item, notes: failover(item, notes, "leader process killed", item.program),
+    "leader-loss": lambda item, notes: failover(item, notes, "leader machine killed", "node"),
     "node-loss": node_loss,
     "equal-silence": equal_silence,
 }
@@ -394,7 +396,7 @@ def main() -> int:
         report.add(*table(notes.figures, DockerSwarm.name))
         if any(what.startswith(LOST) for what in notes.figures):
             report.add(ON_SILENCE)
-        report.add(*(f"- Failed: {one}" for one in failed))
+        report.add(*(f"- Failed: {item}" for item in failed))
     return 1 if failed else 0
 
 

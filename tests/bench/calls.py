@@ -29,7 +29,7 @@ from urllib.parse import quote
 from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 from tests.bench.contenders import ENOUGH, Contender, DockerSwarm, Refused, Swarmpy, without_live_restore
 from tests.bench.profiled import DUMPED, PROFILE
 from tests.bench.results import Figures, Notes, spread, table
@@ -66,7 +66,7 @@ class Bench:
             self.look()
             CASES[case](self)
         except Refused as error:
-            until(self._tidied, ENOUGH, "services can be removed again")
+            wait_until(self._tidied, ENOUGH, "services can be removed again")
             return f"{case} of {self.one.name}: {error}"
         return ""
 
@@ -87,7 +87,7 @@ class Bench:
 
     def disk(self) -> None:
         """What a write has to wait for at least."""
-        path = self.one.lab.home(self.leader) / "swarmpy" / "bench"
+        path = self.one.lab.node_dir(self.leader) / "swarmpy" / "bench"
         file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
         def write(_: int) -> None:
@@ -136,19 +136,19 @@ class Bench:
         self.one.ask(machine, "POST", "/swarm/leave?force=1")
         token = self.one.token(role)
         with self._profiled(f"join-{role}"):
-            began = time.perf_counter()
+            started = time.perf_counter()
             self.one.join(machine, token)
-            answered = time.perf_counter() - began
+            answered = time.perf_counter() - started
             while self._newcomer(known) != role:
-                if time.perf_counter() > began + ENOUGH:
+                if time.perf_counter() > started + ENOUGH:
                     raise TimeoutError(f"the {role} is not ready")
                 time.sleep(LOOK)
-            ready = time.perf_counter() - began
+            ready = time.perf_counter() - started
         self.notes.add(f"join, {role}: call returns (ms)", self.one.name, 1000 * answered)
         self.notes.add(f"join, {role}: node ready (ms)", self.one.name, 1000 * ready)
         if role == "manager":
             self._demote(next(each for each in self._nodes() if each["ID"] not in known))
-        until(
+        wait_until(
             lambda: any(each["Status"]["State"] == "down" for each in self._nodes()),
             ENOUGH,
             "the old one is down",
@@ -165,7 +165,9 @@ class Bench:
             f"{path}/update?version={node['Version']['Index']}",
             {**node["Spec"], "Role": "worker"},
         )
-        until(lambda: "ManagerStatus" not in self.one.ask(self.leader, "GET", path), ENOUGH, "it is a worker")
+        wait_until(
+            lambda: "ManagerStatus" not in self.one.ask(self.leader, "GET", path), ENOUGH, "it is a worker"
+        )
 
     def _nodes(self) -> list[dict]:
         found: list[dict] = self.one.ask(self.leader, "GET", "/nodes")
@@ -187,9 +189,9 @@ class Bench:
         with self._profiled(what):
             before = self._spent()
             for number in range(self.calls):
-                began = time.perf_counter()
+                started = time.perf_counter()
                 call(number)
-                taken.append(1000 * (time.perf_counter() - began))
+                taken.append(1000 * (time.perf_counter() - started))
             self.taken.setdefault(what, []).extend(taken)
             for who, seconds in self._spent().items():
                 key = f"{what}: CPU, {who} (ms)"
@@ -232,14 +234,14 @@ class Bench:
         done = self.profiles / DUMPED.format(node.name)
         done.unlink(missing_ok=True)
         nodes.signal_program(self.one.lab, node, self.one.program, signal.SIGUSR2)
-        until(done.exists, 10, "the profile is written")
+        wait_until(done.exists, 10, "the profile is written")
         print(f"\n==== {what}: {node.name} ({'leader' if node == self.leader else node.role})", flush=True)
         pstats.Stats(str(self.profiles / PROFILE.format(node.name))).sort_stats("tottime").print_stats(SHOWN)
 
 
 def processor(lab: Lab, node: Node, program: str) -> float:
     """Seconds of processor that the program of the node took so far, threads that ended included."""
-    process = nodes.program(lab, node, program)
+    process = nodes.find_program(lab, node, program)
     assert process is not None
     return time.clock_gettime((~process.pid << 3) | 2)  # what clock_getcpuclockid(3) returns
 
@@ -253,19 +255,23 @@ CASES: dict[str, Callable[[Bench], None]] = {
 }
 
 
-def under_profiler(one: Swarmpy, folder: Path) -> None:
+def under_profiler(one: Swarmpy, directory: Path) -> None:
     """Start all daemons anew, one after the other, under the profiler."""
     for node in one.lab.members:
         one.crash(node)
-        labs.start(one.lab, node, "daemon", under=[sys.executable, "-m", "tests.bench.profiled", str(folder)])
-        until(
+        labs.start(
+            one.lab, node, "daemon", wrapper=[sys.executable, "-m", "tests.bench.profiled", str(directory)]
+        )
+        wait_until(
             lambda: list(one.states().values()) == ["ready"] * len(one.lab.members), ENOUGH, "all are ready"
         )
 
 
 def by_call(figures: Figures) -> list[str]:
     """Lines of Markdown: a row for each call, milliseconds; then whatever else was measured."""
-    everyone = [one.name for one in (DockerSwarm, Swarmpy) if any(one.name in by for by in figures.values())]
+    everyone = [
+        item.name for item in (DockerSwarm, Swarmpy) if any(item.name in by for by in figures.values())
+    ]
     calls = [name.removesuffix(f": {HALF}") for name in figures if name.endswith(HALF)]
     kinds = ("p50", "p99", "CPU (leader + followers)")
     lines = [f"| Call (times in ms) | {' | '.join(f'{kind}: {who}' for kind in kinds for who in everyone)} |"]
@@ -277,7 +283,7 @@ def by_call(figures: Figures) -> list[str]:
         cells += [" + ".join(spread(by[who]) for by in (leader, others) if who in by) for who in everyone]
         lines.append(f"| {' | '.join([call, *cells])} |")
     rest = {
-        what: by for what, by in figures.items() if not what.startswith(tuple(f"{one}: " for one in calls))
+        what: by for what, by in figures.items() if not what.startswith(tuple(f"{call}: " for call in calls))
     }
     return [*lines, "", *table(rest, DockerSwarm.name)] if rest else lines
 
@@ -299,7 +305,7 @@ def main() -> None:
     with Report("tests.bench.calls", write=options.write) as report:
         failed = measure(notes, options)
         if failed:
-            print(*by_call(notes.figures), *(f"FAILED: {one}" for one in failed), sep="\n", flush=True)
+            print(*by_call(notes.figures), *(f"FAILED: {item}" for item in failed), sep="\n", flush=True)
             sys.exit(1)  # past the report: the page stays as it was
         report.chart("calls", "API latency", notes.figures, HALF, MOST)
         report.add(*by_call(notes.figures))
@@ -309,7 +315,7 @@ def measure(notes: Notes, options: argparse.Namespace) -> list[str]:
     """All cases, in turn; what was refused."""
     kinds: list[type[Contender]] = [Swarmpy, DockerSwarm] if options.docker else [Swarmpy]
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory())) if options.profile else None
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory())) if options.profile else None
         benches = []
         for number, kind in enumerate(kinds):
             name = f"{options.name}-{number}"
@@ -318,9 +324,9 @@ def measure(notes: Notes, options: argparse.Namespace) -> list[str]:
                 without_live_restore(lab)
             one = kind(lab)
             one.form()
-            if folder is not None and isinstance(one, Swarmpy):
-                under_profiler(one, folder)
-            benches.append(Bench(one, notes, options.calls, folder if kind is Swarmpy else None))
+            if directory is not None and isinstance(one, Swarmpy):
+                under_profiler(one, directory)
+            benches.append(Bench(one, notes, options.calls, directory if kind is Swarmpy else None))
         failed: list[str] = []
         for number in range(options.rounds):
             print(f"round {number + 1} of {options.rounds}")

@@ -21,26 +21,26 @@ from datetime import UTC, datetime
 from tests.bench import node_loss
 from tests.bench.results import OURS, Notes, table
 from tests.bench_lab import own_lab
-from tests.e2e.cluster import WEB_1, Cluster, until
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.report import Report, flag
 
 
 def whole_process(cluster: Cluster, *words: str) -> float:
     """Seconds of a command as a whole process."""
     env = os.environ | {"SWARMPY_HOST": cluster.socket("m1", "SWARMPY_HOST")}
-    began = time.perf_counter()
+    started = time.perf_counter()
     subprocess.run([sys.executable, "-m", "swarmpy", *words], env=env, check=True, capture_output=True)
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
 def commands(cluster: Cluster, notes: Notes) -> None:
     """`node ls` as users call it; creating with a cached image; scaling."""
     for _ in range(5):
         notes.add("node ls, including CLI startup (s)", OURS, whole_process(cluster, "node", "ls"))
-    began = time.monotonic()
+    started = time.monotonic()
     cluster.create("five", "--replicas", "5")
-    cluster.await_running("five", 5)
-    notes.add("service create to 5/5, cached image (s)", OURS, time.monotonic() - began)
+    cluster.wait_running("five", 5)
+    notes.add("service create to 5/5, cached image (s)", OURS, time.monotonic() - started)
     cluster.swarmpy("service", "rm", "five")
 
 
@@ -48,29 +48,31 @@ def failover(cluster: Cluster, notes: Notes) -> None:
     """The leader's daemon is killed: until a write succeeds elsewhere."""
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
-    began = time.monotonic()
+    started = time.monotonic()
     cluster.kill(leader, "daemon")
     words = ["service", "create", "-d", "--name", f"after{time.time_ns()}", WEB_1]
-    until(lambda: cluster.swarmpy(*words, node=other, check=False).returncode == 0, 30, "a write succeeds")
-    notes.add("leader killed to next write (s)", OURS, time.monotonic() - began)
+    wait_until(
+        lambda: cluster.swarmpy(*words, node=other, check=False).returncode == 0, 30, "a write succeeds"
+    )
+    notes.add("leader killed to next write (s)", OURS, time.monotonic() - started)
     cluster.start(leader, "daemon")
 
 
 def worker_lost(cluster: Cluster, notes: Notes) -> None:
     """A worker's machine is killed: until it is down, and until its replicas run elsewhere."""
     cluster.create("exodus", "--replicas", "5")
-    cluster.await_running("exodus", 5)
-    began = time.monotonic()
+    cluster.wait_running("exodus", 5)
+    started = time.monotonic()
     cluster.kill("w2", "node")
-    until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 45, "w2 is Down")
-    notes.add("worker killed to Down (s)", OURS, time.monotonic() - began)
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 45, "w2 is Down")
+    notes.add("worker killed to Down (s)", OURS, time.monotonic() - started)
 
     def moved() -> bool:
         running = cluster.tasks("exodus")
         return len(running) == 5 and "w2" not in {task["Node"] for task in running}
 
-    until(moved, 45, "all replicas run elsewhere")
-    notes.add("worker killed to tasks rescheduled (s)", OURS, time.monotonic() - began)
+    wait_until(moved, 45, "all replicas run elsewhere")
+    notes.add("worker killed to tasks rescheduled (s)", OURS, time.monotonic() - started)
 
 
 def mesh(cluster: Cluster, notes: Notes) -> None:
@@ -80,21 +82,21 @@ def mesh(cluster: Cluster, notes: Notes) -> None:
     words = ["--constraint", "node.hostname==m1", "-p", f"{node_loss.PORT}:80", *health]
     with node_loss.asking(cluster.lab.name, cluster.lab.node("w2").address, 50, 10) as told:
         cluster.docker("service", "create", "-d", "--name", "web", *words, WEB_1)
-        [task] = cluster.await_running("web", 1)
+        [task] = cluster.wait_running("web", 1)
         requests = told()
     shown = cluster.docker("inspect", "--format", "{{json .Status.Timestamp}}", task["ID"]).stdout
     since = datetime.fromisoformat(json.loads(shown)[:26].rstrip("Z")).replace(tzinfo=UTC).timestamp()
-    first = min(at for at, why in requests if not why)
+    first = min(at for at, reason in requests if not reason)
     notes.add("task healthy to first response through another node (s)", OURS, first - since)
-    failed = [(round(at - first, 3), why) for at, why in requests if why and at > first]
+    failed = [(round(at - first, 3), reason) for at, reason in requests if reason and at > first]
     notes.add("failed requests after that first response", OURS, len(failed))
     print("   ", failed[:10], flush=True)
 
 
 def last_failure(cluster: Cluster, notes: Notes) -> None:
     """A worker's machine is killed while requests come in at m1, 200 a second; a task is on every node."""
-    requests, began, _ = node_loss.killed(cluster.lab.name, 200, 12, "w2", "m1")
-    failed = [at - began for at, why in requests if why]
+    requests, started, _ = node_loss.killed(cluster.lab.name, 200, 12, "w2", "m1")
+    failed = [at - started for at, reason in requests if reason]
     notes.add("machine killed to last failed request (s)", OURS, max(failed, default=0.0))
     notes.add("failed requests in that time, at 200 requests/s", OURS, len(failed))
 
@@ -111,9 +113,9 @@ PARTS: dict[str, Callable[[Cluster, Notes], None]] = {
 @contextmanager
 def fresh_cluster(notes: Notes) -> Iterator[Cluster]:
     """A lab of our own."""
-    began = time.monotonic()
+    started = time.monotonic()
     with own_lab(f"bench-{os.getpid()}") as lab:
-        notes.add("lab up, 5 nodes Ready (s)", OURS, time.monotonic() - began)
+        notes.add("lab up, 5 nodes Ready (s)", OURS, time.monotonic() - started)
         yield Cluster(lab)
 
 
@@ -130,7 +132,7 @@ def main() -> None:
             for name in options.only or PARTS:
                 for _ in range(options.rounds):
                     PARTS[name](cluster, notes)
-                    cluster.tidy()
+                    cluster.reset()
         report.add(*table(notes.figures))
 
 

@@ -23,7 +23,7 @@ from urllib.parse import quote
 from swarmpy.lab import cluster, engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 
 NANO = 1_000_000_000
 ENOUGH = 180.0
@@ -39,7 +39,7 @@ class Contender(ABC):
     name = ""
     program = ""
     """What manages on a node, as the lab calls it."""
-    patience = 0.0
+    timeout = 0.0
     """Heartbeat periods of silence after which a node is taken for lost."""
 
     def __init__(self, lab: Lab) -> None:
@@ -81,7 +81,7 @@ class Contender(ABC):
     @contextmanager
     def losing_after(self, seconds: float) -> Iterator[None]:
         """In the block, a node is taken for lost after so much silence."""
-        usual = self._beat(round(seconds / self.patience * NANO))
+        usual = self._beat(round(seconds / self.timeout * NANO))
         yield
         self._beat(usual)
 
@@ -119,19 +119,19 @@ class Contender(ABC):
 
         def look() -> bool:
             found[:] = [
-                one["Description"]["Hostname"]
-                for one in self.ask(asked or self.first, "GET", "/nodes")
-                if (one.get("ManagerStatus") or {}).get("Leader")
+                item["Description"]["Hostname"]
+                for item in self.ask(asked or self.first, "GET", "/nodes")
+                if (item.get("ManagerStatus") or {}).get("Leader")
             ]
             return bool(found)
 
-        until(look, ENOUGH, "somebody leads")
+        wait_until(look, ENOUGH, "somebody leads")
         return self.lab.node(found[0])
 
     def states(self, asked: Node | None = None) -> dict[str, str]:
         """The nodes' states by host name."""
-        return {one["Description"].get("Hostname", ""): one["Status"]["State"]
-                for one in self.ask(asked or self.first, "GET", "/nodes")}  # fmt: skip
+        return {item["Description"].get("Hostname", ""): item["Status"]["State"]
+                for item in self.ask(asked or self.first, "GET", "/nodes")}  # fmt: skip
 
     def create(self, name: str, replicas: int, *, asked: Node | None = None, timeout: float = 60.0,
                **spec: object) -> str:  # fmt: skip
@@ -150,7 +150,9 @@ class Contender(ABC):
     def remove(self, name: str) -> None:
         """Remove the service; returns when no Engine has a container of it."""
         self.ask(self.first, "DELETE", f"/services/{name}")
-        until(lambda: not any(containers(self.lab, one, name) for one in self.lab.members), ENOUGH, name)
+        wait_until(
+            lambda: not any(containers(self.lab, member, name) for member in self.lab.members), ENOUGH, name
+        )
 
 
 def image_of(lab: Lab) -> str:
@@ -174,7 +176,7 @@ def spec_of(name: str, replicas: int, image: str) -> dict[str, Any]:
 
 def containers(lab: Lab, node: Node, service: str) -> list[dict[str, Any]]:
     """The service's containers on a node, dead ones too."""
-    if nodes.init_of(lab, node) is None:
+    if nodes.init_process(lab, node) is None:
         return []
     wanted = quote(json.dumps({"label": [f"com.docker.swarm.service.name={service}"]}))
     _, said = engine_client.request(
@@ -187,7 +189,7 @@ def containers(lab: Lab, node: Node, service: str) -> list[dict[str, Any]]:
 class DockerSwarm(Contender):
     """The Engines' own swarm mode."""
 
-    name, program, patience = "Docker Swarm", "engine", 3.0
+    name, program, timeout = "Docker Swarm", "engine", 3.0
 
     def form(self) -> None:
         first = self.first
@@ -195,7 +197,7 @@ class DockerSwarm(Contender):
         self.ask(first, "POST", "/swarm/init", body)
         for node in self.lab.members[1:]:
             self.join(node)
-        until(
+        wait_until(
             lambda: list(self.states().values()) == ["ready"] * len(self.lab.members), ENOUGH, "all are ready"
         )
 
@@ -210,10 +212,10 @@ class DockerSwarm(Contender):
 class Swarmpy(Contender):
     """Ours."""
 
-    name, program, patience = "swarmpy", "daemon", 0.9
+    name, program, timeout = "swarmpy", "daemon", 0.9
 
     def form(self) -> None:
-        cluster.form(self.lab, lambda _line: None)
+        cluster.bootstrap(self.lab, lambda _line: None)
 
     def dissolve(self) -> None:
         for node in reversed(self.lab.members):
@@ -227,12 +229,12 @@ class Swarmpy(Contender):
 def without_live_restore(lab: Lab) -> None:
     """Docker Swarm does not go with it. An Engine reads the setting again on SIGHUP."""
     for node in lab.members:
-        path = lab.home(node) / "etc/docker/daemon.json"
+        path = lab.node_dir(node) / "etc/docker/daemon.json"
         path.write_text(json.dumps(json.loads(path.read_text()) | {"live-restore": False}))
-        engine = nodes.program(lab, node, "engine")
+        engine = nodes.find_program(lab, node, "engine")
         assert engine is not None
         os.kill(engine.pid, signal.SIGHUP)
-        until(lambda node=node: not _live_restore(lab, node), 10, f"{node.name} takes the setting")
+        wait_until(lambda node=node: not _live_restore(lab, node), 10, f"{node.name} takes the setting")
 
 
 def _live_restore(lab: Lab, node: Node) -> bool:

@@ -29,33 +29,33 @@ from pathlib import Path
 import dns.message
 import dns.rrset
 
-from swarmpy.adapters.dns import Limits, NameServers
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from tests.bench.results import Notes, table
 from tests.report import Report, flag
 
 ADDRESS, PORT = "127.53.53.53", 5399
-UNBOUNDED = Limits(rate=1e9, burst=1e9)
+UNBOUNDED = DnsLimits(rate=1e9, burst=1e9)
 
 
-def addresses(names: int) -> dict[str, Answer]:
+def addresses(names: int) -> dict[str, DnsAnswer]:
     """Services with four tasks each."""
     tasks = {n: tuple(f"10.{n >> 8}.{n & 255}.{task}" for task in range(1, 5)) for n in range(names)}
-    return {f"service{n}": Answer(addresses=tasks[n]) for n in range(names)}
+    return {f"service{n}": DnsAnswer(addresses=tasks[n]) for n in range(names)}
 
 
 def ours(names: int, remember: bool) -> None:
     """Our server, until it is killed."""
     known = addresses(names)
 
-    def resolve(question: Question) -> Answer:
-        return known.get(question.name, Answer(refused=True))
+    def resolve(query: DnsQuery) -> DnsAnswer:
+        return known.get(query.name, DnsAnswer(refused=True))
 
     async def main() -> None:
-        server = NameServers(resolve, port=PORT, limits=UNBOUNDED)
+        server = NetworkDnsServers(resolve, port=PORT, limits=UNBOUNDED)
         await server.serve("n", "/proc/self/ns/net", [ADDRESS])
         if not remember:
-            server._served["n"].zone.memory.keep = lambda key, answer: None  # type: ignore[method-assign]  # bench
+            server._served["n"].zone.cache.put = lambda key, answer: None  # type: ignore[method-assign]  # bench
         await asyncio.Event().wait()
 
     asyncio.run(main())
@@ -84,15 +84,15 @@ def plain(names: int) -> None:
             udp.sendto(reply.to_wire(), peer)
 
 
-def dnsmasq(folder: str, names: int) -> None:
+def dnsmasq(directory: str, names: int) -> None:
     """dnsmasq in the foreground, with a hosts file."""
-    hosts = Path(folder) / "hosts"
+    hosts = Path(directory) / "hosts"
     lines = [f"{text} {name}\n" for name, found in addresses(names).items() for text in found.addresses]
     hosts.write_text("".join(lines))
     command = ["dnsmasq", "--keep-in-foreground", "--no-hosts", f"--addn-hosts={hosts}", "--no-resolv"]
     command += [f"--listen-address={ADDRESS}", f"--port={PORT}", "--bind-interfaces", "--conf-file=/dev/null"]
     command += ["--pid-file", "--user=root", "--log-facility=-"]
-    with (Path(folder) / "log").open("w") as log:
+    with (Path(directory) / "log").open("w") as log:
         os.dup2(log.fileno(), 2)
     os.execvp("dnsmasq", command)
 
@@ -178,9 +178,9 @@ def main() -> None:
         "minimal dnspython server": plain,
     }
     notes = Notes()
-    with Report("tests.bench.dns", write=options.write) as report, tempfile.TemporaryDirectory() as folder:
+    with Report("tests.bench.dns", write=options.write) as report, tempfile.TemporaryDirectory() as directory:
         if shutil.which("dnsmasq"):
-            servers["dnsmasq (C)"] = functools.partial(dnsmasq, folder)
+            servers["dnsmasq (C)"] = functools.partial(dnsmasq, directory)
         for _ in range(options.rounds):
             for name, server in servers.items():
                 rate, core = measure(server, options.names, options.seconds, options.clients)

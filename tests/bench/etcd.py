@@ -41,27 +41,27 @@ class Etcd:
     name, client = "etcd", EtcdClient
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._directory = folder
         self._running: list[subprocess.Popen[bytes]] = []
         self._ports = free_ports(MEMBERS)
 
     def __enter__(self) -> Etcd:
-        self._folder.mkdir()
-        certificates(self._folder)
+        self._directory.mkdir()
+        certificates(self._directory)
         peers = free_ports(MEMBERS)
         cluster = ",".join(f"m{number}=https://127.0.0.1:{port}" for number, port in enumerate(peers))
         for number, port in enumerate(peers):
             client, peer = f"http://127.0.0.1:{self._ports[number]}", f"https://127.0.0.1:{port}"
-            log = (self._folder / f"m{number}.log").open("wb")
+            log = (self._directory / f"m{number}.log").open("wb")
             self._running.append(subprocess.Popen([
                 "setpriv", "--pdeathsig", "KILL", require(), "--name", f"m{number}",
-                "--data-dir", str(self._folder / f"m{number}"),
+                "--data-dir", str(self._directory / f"m{number}"),
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                 "--initial-cluster", cluster, "--initial-cluster-state", "new", "--peer-client-cert-auth",
-                "--peer-trusted-ca-file", str(self._folder / "ca.pem"),
-                "--peer-cert-file", str(self._folder / "cert.pem"), "--peer-key-file", str(self._folder / "key.pem"),
-            ], stdout=log, stderr=log, stdin=subprocess.DEVNULL, cwd=self._folder))  # fmt: skip
+                "--peer-trusted-ca-file", str(self._directory / "ca.pem"),
+                "--peer-cert-file", str(self._directory / "cert.pem"), "--peer-key-file", str(self._directory / "key.pem"),
+            ], stdout=log, stderr=log, stdin=subprocess.DEVNULL, cwd=self._directory))  # fmt: skip
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -81,10 +81,10 @@ class Etcd:
                 if said.get("leader") == said["header"]["member_id"]:
                     return port
             time.sleep(0.1)
-        raise TimeoutError(f"no leader of etcd; its members' logs are in {self._folder}")
+        raise TimeoutError(f"no leader of etcd; its members' logs are in {self._directory}")
 
 
-def certificates(folder: Path) -> None:
+def certificates(directory: Path) -> None:
     """A CA, and one certificate for all members: they share an address."""
     now = datetime.datetime.now(datetime.UTC)
     root_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
@@ -105,10 +105,10 @@ def certificates(folder: Path) -> None:
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     leaf = leaf.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
     pem = serialization.Encoding.PEM
-    (folder / "ca.pem").write_bytes(root.sign(root_key, hashes.SHA256()).public_bytes(pem))
-    (folder / "cert.pem").write_bytes(leaf.sign(root_key, hashes.SHA256()).public_bytes(pem))
+    (directory / "ca.pem").write_bytes(root.sign(root_key, hashes.SHA256()).public_bytes(pem))
+    (directory / "cert.pem").write_bytes(leaf.sign(root_key, hashes.SHA256()).public_bytes(pem))
     text = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (folder / "key.pem").write_bytes(text)
+    (directory / "key.pem").write_bytes(text)
 
 
 def _name(common: str) -> x509.Name:

@@ -24,8 +24,8 @@ from pyroute2 import IPRoute
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.model.network_tables import mac_of
-from swarmpy.ports import Link, Neighbour, Plug
+from swarmpy.model.network_tables import derive_mac
+from swarmpy.ports import Link, Neighbor, VethPort
 from tests.bench.results import OURS, Notes, table
 from tests.report import Report, flag
 
@@ -39,14 +39,14 @@ def place() -> Iterator[KernelOverlay]:
     """An overlay in a namespace and a folder of its own; nothing is left."""
     name = f"swb{os.getpid()}"
     subprocess.run(["ip", "netns", "add", name], check=True)
-    with tempfile.TemporaryDirectory() as folder:
-        overlay = KernelOverlay(f"{folder}/netns", f"/run/netns/{name}")
+    with tempfile.TemporaryDirectory() as directory:
+        overlay = KernelOverlay(f"{directory}/netns", f"/run/netns/{name}")
         try:
             yield overlay
         finally:
             asyncio.run(overlay.clear())
             overlay.close()
-            subprocess.run(["umount", f"{folder}/netns"], check=True)
+            subprocess.run(["umount", f"{directory}/netns"], check=True)
             subprocess.run(["ip", "netns", "del", name], check=True)
 
 
@@ -56,14 +56,14 @@ def timed(job: Callable[[], Any]) -> float:
     return (time.perf_counter() - start) * 1000
 
 
-def raw(overlay: KernelOverlay, peers: list[Neighbour]) -> tuple[float, float, float]:
-    add = timed(lambda: asyncio.run(overlay.forward(NET, peers, [])))
+def raw(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, float]:
+    add = timed(lambda: asyncio.run(overlay.update_neighbors(NET, peers, [])))
     dump = timed(lambda: asyncio.run(overlay.observe()))
-    remove = timed(lambda: asyncio.run(overlay.forward(NET, [], peers)))
+    remove = timed(lambda: asyncio.run(overlay.update_neighbors(NET, [], peers)))
     return add, dump, remove
 
 
-def objects(overlay: KernelOverlay, peers: list[Neighbour]) -> tuple[float, float, float]:
+def objects(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, float]:
     """In the namespace, one object and one acknowledgement at a time."""
 
     def job() -> tuple[float, float, float]:
@@ -71,9 +71,11 @@ def objects(overlay: KernelOverlay, peers: list[Neighbour]) -> tuple[float, floa
             index = netlink.link_lookup(ifname="vx0")[0]
 
             def each(fdb: str, neigh: str) -> None:
-                for one in peers:
-                    netlink.fdb(fdb, ifindex=index, lladdr=one.mac, dst=one.vtep, state=PERMANENT)
-                    netlink.neigh(neigh, ifindex=index, dst=one.addresses[0], lladdr=one.mac, state=PERMANENT)
+                for peer in peers:
+                    netlink.fdb(fdb, ifindex=index, lladdr=peer.mac, dst=peer.vtep, state=PERMANENT)
+                    netlink.neigh(
+                        neigh, ifindex=index, dst=peer.addresses[0], lladdr=peer.mac, state=PERMANENT
+                    )
 
             add = timed(lambda: each("append", "add"))
             dump = timed(
@@ -83,18 +85,18 @@ def objects(overlay: KernelOverlay, peers: list[Neighbour]) -> tuple[float, floa
 
     home = os.open(overlay.namespace(NET), os.O_RDONLY)
     try:
-        return netns.aside(home, job)
+        return netns.run_in_netns_fd(home, job)
     finally:
         os.close(home)
 
 
-def batch(overlay: KernelOverlay, peers: list[Neighbour]) -> tuple[float, float, float]:
+def batch(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, float]:
     enter = ["nsenter", f"--net={overlay.namespace(NET)}"]
 
     def each(fdb: str, neigh: str) -> None:
-        forwards = "".join(f"fdb {fdb} {one.mac} dev vx0 dst {one.vtep} self permanent\n" for one in peers)
+        forwards = "".join(f"fdb {fdb} {peer.mac} dev vx0 dst {peer.vtep} self permanent\n" for peer in peers)
         answers = "".join(
-            f"neigh {neigh} {one.addresses[0]} dev vx0 lladdr {one.mac} nud permanent\n" for one in peers
+            f"neigh {neigh} {peer.addresses[0]} dev vx0 lladdr {peer.mac} nud permanent\n" for peer in peers
         )
         for program, text in (("bridge", forwards), ("ip", answers)):
             subprocess.run([*enter, program, "-force", "-batch", "-"], input=text, text=True, check=True)
@@ -111,11 +113,11 @@ async def plugging(overlay: KernelOverlay) -> tuple[float, float]:
     gone: list[float] = []
     for number in range(20):
         start = time.perf_counter()
-        await overlay.plug(Plug(f"e{number}", NET, mac_of(str(number)), 1450))
+        await overlay.add_veth(VethPort(f"e{number}", NET, derive_mac(str(number)), 1450))
         made.append((time.perf_counter() - start) * 1000)
     for number in range(20):
         start = time.perf_counter()
-        await overlay.unplug(NET, f"e{number}")
+        await overlay.remove_veth(NET, f"e{number}")
         gone.append((time.perf_counter() - start) * 1000)
     return statistics.median(made), statistics.median(gone)
 
@@ -127,7 +129,7 @@ def main() -> None:
     parser.add_argument("--without-objects", action="store_true")
     flag(parser)
     options = parser.parse_args()
-    peers = [Neighbour(mac_of("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
+    peers = [Neighbor(derive_mac("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
                        (f"10.20.{number >> 8}.{number & 255}",))
              for number in range(2, options.peers + 2)]  # fmt: skip
     ways = {OURS: raw, "bridge -batch": batch}

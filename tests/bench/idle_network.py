@@ -22,12 +22,12 @@ import msgspec
 import uvloop
 
 from swarmpy.adapters.clock import SystemEntropy
-from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
+from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.agent.network.probes import Probing
+from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.network_tables import IngressNode, NetworkTable, PublishedPort
-from swarmpy.ports import FabricPorts, Plug
+from swarmpy.ports import NetworkPorts, VethPort
 from tests.agent.stubs import StubState, fabric_worker
 from tests.bench.adoption import (
     LOCAL,
@@ -62,12 +62,15 @@ def underlay(number: int) -> str:
 def ingress_of(endpoints: int, peers: int) -> NetworkTable:
     """The ingress network, on which all containers are."""
     base = table_of(endpoints, 1)
-    moved = (msgspec.structs.replace(one, addresses=(second(one.addresses[0]),)) for one in base.endpoints)
+    moved = (
+        msgspec.structs.replace(endpoint, addresses=(second(endpoint.addresses[0]),))
+        for endpoint in base.endpoints
+    )
     nodes = tuple(IngressNode(id=f"n{number + 1}", number=number + 1, vtep=underlay(number), mac=f"02:00:00:01:00:{number:02x}",
                               addresses=(f"10.61.0.{number + 10}",)) for number in range(peers + 1))  # fmt: skip
     return NetworkTable(
         id=INGRESS, name=INGRESS, ingress=True, vni=5001, mtu=MTU, subnets=("10.61.0.0/16",), gateways=("10.61.0.1/16",),
-        peers=tuple(one.vtep for one in nodes), endpoints=tuple(moved), nodes=nodes,
+        peers=tuple(node.vtep for node in nodes), endpoints=tuple(moved), nodes=nodes,
         services=base.services, ports=(PublishedPort(service_id="s00000", protocol="tcp", published=8080, target=80),),
     )  # fmt: skip
 
@@ -81,19 +84,19 @@ async def contain(machine: Machine, number: int) -> None:
         ("eth1", INGRESS, second(address(number))),
     ):
         ends.append(f"t{number:05}{link}")
-        free = await machine.overlay.plug(Plug(ends[-1], network, mac(number), MTU))
+        free = await machine.overlay.add_veth(VethPort(ends[-1], network, mac(number), MTU))
         ip(f"-n {Lab.name(machine.home)} link set {free} netns {name} name {link}")
         ip(f"-n {name} address add {own}/16 dev {link}")
         ip(f"-n {name} link set {link} up")
     machine.sandboxes[f"t{number:05}"] = Sandbox(space, tuple(ends))
 
 
-def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> Probing:
+def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMonitor:
     """A node's questions to the others, from its namespace."""
-    probing = Probing(
+    probing = PeerMonitor(
         UdpProber(home), SystemEntropy(), lambda: underlay(number), lambda: tables, lambda _lost: None
     )
-    probing.know(KEY)
+    probing.set_key(KEY)
     return probing
 
 
@@ -108,7 +111,7 @@ def others(homes: list[str], tables: dict[str, NetworkTable]) -> None:
 
 async def cost(seconds: float, *work: Coroutine[Any, Any, None]) -> float:
     """Share of a core, in per cent, once the work has come to rest."""
-    running = [asyncio.create_task(one) for one in work]
+    running = [asyncio.create_task(item) for item in work]
     await asyncio.sleep(5.0)
     before = sum(os.times()[:4])
     await asyncio.sleep(seconds)
@@ -122,14 +125,14 @@ async def cost(seconds: float, *work: Coroutine[Any, Any, None]) -> float:
 async def measured(machine: Machine, homes: list[str], options: argparse.Namespace) -> dict[str, list[float]]:
     tables = {NETWORK: table_of(options.endpoints, 5), INGRESS: ingress_of(options.endpoints, options.peers)}
     still = Still()
-    ports = FabricPorts(
-        overlay=machine.overlay, sandboxes=still, balancer=NftBalancer(), guard=NftGuard(machine.home), cipher=still,
-        mesh=NftMesh(machine.overlay.namespace, machine.home), names=still, driver=still, prober=still, trials=still,
+    ports = NetworkPorts(
+        overlay=machine.overlay, sandboxes=still, balancer=NftBalancer(), firewall=NftFirewall(machine.home), ipsec=still,
+        mesh=NftMesh(machine.overlay.namespace, machine.home), dns=still, driver=still, prober=still, path_prober=still,
     )  # fmt: skip
     agent = fabric_worker(NODE, LOCAL, ports, machine.disk, StubState(lambda: machine.sandboxes))
     for seq, one in enumerate(tables.values(), 1):
-        agent.take(msgspec.structs.replace(told(one, seq), full=False))
-        await agent.prepare(one.id)
+        agent.update_tables(msgspec.structs.replace(told(one, seq), full=False))
+        await agent.ensure_network(one.id)
     for number in range(options.endpoints):
         await contain(machine, number)
     peers = multiprocessing.get_context("spawn").Process(target=others, args=(homes, tables), daemon=True)
@@ -140,7 +143,7 @@ async def measured(machine: Machine, homes: list[str], options: argparse.Namespa
             "peer probes": await cost(options.seconds, questions(machine.home, 0, tables).run()),
             "network reconciler": await cost(options.seconds, agent.run()),
         }
-        if len(agent._done_with) != options.endpoints or agent.problems:
+        if len(agent._ready_sandboxes) != options.endpoints or agent.problems:
             raise SystemExit(f"the network did not come to be as it should: {agent.problems}")
     finally:
         peers.terminate()
@@ -149,9 +152,9 @@ async def measured(machine: Machine, homes: list[str], options: argparse.Namespa
     return {f"{name} (% of a core)": [value] for name, value in found.items()}
 
 
-async def bench(lab: Lab, folder: Path, options: argparse.Namespace) -> dict[str, list[float]]:
-    machine = Machine(lab, folder)
-    (folder / "spaces").mkdir()
+async def bench(lab: Lab, directory: Path, options: argparse.Namespace) -> dict[str, list[float]]:
+    machine = Machine(lab, directory)
+    (directory / "spaces").mkdir()
     lab.bridge("under")
     homes = [machine.home, *(lab.space(f"peer{number}") for number in range(options.peers))]
     for number, home in enumerate(homes):
@@ -173,7 +176,7 @@ def main() -> None:
     options = parser.parse_args()
     notes = Notes()
     with Report("tests.bench.idle_network", write=options.write) as report:
-        figures = in_a_lab(lambda lab, folder: bench(lab, folder, options))
+        figures = in_a_lab(lambda lab, directory: bench(lab, directory, options))
         for name, (value,) in figures.items():
             notes.add(name, OURS, value)
         report.add(*table(notes.figures))

@@ -27,13 +27,13 @@ from tests.report import Report, flag
 DRAINED = '{"Role":"manager","Availability":"drain"}'
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, float]:
+def measure(directory: Path, options: argparse.Namespace) -> dict[str, float]:
     """One cluster, from nothing."""
     base = world_of(options.nodes, 0, 0, plain=True)
     managers = [Put(Node(id=name, role=Role.MANAGER, spec=DRAINED)) for name in NAMES]
-    write_world(folder / "world", base.evolve(managers, base.version + 1, START))
-    with Ours(folder / "ours", "tests.bench.raft_store") as ours:
-        ours.ask(ours.leading(), "fill", path=str(folder / "world"))
+    write_world(directory / "world", base.with_changes(managers, base.version + 1, START))
+    with Ours(directory / "ours", "tests.bench.raft_store") as ours:
+        ours.ask(ours.leading(), "fill", path=str(directory / "world"))
         print(f"  {options.nodes:,} nodes are in the log; its members start anew, as managers", flush=True)
         for name in NAMES:
             ours.end(name)
@@ -61,12 +61,12 @@ def main() -> None:
     notes = Notes()
     with Report("tests.bench.large_cluster", write=options.write) as report:
         for _ in range(options.rounds):
-            folder = Path(tempfile.mkdtemp(prefix="swarmpy-large-", dir=options.folder))
+            directory = Path(tempfile.mkdtemp(prefix="swarmpy-large-", dir=options.folder))
             try:
-                for what, value in measure(folder, options).items():
+                for what, value in measure(directory, options).items():
                     notes.add(what, OURS, value)
             finally:
-                shutil.rmtree(folder)
+                shutil.rmtree(directory)
         report.add(*table(notes.figures))
 
 

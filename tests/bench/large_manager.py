@@ -17,7 +17,7 @@ from pathlib import Path
 
 import uvloop
 
-from swarmpy.adapters.gc_tuning import Heap
+from swarmpy.adapters.gc_tuning import GcTuner
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
@@ -29,7 +29,7 @@ from tests.bench.raft_members import NAMES, Child
 from tests.bench.raft_store import Stalls
 from tests.bench.scheduler import service
 
-BEAT = m.to_body(m.Beat(seq=0))
+BEAT = m.to_body(m.Heartbeat(seq=0))
 BEATS = 50
 """Portions in which the agents are heard, each second."""
 
@@ -41,7 +41,7 @@ class ManagerChild(Child):
         self.store, self.stalls = Store(), Stalls()
         super().__init__(folder, name, self.store)
         self.part = self.manager = Manager(
-            name, lambda: self.address, self.log, self.store, self.wire, self.clock, self.entropy
+            name, lambda: self.address, self.log, self.store, self.transport, self.clock, self.entropy
         )
         self.manager.register()
         self.told: set[str] = set()
@@ -51,9 +51,9 @@ class ManagerChild(Child):
         self._beside: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
-        heap = Heap()
-        heap.begin()
-        self._beside += [asyncio.create_task(self.stalls.watch()), asyncio.create_task(heap.watch())]
+        heap = GcTuner()
+        heap.install()
+        self._beside += [asyncio.create_task(self.stalls.watch()), asyncio.create_task(heap.run())]
         await super().run()
         for task in self._beside:
             task.cancel()
@@ -62,31 +62,31 @@ class ManagerChild(Child):
     async def do_greet(self, report: bool) -> dict[str, float]:
         """Every node's agent has its session. The leader knows all managers before they come."""
         self._beside.append(asyncio.create_task(self._beat()))
-        await self.manager._writer.opened.wait()
-        await self._when(0, lambda: all(self.store.world.nodes[name].manager_address for name in NAMES))
-        began, nodes = time.monotonic(), list(self.store.world.nodes)
+        await self.manager._writer.ready.wait()
+        await self._when(0, lambda: all(self.store.state.nodes[name].manager_address for name in NAMES))
+        started, nodes = time.monotonic(), list(self.store.state.nodes)
         for node in nodes:
             self._beside.append(asyncio.create_task(self._agent(node, report)))
             await asyncio.sleep(0)  # one after the other: all in one turn would cost the leader its term
         return {
             "all agent sessions established (s)": await self._when(
-                began, lambda: len(self.greeted) == len(nodes)
+                started, lambda: len(self.greeted) == len(nodes)
             )
         }
 
     async def do_create(self, replicas: int) -> dict[str, float]:
         """One service, until the last of its tasks was sent to its node."""
         self.stalls.take()
-        began, world = time.monotonic(), lambda: self.store.world
+        started, state = time.monotonic(), lambda: self.store.state
         await self.manager.control.submit(
             CreateService(id="service", spec=service(1, replicas, plain=True).spec)
         )
-        found = {"service create accepted (s)": time.monotonic() - began}
+        found = {"service create accepted (s)": time.monotonic() - started}
         found["all tasks placed and committed (s)"] = await self._when(
-            began, lambda: len(world().tasks) == replicas and not world().unplaced()
+            started, lambda: len(state().tasks) == replicas and not state().unassigned_tasks()
         )
         found["all tasks sent to their nodes (s)"] = await self._when(
-            began, lambda: len(self.told) == replicas
+            started, lambda: len(self.told) == replicas
         )
         longest = self.stalls.take()
         return found | {"longest event loop stall on the leader (ms)": 1000 * longest["stall"],
@@ -94,17 +94,17 @@ class ManagerChild(Child):
 
     async def do_running(self) -> dict[str, float]:
         """All agents said that theirs run, and that is committed."""
-        began, tasks = time.monotonic(), self.store.world.tasks
-        return {"from then until all tasks are reported running (s)": await self._when(began, lambda: all(
-            task.status.state == TaskState.RUNNING for task in self.store.world.tasks.rows.values()
+        started, tasks = time.monotonic(), self.store.state.tasks
+        return {"from then until all tasks are reported running (s)": await self._when(started, lambda: all(
+            task.status.state == TaskState.RUNNING for task in self.store.state.tasks.rows.values()
         ) and bool(tasks))}  # fmt: skip
 
-    async def _when(self, began: float, done: Callable[[], bool]) -> float:
+    async def _when(self, started: float, done: Callable[[], bool]) -> float:
         """Seconds from then until it is so."""
         while not done():
-            assert self.manager._writer.opened.is_set(), "another manager leads by now: measure again"
+            assert self.manager._writer.ready.is_set(), "another manager leads by now: measure again"
             await asyncio.sleep(0.05)
-        return time.monotonic() - began
+        return time.monotonic() - started
 
     async def _agent(self, node: Node, report: bool) -> None:
         """Have a session, and another one when that ends: the leader turns some away when all come at once."""
@@ -158,15 +158,15 @@ class End:
             if self._report:
                 self._number += 1
                 items = tuple((task["id"], TaskStatus(state=TaskState.RUNNING)) for task in tasks)
-                self.say(m.to_body(m.Statuses(number=self._number, items=items)))
+                self.say(m.to_body(m.StatusBatch(number=self._number, items=items)))
 
     async def close(self) -> None:
         self._child.ends.remove(self)
 
 
 def main() -> None:
-    folder, name = sys.argv[1:]
-    uvloop.run(ManagerChild(Path(folder), name).run())
+    directory, name = sys.argv[1:]
+    uvloop.run(ManagerChild(Path(directory), name).run())
 
 
 if __name__ == "__main__":

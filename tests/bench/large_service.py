@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from swarmpy.manager.writer import ENTRY, fitting
+from swarmpy.manager.writer import MAX_ENTRY_BYTES, take_fitting
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
@@ -33,22 +33,22 @@ class Leader:
     """A planner with its memory, and the world that it leads."""
 
     def __init__(self, nodes: int, replicas: int) -> None:
-        self.world, self.now = world_of(nodes, 0, 0, plain=True), START
+        self.state, self.now = world_of(nodes, 0, 0, plain=True), START
         self.planner = reconcile.Planner()
         self.size = replicas
 
     def happen(self, *changes: Change) -> None:
         """Something that is not the leader's doing."""
-        self.world = self.world.evolve(changes, self.world.version + 1, self.now)
+        self.state = self.state.with_changes(changes, self.state.version + 1, self.now)
 
     def turn(self) -> tuple[float, bool]:
         """One turn: its CPU in milliseconds, and whether there is more to do at once."""
         start = time.process_time()
-        decided = self.planner.plan(self.now, self.world)
-        changes = fitting(decided.changes, ENTRY, least=1)
+        decided = self.planner.plan(self.now, self.state)
+        changes = take_fitting(decided.changes, MAX_ENTRY_BYTES, min_count=1)
         if changes:
-            entry = codec.encode(Batch(based_on=self.world.version, at=self.now, changes=tuple(changes)))
-            self.world, accepted = apply(self.world, codec.decode(Batch, entry), self.world.version + 1)
+            entry = codec.encode(Batch(based_on=self.state.version, at=self.now, changes=tuple(changes)))
+            self.state, accepted = apply(self.state, codec.decode(Batch, entry), self.state.version + 1)
             assert accepted
         return (time.process_time() - start) * 1000, bool(changes) or decided.wake_at == self.now
 
@@ -64,7 +64,7 @@ class Leader:
     def agents(self) -> None:
         """All tasks become what is wanted of them."""
         moved = []
-        for task in self.world.tasks.rows.values():
+        for task in self.state.tasks.rows.values():
             state = TaskState.RUNNING if task.desired == TaskState.RUNNING else TaskState.SHUTDOWN
             if TaskState.ASSIGNED <= task.status.state < state:
                 moved.append(
@@ -76,7 +76,7 @@ class Leader:
     @property
     def service(self) -> Service:
         """The service that is large."""
-        found = self.world.service_named("s1")
+        found = self.state.service_named("s1")
         assert found is not None
         return found
 
@@ -92,19 +92,19 @@ class Leader:
         return self.rest()
 
     def one_report(self) -> tuple[float, int]:
-        task = next(iter(self.world.tasks.rows.values()))
+        task = next(iter(self.state.tasks.rows.values()))
         self.happen(Put(replace(task, status=replace(task.status, container_id="c"))))
         return self.rest()
 
     def one_failure(self) -> tuple[float, int]:
-        task = next(iter(self.world.tasks.rows.values()))
+        task = next(iter(self.state.tasks.rows.values()))
         self.happen(
             Put(replace(task, status=replace(task.status, state=TaskState.FAILED), state_since=self.now))
         )
         return self.rest()
 
     def node_down(self) -> tuple[float, int]:
-        node = next(iter(self.world.nodes))
+        node = next(iter(self.state.nodes))
         self.happen(Put(replace(node, status=replace(node.status, state=NodeState.DOWN, since=self.now))))
         return self.rest()
 
@@ -117,7 +117,7 @@ class Leader:
         old = self.service
         raw = json.loads(old.spec)
         raw["TaskTemplate"]["ContainerSpec"]["Image"] = "app:2"
-        self.happen(Put(replace(old, spec=json.dumps(raw), spec_version=self.world.version + 1)))
+        self.happen(Put(replace(old, spec=json.dumps(raw), spec_version=self.state.version + 1)))
         longest, turns = 0.0, 0
         for _ in range(10):
             spent, one = self.rest()
@@ -127,7 +127,7 @@ class Leader:
 
     def new_leader(self) -> tuple[float, int]:
         self.planner = reconcile.Planner()
-        longest, portions = 0.0, self.planner.prepare(self.world)
+        longest, portions = 0.0, self.planner.prepare(self.state)
         start = time.process_time()
         for _ in portions:
             longest, start = max(longest, (time.process_time() - start) * 1000), time.process_time()
@@ -152,8 +152,8 @@ class Leader:
         return self.rest()
 
     def removed(self) -> tuple[float, int]:
-        for one in list(self.world.services):
-            self.happen(Delete("service", one.id))
+        for item in list(self.state.services):
+            self.happen(Delete("service", item.id))
         return self.rest(self.agents)
 
 

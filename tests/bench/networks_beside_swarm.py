@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT, Node
-from swarmpy.lab.processes import patience, until
+from swarmpy.lab.processes import timeout_scale, wait_until
 from tests.bench.contenders import ENOUGH, Contender, containers, watching
 from tests.bench.results import Notes
 
@@ -69,26 +69,26 @@ def mesh(one: Contender, notes: Notes) -> None:
     """A published service: from the call to the first answer of the farthest node, and how fast it goes then."""
     far = one.lab.members[-1]
     with network(one):
-        began = time.monotonic()
+        started = time.monotonic()
         one.create("web", 3, **_spec("web", 3, 1, published=True))
         _in(
             one,
             CLIENT,
             [],
             "timeout",
-            str(60 * patience()),
+            str(60 * timeout_scale()),
             sys.executable,
             "-c",
             ASK,
             f"http://{far.address}:{PORT}/",
-            str(5 * patience()),
+            str(5 * timeout_scale()),
         )
         notes.add(
             "published service of 3 tasks: create to first response from another node (s)",
             one.name,
-            time.monotonic() - began,
+            time.monotonic() - started,
         )
-        until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks run")
+        wait_until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks run")
         told = _load(one, CLIENT, [], f"{far.address}:{PORT}")
         notes.add("routing mesh: new connections/s", one.name, told["sent"] / told["seconds"])
         notes.add("routing mesh: failed requests", one.name, told["failed"])
@@ -101,8 +101,8 @@ def mesh(one: Contender, notes: Notes) -> None:
 
 
 def _update_under_load(one: Contender, far: Node) -> float:
-    line = labs.command_in(one.lab, one.lab.node(CLIENT), [
-        sys.executable, "-m", "swarmpy.lab.load", "--until-eof", "--rate", "20", "--timeout", str(5 * patience()),
+    line = labs.node_command(one.lab, one.lab.node(CLIENT), [
+        sys.executable, "-m", "swarmpy.lab.load", "--until-eof", "--rate", "20", "--timeout", str(5 * timeout_scale()),
         f"{far.address}:{PORT}",
     ])  # fmt: skip
     pipe = subprocess.PIPE
@@ -126,16 +126,16 @@ def many(one: Contender, notes: Notes) -> None:
     """Services of two tasks each on one network: until the last task runs."""
     with network(one):
         with watching(one.lab) as watched:
-            began = time.time()
+            started = time.time()
             for number in range(SERVICES):
                 one.create(f"many-{number}", 2, **_spec("", 2, 1, published=False))
             watched.wait(lambda: len(watched.seen) >= 2 * SERVICES)
             notes.add(f"{SERVICES} services of 2 tasks on one network, last container (s)", one.name,
-                      watched.seen[2 * SERVICES - 1][0] - began)  # fmt: skip
+                      watched.seen[2 * SERVICES - 1][0] - started)  # fmt: skip
         for number in range(SERVICES):
             one.ask(one.first, "DELETE", f"/services/many-{number}")
         for number in range(SERVICES):
-            until(lambda number=number: not _any(one, f"many-{number}"), ENOUGH, "they are gone")
+            wait_until(lambda number=number: not _any(one, f"many-{number}"), ENOUGH, "they are gone")
 
 
 def _any(one: Contender, service: str) -> bool:
@@ -165,14 +165,14 @@ def _namespace(one: Contender, node: Node, service: str) -> list[str]:
 def _load(one: Contender, node: str, inside: list[str], target: str) -> dict[str, float]:
     done = _in(
         one, node, inside, sys.executable, "-m", "swarmpy.lab.load", "--requests", str(REQUESTS), "--rate", "0",
-        "--timeout", str(5 * patience()), target,
+        "--timeout", str(5 * timeout_scale()), target,
     )  # fmt: skip
     told: dict[str, float] = json.loads(done.splitlines()[-1])
     return told
 
 
 def _in(one: Contender, node: str, inside: list[str], *command: str) -> str:
-    done = labs.run_in(one.lab, node, [*inside, *command], timeout=ENOUGH)
+    done = labs.run_on_node(one.lab, node, [*inside, *command], timeout=ENOUGH)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

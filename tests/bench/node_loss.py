@@ -99,27 +99,27 @@ def killed(
         with asking(name, address_of(name, through), rate, seconds) as told:
             time.sleep(seconds / 3)
             lab = layout.load(name)
-            began = time.time()
+            started = time.time()
             labs.kill(lab, lab.node(victim), "node")
             over = time.time()
-            return told(), began, over
+            return told(), started, over
     finally:
         swarmpy("lab", "start", "--name", name, victim, "--what", "node")
         swarmpy(*manager, "rm", SERVICE)
 
 
 def measure(name: str, rate: float, seconds: float, victim: str, through: str, path: str | None) -> None:
-    found, began, over = killed(name, rate, seconds, victim, through)
+    found, started, over = killed(name, rate, seconds, victim, through)
     print(f"{len(found)} requests at {rate:g}/s through {through}; {victim} killed at "
-          f"{time.strftime('%H:%M:%S', time.localtime(began))}{f'{began % 1:.2f}'[1:]} (the command took {over - began:.2f} s)")  # fmt: skip
-    failed = Counter((int(4 * (at - began)), why) for at, why in found if why)
+          f"{time.strftime('%H:%M:%S', time.localtime(started))}{f'{started % 1:.2f}'[1:]} (the command took {over - started:.2f} s)")  # fmt: skip
+    failed = Counter((int(4 * (at - started)), cause) for at, cause in found if cause)
     print(f"{failed.total()} failed; by the quarter of a second in which they began, after the kill did:")
-    for (quarter, why), count in sorted(failed.items()):
-        print(f"  {quarter / 4:+.2f} s  {count:3}  {why}")
+    for (quarter, reason), count in sorted(failed.items()):
+        print(f"  {quarter / 4:+.2f} s  {count:3}  {reason}")
     if path:
         figures = {
             "requests": len(found),
-            "failed, s after the kill": [at - began for at, why in found if why],
+            "failed, s after the kill": [at - started for at, cause in found if cause],
         }
         Path(path).write_text(json.dumps(figures, indent=1), encoding="utf-8")
 

@@ -23,7 +23,7 @@ DUMPED = "{}.done"
 
 def main() -> None:
     """See the file's charter."""
-    folder, host = Path(sys.argv[1]), socket.gethostname()
+    directory, host = Path(sys.argv[1]), socket.gethostname()
     profile = cProfile.Profile()
 
     def begin(_number: int, _frame: FrameType | None) -> None:
@@ -32,8 +32,8 @@ def main() -> None:
 
     def end(_number: int, _frame: FrameType | None) -> None:
         profile.disable()
-        profile.dump_stats(folder / PROFILE.format(host))
-        (folder / DUMPED.format(host)).touch()
+        profile.dump_stats(directory / PROFILE.format(host))
+        (directory / DUMPED.format(host)).touch()
 
     signal.signal(signal.SIGUSR1, begin)
     signal.signal(signal.SIGUSR2, end)

@@ -42,9 +42,9 @@ class Client(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.fail(f"the connection ended: {exc}")
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         if not self.broken.done():
-            self.broken.set_exception(CallError(why))
+            self.broken.set_exception(CallError(reason))
 
     def data_received(self, data: bytes) -> None:
         data = self._in + data if self._in else data

@@ -29,10 +29,10 @@ RATE, HALF, MOST = "writes/s", "p50 (ms)", "p99 (ms)"
 CELLS = [(size, outstanding) for size in (256, 4096) for outstanding in (1, 64, 512)]
 
 
-def disk_of(folder: Path) -> tuple[float, float]:
+def disk_of(directory: Path) -> tuple[float, float]:
     """Seconds (p50, p99) that the disk takes for an append of 4 KB and its fdatasync, alone."""
     took = []
-    with (folder / "probe").open("wb", buffering=0) as file:
+    with (directory / "probe").open("wb", buffering=0) as file:
         for _ in range(200):
             start = time.perf_counter()
             file.write(b"x" * 4096)
@@ -42,11 +42,11 @@ def disk_of(folder: Path) -> tuple[float, float]:
     return took[100], took[198]
 
 
-def measure(notes: Notes, folder: Path, rounds: int, seconds: float) -> None:
+def measure(notes: Notes, directory: Path, rounds: int, seconds: float) -> None:
     """All cells, so many times."""
-    with Ours(folder / "ours") as ours, etcd.Etcd(folder / "etcd") as theirs:
+    with Ours(directory / "ours") as ours, etcd.Etcd(directory / "etcd") as theirs:
         for number in range(rounds):
-            p50, p99 = disk_of(folder)
+            p50, p99 = disk_of(directory)
             print(f"round {number + 1}; the disk alone: {p50 * 1000:.2f} ms, p99 {p99 * 1000:.2f} ms")
             for size, outstanding in CELLS:
                 what = f"{'256 B' if size == 256 else '4 KB'}, {outstanding} in flight"
@@ -72,11 +72,11 @@ def main() -> None:
     etcd.require()
     notes = Notes()
     with Report("tests.bench.raft", write=options.write) as report:
-        folder = Path(tempfile.mkdtemp(prefix="swarmpy-raft-", dir=options.folder))
+        directory = Path(tempfile.mkdtemp(prefix="swarmpy-raft-", dir=options.folder))
         try:
-            measure(notes, folder, options.rounds, options.seconds)
+            measure(notes, directory, options.rounds, options.seconds)
         finally:
-            shutil.rmtree(folder)
+            shutil.rmtree(directory)
         report.chart(
             "log",
             "Raft write throughput and latency with three members",

@@ -28,14 +28,14 @@ import uvloop
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft import RaftLog
-from swarmpy.adapters.wire import TlsWire
+from swarmpy.adapters.wire import TlsTransport
 from swarmpy.manager.manager import Manager
 from swarmpy.model import codec
-from swarmpy.pki.authorization import Revoked
-from swarmpy.pki.ca import Authority
+from swarmpy.pki.authorization import RevocationList
+from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.encryption import KEY_FILE, DataKeys
-from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr
-from swarmpy.ports import Image, LogError, Machine, Member
+from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
+from swarmpy.ports import RaftError, RaftMember, SnapshotData, StateMachine
 from tests.bench.puts import DoorClient
 
 NAMES = ("m0", "m1", "m2")
@@ -45,9 +45,9 @@ ENOUGH = 60.0
 def free_ports(count: int) -> list[int]:
     """TCP ports of loopback that nobody has at the moment."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    found = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
+    found = [entry.getsockname()[1] for entry in sockets]
+    for item in sockets:
+        item.close()
     return found
 
 
@@ -72,20 +72,20 @@ class Ours:
     name, client = "swarmpy", DoorClient
 
     def __init__(self, folder: Path, module: str = "tests.bench.raft_members") -> None:
-        self._folder, self.module = folder, module
+        self._directory, self.module = folder, module
         self._members: dict[str, subprocess.Popen[bytes]] = {}
         self._doors: dict[str, int] = {}
 
     def __enter__(self) -> Ours:
-        self._folder.mkdir()
-        authority = Authority.create(time.time_ns())
+        self._directory.mkdir()
+        authority = CertificateAuthority.create(time.time_ns())
         wires, doors = free_ports(len(NAMES)), free_ports(len(NAMES))
-        for name, wire, door in zip(NAMES, wires, doors, strict=True):
+        for name, transport, door in zip(NAMES, wires, doors, strict=True):
             key, csr = make_key_and_csr()
             cert = authority.issue(csr, name, "manager", "bench", time.time_ns())
             about = {"cert": cert.decode(), "key": key.decode(), "bundle": authority.cert_pem.decode(), "door": door,
-                     "addresses": [f"127.0.0.1:{port}" for port in wires], "address": f"127.0.0.1:{wire}"}  # fmt: skip
-            (self._folder / f"{name}.json").write_text(json.dumps(about))
+                     "addresses": [f"127.0.0.1:{port}" for port in wires], "address": f"127.0.0.1:{transport}"}  # fmt: skip
+            (self._directory / f"{name}.json").write_text(json.dumps(about))
             self._doors[name] = door
         for name in NAMES:
             self.start(name)
@@ -96,7 +96,7 @@ class Ours:
 
     def start(self, name: str) -> None:
         """Start a member; it begins at once."""
-        command = [sys.executable, "-m", self.module, str(self._folder), name]
+        command = [sys.executable, "-m", self.module, str(self._directory), name]
         self._members[name] = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
         )  # in a session of its own: Ctrl-C is for who began it, and it ends with that one
@@ -150,8 +150,8 @@ class Keys:
         values = dict(self.values)
         return lambda: codec.encode(values)
 
-    def load(self, image: Image) -> Callable[[], None]:
-        values = codec.decode_any(dict[bytes, bytes], memoryview(image))
+    def load(self, snapshot: SnapshotData) -> Callable[[], None]:
+        values = codec.decode_any(dict[bytes, bytes], memoryview(snapshot))
 
         def take() -> None:
             self.values = values
@@ -187,7 +187,7 @@ class Door(asyncio.Protocol):
         status = 0
         try:
             await self._log.propose(entry)
-        except LogError:
+        except RaftError:
             status = 1
         if not self._out:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -201,7 +201,7 @@ class Door(asyncio.Protocol):
 class Child:
     """One member; see the file's charter. Methods named do_X answer X."""
 
-    def __init__(self, folder: Path, name: str, machine: Machine) -> None:
+    def __init__(self, folder: Path, name: str, machine: StateMachine) -> None:
         about = json.loads((folder / f"{name}.json").read_text())
         clock, entropy = SystemClock(), SystemEntropy()
         self.clock, self.entropy = clock, entropy
@@ -209,12 +209,12 @@ class Child:
         home = folder / name
         disk = FileDisk(home)
         keys = DataKeys.load(disk) if disk.exists(KEY_FILE) else DataKeys.create(disk)
-        members = [Member(*pair) for pair in zip(NAMES, about["addresses"], strict=True)]
-        self.wire = TlsWire(Identity(identity), clock, Revoked())
+        members = [RaftMember(*pair) for pair in zip(NAMES, about["addresses"], strict=True)]
+        self.transport = TlsTransport(IdentityHolder(identity), clock, RevocationList())
         self.address, self.door = about["address"], about["door"]
         self.log = RaftLog(
-            name, self.address, FileDisk(home), self.wire, clock, entropy, machine, keys.sealer(),
-            bootstrap_members=members, bulk=FileDisk(home),
+            name, self.address, FileDisk(home), self.transport, clock, entropy, machine, keys.encryptor(),
+            bootstrap_members=members, snapshot_disk=FileDisk(home),
         )  # fmt: skip
         self.part: RaftLog | Manager = self.log
         """What takes part in the cluster."""
@@ -224,7 +224,7 @@ class Child:
         loop = asyncio.get_running_loop()
         over = asyncio.Event()
         loop.add_signal_handler(signal.SIGTERM, over.set)
-        await self.wire.start(self.address)
+        await self.transport.start(self.address)
         self.begun = time.monotonic()
         await self.part.start()
         await loop.create_server(lambda: Door(self.log), "127.0.0.1", self.door)
@@ -234,7 +234,7 @@ class Child:
         answering.add_done_callback(lambda _: over.set())
         await over.wait()
         await self.part.stop()
-        await self.wire.stop()
+        await self.transport.stop()
         if answering.done():
             answering.result()
         answering.cancel()
@@ -251,8 +251,8 @@ class Child:
 
 
 def main() -> None:
-    folder, name = sys.argv[1:]
-    uvloop.run(Child(Path(folder), name, Keys()).run())
+    directory, name = sys.argv[1:]
+    uvloop.run(Child(Path(directory), name, Keys()).run())
 
 
 if __name__ == "__main__":

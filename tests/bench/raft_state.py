@@ -17,11 +17,11 @@ import struct
 import tempfile
 from pathlib import Path
 
-from swarmpy.manager.writer import ENTRY, fitting
+from swarmpy.manager.writer import MAX_ENTRY_BYTES, take_fitting
 from swarmpy.model import codec
 from swarmpy.plan import reconcile
 from swarmpy.state.changes import Batch, Change, Put
-from swarmpy.state.snapshot import Snapshot, apply
+from swarmpy.state.snapshot import ClusterState, apply
 from tests.bench.raft_members import NAMES, Ours
 from tests.bench.results import OURS, Notes, table
 from tests.bench.scheduler import START, world_of
@@ -31,27 +31,27 @@ GROUP = 1000
 Row = tuple[str, float]
 
 
-def write_world(path: Path, base: Snapshot) -> None:
+def write_world(path: Path, base: ClusterState) -> None:
     """The batches by which the world comes about, as a leader writes them, and the tasks that it asks for."""
     objects = [base.cluster, *base.nodes, *base.services]
-    world, planner = Snapshot(), reconcile.Planner()
+    state, planner = ClusterState(), reconcile.Planner()
     with path.open("wb") as file:
 
         def commit(changes: list[Change]) -> None:
-            nonlocal world
-            batch = Batch(based_on=world.version, at=START, changes=tuple(changes))
+            nonlocal state
+            batch = Batch(based_on=state.version, at=START, changes=tuple(changes))
             data = codec.encode(batch)
             file.write(struct.pack(">I", len(data)) + data)
-            world, accepted = apply(world, batch, world.version + 1)
+            state, accepted = apply(state, batch, state.version + 1)
             assert accepted
 
         changes: list[Change] = [Put(item) for item in objects if item is not None]
         while changes:
-            some = fitting(changes, ENTRY, least=1)
+            some = take_fitting(changes, MAX_ENTRY_BYTES, min_count=1)
             commit(some)
             del changes[: len(some)]
-        while decided := planner.plan(START, world).changes:
-            commit(fitting(decided, ENTRY, least=1))
+        while decided := planner.plan(START, state).changes:
+            commit(take_fitting(decided, MAX_ENTRY_BYTES, min_count=1))
 
 
 def snapshot(ours: Ours, leader: str) -> list[Row]:
@@ -80,14 +80,14 @@ def stalls(what: str, found: dict[str, float]) -> list[Row]:
     return [(f"{what}: stall", found["stall"]), (f"{what}: stall on CPU", found["busy"])]
 
 
-def measure(folder: Path, nodes: int, tasks: int) -> list[Row]:
+def measure(directory: Path, nodes: int, tasks: int) -> list[Row]:
     """All the cases, one after the other."""
-    write_world(folder / "world", world_of(nodes, tasks // GROUP, GROUP, plain=False))
-    with Ours(folder / "ours", "tests.bench.raft_store") as ours:
+    write_world(directory / "world", world_of(nodes, tasks // GROUP, GROUP, plain=False))
+    with Ours(directory / "ours", "tests.bench.raft_store") as ours:
         leader = ours.leading()
         away, other = (name for name in NAMES if name != leader)
         ours.end(away)
-        filled = ours.ask(leader, "fill", path=str(folder / "world"))
+        filled = ours.ask(leader, "fill", path=str(directory / "world"))
         print(
             f"  {filled['tasks']:,} tasks in {filled['bytes'] / 1e6:.0f} MB of log, in {filled['seconds']:.1f} s"
         )
@@ -117,12 +117,12 @@ def main() -> None:
     notes = Notes()
     with Report("tests.bench.raft_state", write=options.write) as report:
         for _ in range(options.rounds):
-            folder = Path(tempfile.mkdtemp(prefix="swarmpy-state-", dir=options.folder))
+            directory = Path(tempfile.mkdtemp(prefix="swarmpy-state-", dir=options.folder))
             try:
-                for what, seconds in measure(folder, options.nodes, options.tasks):
+                for what, seconds in measure(directory, options.nodes, options.tasks):
                     notes.add(what, OURS, seconds)
             finally:
-                shutil.rmtree(folder)
+                shutil.rmtree(directory)
         report.add(*table(notes.figures))
 
 

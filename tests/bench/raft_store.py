@@ -92,12 +92,14 @@ class WorldChild(Child):
             return await self._changed(count)
 
     async def _changed(self, count: int) -> float:
-        world = self.store.world
-        keys = list(world.tasks.rows)
+        state = self.store.state
+        keys = list(state.tasks.rows)
         self._turn += count
-        chosen: list[Task] = [world.tasks[keys[(self._turn + at) % len(keys)]] for at in range(count)]
-        puts = [Put(replace(one, status=replace(one.status, message=f"turn {self._turn}"))) for one in chosen]
-        batch = codec.encode(Batch(based_on=world.version, at=world.at, changes=tuple(puts)))
+        chosen: list[Task] = [state.tasks[keys[(self._turn + at) % len(keys)]] for at in range(count)]
+        puts = [
+            Put(replace(item, status=replace(item.status, message=f"turn {self._turn}"))) for item in chosen
+        ]
+        batch = codec.encode(Batch(based_on=state.version, at=state.at, changes=tuple(puts)))
         start = time.monotonic()
         _, accepted = await self.log.propose(batch)
         assert accepted
@@ -108,10 +110,10 @@ class WorldChild(Child):
         start, size = time.monotonic(), 0
         for entry in entries(Path(path)):
             size += len(entry)
-            batch = replace(codec.decode(Batch, entry), based_on=self.store.world.version)
+            batch = replace(codec.decode(Batch, entry), based_on=self.store.state.version)
             _, accepted = await self.log.propose(codec.encode(batch))
             assert accepted
-        return {"seconds": time.monotonic() - start, "bytes": size, "tasks": len(self.store.world.tasks)}
+        return {"seconds": time.monotonic() - start, "bytes": size, "tasks": len(self.store.state.tasks)}
 
     async def do_stall(self) -> dict[str, float]:
         """The longest stall of the loop since this was asked the last time."""
@@ -151,12 +153,12 @@ class WorldChild(Child):
         """When this member had applied that, counted from its start."""
         await self.log.wait_applied(index, timeout=120)
         return {"seconds": time.monotonic() - self.begun, **self.stalls.take(),
-                "tasks": len(self.store.world.tasks), "snapshot": self.driver.core.log.snapshot_index}  # fmt: skip
+                "tasks": len(self.store.state.tasks), "snapshot": self.driver.core.log.snapshot_index}  # fmt: skip
 
 
 def main() -> None:
-    folder, name = sys.argv[1:]
-    uvloop.run(WorldChild(Path(folder), name).run())
+    directory, name = sys.argv[1:]
+    uvloop.run(WorldChild(Path(directory), name).run())
 
 
 if __name__ == "__main__":

@@ -27,12 +27,12 @@ from msgspec.structs import replace
 
 from swarmpy.model import codec, ids
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Cluster, Description, Node, NodeStatus, Service
+from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service
 from swarmpy.plan import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Batch, Put
-from swarmpy.state.snapshot import Snapshot, apply
-from swarmpy.state.table import differing
+from swarmpy.state.snapshot import ClusterState, apply
+from swarmpy.state.table import changed_ids
 from tests.bench.results import OURS, Notes, table, turned
 from tests.report import Report, flag
 
@@ -47,17 +47,17 @@ THEIR_NODES, THEIR_TASKS = 1000, 100_000
 START = 1_700_000_000 * 10**9
 
 
-def world_of(nodes: int, services: int, group: int, *, plain: bool) -> Snapshot:
+def world_of(nodes: int, services: int, group: int, *, plain: bool) -> ClusterState:
     """Ready nodes and services without tasks."""
     made = [Put(Cluster(id="c", spec='{"Name":"default"}'))]
     for number in range(nodes):
         plugins = (("Log", "json-file"),) + ((("Log", "special"),) if number % 3 == 0 else ())
-        about = Description(hostname=f"n{number}", os="linux", architecture="x86_64", nano_cpus=64 * 10**9,
+        about = NodeDescription(hostname=f"n{number}", os="linux", architecture="x86_64", nano_cpus=64 * 10**9,
                             memory_bytes=1 << 38, plugins=plugins)  # fmt: skip
         status = NodeStatus(state=NodeState.READY, since=START)
-        made.append(Put(Node(id=ids.derive("node", number), spec="{}", description=about, status=status)))
+        made.append(Put(Node(id=ids.derive_id("node", number), spec="{}", description=about, status=status)))
     made += [Put(service(number, group, plain=plain)) for number in range(services)]
-    return Snapshot().evolve(made, 1, START)
+    return ClusterState().with_changes(made, 1, START)
 
 
 def service(number: int, replicas: int, *, plain: bool) -> Service:
@@ -65,34 +65,36 @@ def service(number: int, replicas: int, *, plain: bool) -> Service:
     if not plain:
         template["LogDriver"] = {"Name": "special"}
     spec = {"Name": f"s{number}", "TaskTemplate": template, "Mode": {"Replicated": {"Replicas": replicas}}}
-    return Service(id=ids.derive("service", number), name=f"s{number}", spec=json.dumps(spec), spec_version=1)
+    return Service(
+        id=ids.derive_id("service", number), name=f"s{number}", spec=json.dumps(spec), spec_version=1
+    )
 
 
-def turn(planner, world: Snapshot, now: int) -> tuple[Snapshot, dict[str, float], int | None]:
+def turn(planner, state: ClusterState, now: int) -> tuple[ClusterState, dict[str, float], int | None]:
     """One turn of the leader: plan, encode, apply; the world after it, seconds, and when to plan again."""
     spent = {}
     start = time.process_time()
-    decided = planner(now, world)
+    decided = planner(now, state)
     spent["plan"] = time.process_time() - start
     start = time.process_time()
-    batch = Batch(based_on=world.version, at=now, changes=decided.changes)
+    batch = Batch(based_on=state.version, at=now, changes=decided.changes)
     data = codec.encode(batch)
     spent["encode"] = time.process_time() - start
     start = time.process_time()
-    after, accepted = apply(world, batch, world.version + 1)
+    after, accepted = apply(state, batch, state.version + 1)
     spent["apply"] = time.process_time() - start
     assert accepted
     start = time.process_time()
-    spent["heard"] = heard(world, after)
+    spent["heard"] = heard(state, after)
     spent["watch"] = time.process_time() - start
     spent["MB"] = len(data) / 1e6
     return after, spent, decided.wake_at
 
 
-def heard(before: Snapshot, after: Snapshot) -> int:
+def heard(before: ClusterState, after: ClusterState) -> int:
     """What a watcher of the store finds out: how many tasks have a node that had none."""
     old, new = before.tasks.rows, after.tasks.rows
-    changed = [(old.get(key), new.get(key)) for key in differing(before.tasks, after.tasks)]
+    changed = [(old.get(key), new.get(key)) for key in changed_ids(before.tasks, after.tasks)]
     return sum(
         task is not None and task.node_id != "" and (was is None or not was.node_id) for was, task in changed
     )
@@ -102,12 +104,14 @@ def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
     """One cluster, filled from nothing; what it costs when it is full; and one with many small services."""
     tasks = nodes * options.each
     size = f"{nodes:,} nodes with {options.each} tasks each"
-    world, planner = fill(notes, size, nodes, tasks, options.group, plain=options.plain)
+    state, planner = fill(notes, size, nodes, tasks, options.group, plain=options.plain)
     for _ in range(3):
-        world = world.evolve([Put(service(10**6 + world.version, 3, plain=True))], world.version + 1, START)
-        world, spent, _ = turn(planner.plan, world, START + world.version)
+        state = state.with_changes(
+            [Put(service(10**6 + state.version, 3, plain=True))], state.version + 1, START
+        )
+        state, spent, _ = turn(planner.plan, state, START + state.version)
         notes.add(f"{size}: {ONE}", OURS, 1000 * (spent["plan"] + spent["encode"] + spent["apply"]))
-    lose_half(notes, size, world, planner)
+    lose_half(notes, size, state, planner)
     size = f"{nodes:,} nodes, {tasks:,} pending tasks"
     fill(notes, size, nodes, tasks, options.group, plain=options.plain, pending=True)
     alone = min(tasks, ALONE)
@@ -116,7 +120,7 @@ def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
 
 def fill(
     notes: Notes, size: str, nodes: int, tasks: int, group: int, *, plain: bool, pending: bool = False
-) -> tuple[Snapshot, reconcile.Planner]:
+) -> tuple[ClusterState, reconcile.Planner]:
     """Place all tasks in an empty cluster, and have SwarmKit do the same. The world then, and who planned it.
     `pending`: ours finds them made, as SwarmKit always does."""
     tasks -= tasks % group
@@ -126,16 +130,16 @@ def fill(
         took = json.loads(done.stdout)
         notes.add(f"{size}: {RATE}", THEIRS, tasks / took["seconds"])
         notes.add(f"{size}: {WORK}", THEIRS, tasks / took["processor"])
-    world = world_of(nodes, tasks // group, group, plain=plain)
+    state = world_of(nodes, tasks // group, group, plain=plain)
     planner = reconcile.Planner()
-    for _ in planner.prepare(world):
+    for _ in planner.prepare(state):
         pass
     if pending:
-        world = held_up(world, planner)
+        state = held_up(state, planner)
     spent, longest, turns, wake = {}, 0.0, 0, START
     clock, processor = time.perf_counter(), time.process_time()
     while wake == START:  # a plan comes in parts, as the leader commits it
-        world, part, wake = turn(planner.plan, world, START)
+        state, part, wake = turn(planner.plan, state, START)
         spent = {what: spent.get(what, 0.0) + value for what, value in part.items()}
         longest, turns = max(longest, part["plan"] + part["encode"] + part["apply"]), turns + 1
     clock, processor = time.perf_counter() - clock, time.process_time() - processor
@@ -145,32 +149,32 @@ def fill(
     notes.add(f"{size}: {RATE}", OURS, tasks / clock)
     notes.add(f"{size}: {WORK}", OURS, tasks / processor)
     notes.add(f"{size}: longest iteration (ms)", OURS, longest * 1000)
-    return world, planner
+    return state, planner
 
 
-def held_up(world: Snapshot, planner: reconcile.Planner) -> Snapshot:
+def held_up(state: ClusterState, planner: reconcile.Planner) -> ClusterState:
     """The world in which all tasks were made while all nodes were paused, and these are active again."""
-    nodes = list(world.nodes)
+    nodes = list(state.nodes)
     paused = [Put(replace(node, spec='{"Availability":"pause"}')) for node in nodes]
-    world, wake = world.evolve(paused, world.version + 1, START), START
+    state, wake = state.with_changes(paused, state.version + 1, START), START
     while wake == START:
-        world, _, wake = turn(planner.plan, world, START)
-    return world.evolve(map(Put, nodes), world.version + 1, START)
+        state, _, wake = turn(planner.plan, state, START)
+    return state.with_changes(map(Put, nodes), state.version + 1, START)
 
 
-def lose_half(notes: Notes, size: str, world: Snapshot, planner: reconcile.Planner) -> None:
+def lose_half(notes: Notes, size: str, state: ClusterState, planner: reconcile.Planner) -> None:
     """Every second node is down, and its tasks get others."""
     down = NodeStatus(state=NodeState.DOWN, since=START)
-    lost = [Put(replace(node, status=down)) for node in list(world.nodes)[::2]]
+    lost = [Put(replace(node, status=down)) for node in list(state.nodes)[::2]]
     there = {put.item.id for put in lost}
-    count = sum(task.node_id in there for task in world.tasks.rows.values())
-    world, portions = world.evolve(lost, world.version + 1, START), Portions(planner)
+    count = sum(task.node_id in there for task in state.tasks.rows.values())
+    state, portions = state.with_changes(lost, state.version + 1, START), Portions(planner)
     now = wake = START + 10**9
     start = time.process_time()
     while wake == now:
-        world, _, wake = turn(portions.plan, world, now)
+        state, _, wake = turn(portions.plan, state, now)
     spent = time.process_time() - start
-    wanted = [task for task in world.tasks.rows.values() if task.desired == TaskState.RUNNING]
+    wanted = [task for task in state.tasks.rows.values() if task.desired == TaskState.RUNNING]
     assert not any(task.node_id in there for task in wanted), "tasks are left on nodes that are down"
     notes.add(f"{size}, {LOST}: tasks rescheduled per CPU second", OURS, count / spent)
     notes.add(f"{size}, {LOST}: longest planning step (ms)", OURS, 1000 * portions.longest)
@@ -182,8 +186,8 @@ class Portions:
     def __init__(self, planner: reconcile.Planner) -> None:
         self._planner, self.longest = planner, 0.0
 
-    def plan(self, now: int, world: Snapshot) -> Plan:
-        steps = self._planner.steps(now, world)
+    def plan(self, now: int, state: ClusterState) -> Plan:
+        steps = self._planner.plan_steps(now, state)
         while True:
             start = time.process_time()
             try:

@@ -11,7 +11,7 @@ import sys
 import time
 from pathlib import Path
 
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live_restore
 from tests.bench.results import Notes, table
 from tests.bench_lab import own_lab
@@ -31,24 +31,26 @@ def measure(contender: Contender, services: int, notes: Notes) -> None:
     cli += ["-H", f"unix://{contender.socket(node)}", "stack"]
 
     def running(mark: str) -> bool:
-        tasks = [one for one in contender.ask(node, "GET", "/tasks") if one["Status"]["State"] == "running"]
-        return [one["Spec"]["ContainerSpec"]["Env"] for one in tasks] == [[f"MARK={mark}"]] * services
+        tasks = [
+            item for item in contender.ask(node, "GET", "/tasks") if item["Status"]["State"] == "running"
+        ]
+        return [task["Spec"]["ContainerSpec"]["Env"] for task in tasks] == [[f"MARK={mark}"]] * services
 
     for what, mark in (("first deployment", "a"), ("unchanged file", "a"), ("every service changed", "b")):
         write_stack(path, contender.image, services, mark)
-        began = time.monotonic()
+        started = time.monotonic()
         subprocess.run(
             [*cli, "deploy", "--detach", "-c", str(path), "bench"], check=True, capture_output=True
         )
-        notes.add(f"{what}: command returns (s)", contender.name, time.monotonic() - began)
+        notes.add(f"{what}: command returns (s)", contender.name, time.monotonic() - started)
         if what != "unchanged file":
             while not running(mark):
-                assert time.monotonic() - began < 300, "the stack does not converge"
+                assert time.monotonic() - started < 300, "the stack does not converge"
                 time.sleep(0.25)
-            notes.add(f"{what}: all tasks running (s)", contender.name, time.monotonic() - began)
+            notes.add(f"{what}: all tasks running (s)", contender.name, time.monotonic() - started)
     subprocess.run([*cli, "rm", "--detach=false", "bench"], check=True, capture_output=True)
-    until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are gone")
-    until(
+    wait_until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are gone")
+    wait_until(
         lambda: "bench_default" not in str(contender.ask(node, "GET", "/networks")), 60, "the network is gone"
     )
 

@@ -35,9 +35,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer
-from swarmpy.ports import MeshPort, Neighbour, Plug, Return, SandboxTable
+from swarmpy.ports import MeshPort, Neighbor, Return, SandboxTable, VethPort
 from tests.bench.balancer import pin, table_of
 from tests.bench.results import OURS, Figures, number
 from tests.contracts.netlab import Lab, ip
@@ -110,11 +110,11 @@ def ask(connection: socket.socket) -> None:
 def stream(address: str, port: int, options: argparse.Namespace) -> float:
     """GB a second."""
     with begun(address, port, STREAM) as connection:
-        began = time.perf_counter()
-        while time.perf_counter() - began < options.seconds:
+        started = time.perf_counter()
+        while time.perf_counter() - started < options.seconds:
             connection.sendall(CHUNK)
         connection.shutdown(socket.SHUT_WR)
-        return int.from_bytes(connection.recv(8, socket.MSG_WAITALL)) / (time.perf_counter() - began) / 1e9
+        return int.from_bytes(connection.recv(8, socket.MSG_WAITALL)) / (time.perf_counter() - started) / 1e9
 
 
 def kept(address: str, port: int, options: argparse.Namespace) -> float:
@@ -122,9 +122,9 @@ def kept(address: str, port: int, options: argparse.Namespace) -> float:
     found = []
     with begun(address, port, REQUESTS) as connection:
         for _ in range(options.requests):
-            began = time.perf_counter()
+            started = time.perf_counter()
             ask(connection)
-            found.append(time.perf_counter() - began)
+            found.append(time.perf_counter() - started)
     return statistics.median(found) * 1e6
 
 
@@ -132,11 +132,11 @@ def opened(address: str, port: int, options: argparse.Namespace) -> float:
     """µs of a request with a connection of its own, the median of a batch."""
     found = []
     for _ in range(options.requests // 4):
-        began = time.perf_counter()
+        started = time.perf_counter()
         with begun(address, port, ONE) as connection:
             ask(connection)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CUT)
-        found.append(time.perf_counter() - began)
+        found.append(time.perf_counter() - started)
     return statistics.median(found) * 1e6
 
 
@@ -160,15 +160,15 @@ class Way:
     beside: str
 
 
-async def build(lab: Lab, folder: Path, services: int) -> dict[str, Way]:
+async def build(lab: Lab, directory: Path, services: int) -> dict[str, Way]:
     lab.bridge("under")
     lab.outside = lab.space("outside")
     lab.plug(lab.outside, "eth0", "under", f"{OUTSIDE}/24", f"{OUTSIDE6}/64")
-    lab.nodes = [Node(lab, number, folder / str(number)) for number in (1, 2)]
+    lab.nodes = [Node(lab, number, directory / str(number)) for number in (1, 2)]
     first, second = lab.nodes
     backend = await begin(lab)
     client, plain = [await container(lab, first, name, *about) for name, about in CLIENTS.items()]
-    stations = [Neighbour(mac, first.address, (address,)) for address, mac in CLIENTS.values()]
+    stations = [Neighbor(mac, first.address, (address,)) for address, mac in CLIENTS.values()]
     await second.overlay.forward(NETWORK, stations, [])
     many = replace(table_of(services, 10), services=(replace(table_of(0, 1).services[0], vip=VIP, backends=(BACKEND,)),
                                                   *table_of(services, 10).services[1:]))  # fmt: skip
@@ -192,7 +192,7 @@ async def build(lab: Lab, folder: Path, services: int) -> dict[str, Way]:
 
 async def container(lab: Lab, node: Node, name: str, address: str, mac: str) -> str:
     """A namespace that is plugged into the node's overlay."""
-    end = await node.overlay.plug(Plug(name, NETWORK, mac, MTU))
+    end = await node.overlay.add_veth(VethPort(name, NETWORK, mac, MTU))
     space = lab.space(name)
     ip(f"-n {lab.name(node.space)} link set {end} netns {lab.name(space)} name eth0")
     ip(f"-n {lab.name(space)} address add {address}/24 dev eth0")
@@ -237,7 +237,7 @@ def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
         for what, measure in MEASURES.items():
             for name in random.sample(list(ways), len(ways)):
                 way = ways[name]
-                value = inside(way.space, measure, way.address, way.port, options)
+                value = run_in_netns(way.space, measure, way.address, way.port, options)
                 if turn:  # the first round is to get warm
                     found[f"{name}: {what}"][OURS].append(value)
     return found
@@ -249,7 +249,7 @@ def table(ways: dict[str, Way], figures: Figures) -> list[str]:
     for name, way in ways.items():
         cells = [name]
         for what in MEASURES:
-            values, beside = (figures[f"{one}: {what}"][OURS] for one in (name, way.beside))
+            values, beside = (figures[f"{item}: {what}"][OURS] for item in (name, way.beside))
             ratio = statistics.median(one / other for one, other in zip(values, beside, strict=True))
             cells += [number(statistics.median(values)), f"{ratio:.2f}"]
         lines.append(f"| {' | '.join(cells)} |")
@@ -273,11 +273,11 @@ def main() -> None:
     lab = Lab()
     with (
         Report("tests.bench.throughput", write=options.write) as report,
-        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryDirectory() as directory,
     ):
         pin(options.core)
         try:
-            ways = asyncio.run(build(lab, Path(folder), options.services))
+            ways = asyncio.run(build(lab, Path(directory), options.services))
             backend = next(space for space in lab.spaces if space.endswith("backend"))
             with server(backend), server(lab.nodes[1].space):
                 figures = measured(ways, options)
@@ -285,7 +285,7 @@ def main() -> None:
             asyncio.run(unbuild(lab))
             lab.close()
         title = "Throughput and latency through a VIP and the routing mesh, compared with direct traffic"
-        report.chart("passing", title, figures, *MEASURES)
+        report.chart("throughput", title, figures, *MEASURES)
         report.add(*table(ways, figures))
 
 

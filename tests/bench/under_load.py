@@ -15,8 +15,8 @@ from collections.abc import Callable
 from tests.bench.cluster import fresh_cluster
 from tests.bench.nginx import NGINX_1, NGINX_2, STOP_SIGNAL, bring, program
 from tests.bench.results import Notes, table
-from tests.e2e.cluster import Cluster, until
-from tests.e2e.traffic import answered, traffic
+from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.traffic import traffic, wait_for_response
 from tests.report import Report, flag
 
 PORT = 8080
@@ -31,14 +31,14 @@ def load_case(
         words = ["-p", f"{PORT}:80", "--replicas", "4", "--update-parallelism", "2"]
         words += ["--stop-signal", STOP_SIGNAL]
         cluster.docker("service", "create", "-d", "--name", "web", *words, NGINX_1)
-        cluster.await_running("web", 4)
+        cluster.wait_running("web", 4)
         targets = [f"{cluster.lab.node(node).address}:{PORT}" for node in nodes]
         for target in targets:
-            answered(cluster, "c1", target)
+            wait_for_response(cluster, "c1", target)
         sent = failed = reopened = times = 0
         seconds = 0.0
         while sent < requests:
-            with traffic(cluster, *targets, rate=0, keep=keep) as load:
+            with traffic(cluster, *targets, rate=0, keep_alive=keep) as load:
                 act(cluster)
             told = load.result
             sent, failed, seconds = sent + told["sent"], failed + told["failed"], seconds + told["seconds"]
@@ -65,7 +65,7 @@ def _update(order: str) -> Callable[[Cluster], None]:
             running = cluster.tasks("web")
             return len(running) == 4 and all(task["Image"].startswith(image) for task in running)
 
-        until(done, 120, "all tasks run the new image")
+        wait_until(done, 120, "all tasks run the new image")
 
     return act
 
@@ -73,13 +73,13 @@ def _update(order: str) -> Callable[[Cluster], None]:
 def _scale(cluster: Cluster) -> None:
     for count in (8, 2, 4):
         cluster.swarmpy("service", "scale", "-d", f"web={count}")
-        cluster.await_running("web", count, seconds=60)
+        cluster.wait_running("web", count, seconds=60)
 
 
 def _drain(cluster: Cluster) -> None:
     full = cluster.tasks("web")[0]["Node"]  # who was drained before has nothing to lose
     cluster.swarmpy("node", "update", "--availability", "drain", full)
-    until(lambda: full not in {task["Node"] for task in cluster.await_running("web", 4)}, 60, "drained")
+    wait_until(lambda: full not in {task["Node"] for task in cluster.wait_running("web", 4)}, 60, "drained")
     cluster.swarmpy("node", "update", "--availability", "active", full)
 
 
@@ -87,7 +87,9 @@ def _daemons(cluster: Cluster) -> None:
     for node in ("w1", cluster.leader()):
         cluster.kill(node, "daemon")
         cluster.start(node, "daemon")
-    until(lambda: all(row["Status"] == "Ready" for row in cluster.nodes("m2").values()), 60, "all are Ready")
+    wait_until(
+        lambda: all(row["Status"] == "Ready" for row in cluster.nodes("m2").values()), 60, "all are Ready"
+    )
 
 
 EVERYONE = ("m1", "w1", "w2")
@@ -118,7 +120,7 @@ def main() -> None:
             bring(cluster)
             for name in options.only or LOADS:
                 LOADS[name](cluster, notes, options.requests)
-                cluster.tidy()
+                cluster.reset()
         report.add(*table(notes.figures))
 
 

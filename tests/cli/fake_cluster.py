@@ -88,10 +88,10 @@ class Cluster:
         self.requests: list[dict[str, Any]] = []
         self.services: dict[str, dict[str, Any]] = {}
         self.tasks: dict[str, dict[str, Any]] = {}
-        self.nodes = {one["ID"]: one for one in (
+        self.nodes = {item["ID"]: item for item in (
             node(NODE_X, "node10", "worker", "down"), node(NODE_M, "node1", "manager"),
             node(NODE_W, "node2", "worker"))}  # fmt: skip
-        self.networks = {one["Id"]: one for one in (
+        self.networks = {item["Id"]: item for item in (
             network(NET_B, "back10", Labels={"a": "1"}, Attachable=True, Internal=True),
             network(NET_A, "back9", EnableIPv6=True), network(NET_I, "ingress", Ingress=True),
             network("7f" * 32, "bridge", Scope="local", Driver="bridge",
@@ -114,17 +114,17 @@ class Cluster:
     # ------------------------------------------------------------ services
 
     def service(self, reference: str) -> dict[str, Any]:
-        for one in self.services.values():
-            if reference in (one["ID"], one["Spec"]["Name"]):
-                return one
-        found = [one for one in self.services.values() if one["ID"].startswith(reference)]
+        for service in self.services.values():
+            if reference in (service["ID"], service["Spec"]["Name"]):
+                return service
+        found = [item for item in self.services.values() if item["ID"].startswith(reference)]
         if len(found) == 1:
             return found[0]
         raise Refused(404, f"service {reference} not found")
 
     def create(self, spec: dict[str, Any]) -> dict[str, Any]:
         spec.setdefault("Name", "")
-        if any(one["Spec"]["Name"].lower() == spec["Name"].lower() for one in self.services.values()):
+        if any(service["Spec"]["Name"].lower() == spec["Name"].lower() for service in self.services.values()):
             raise Refused(409, "rpc error: code = AlreadyExists desc = name conflicts with an existing object: "
                                f"service {spec['Name']} already exists")  # fmt: skip
         index = self.next()
@@ -163,9 +163,9 @@ class Cluster:
             places = [(slot, NODE_M if slot % 2 else NODE_W) for slot in range(1, replicas + 1)]
         wanted = {(slot or node_id) for slot, node_id in places}
         mine = {
-            (one["Slot"] or one["NodeID"]): one
-            for one in self.tasks.values()
-            if one["ServiceID"] == service_id
+            (task["Slot"] or task["NodeID"]): task
+            for task in self.tasks.values()
+            if task["ServiceID"] == service_id
         }
         for key, one in mine.items():
             if key not in wanted:
@@ -195,26 +195,27 @@ class Cluster:
                 task["Status"]["Err"] = self.task_error
 
     def counts(self, service_id: str) -> dict[str, int]:
-        mine = [one for one in self.tasks.values() if one["ServiceID"] == service_id]
-        running = sum(one["Status"]["State"] == "running" for one in mine)
+        mine = [task for task in self.tasks.values() if task["ServiceID"] == service_id]
+        running = sum(item["Status"]["State"] == "running" for item in mine)
         return {
             "RunningTasks": running,
-            "DesiredTasks": sum(one["DesiredState"] == "running" for one in mine),
+            "DesiredTasks": sum(item["DesiredState"] == "running" for item in mine),
         }
 
     # ------------------------------------------------------------ networks
 
     def network(self, reference: str) -> dict[str, Any]:
-        for one in self.networks.values():
-            if reference in (one["Id"], one["Name"]):
-                return one
+        for item in self.networks.values():
+            if reference in (item["Id"], item["Name"]):
+                return item
         raise Refused(404, f"network {reference} not found")
 
     def remove_network(self, reference: str) -> None:
         found = self.network(reference)
         for service in self.services.values():
             if any(
-                one["Target"] == found["Id"] for one in service["Spec"]["TaskTemplate"].get("Networks") or []
+                item["Target"] == found["Id"]
+                for item in service["Spec"]["TaskTemplate"].get("Networks") or []
             ):
                 raise Refused(400, f"rpc error: code = FailedPrecondition desc = network {found['Id']} is in use by "
                                    f"service {service['ID']}")  # fmt: skip
@@ -223,9 +224,9 @@ class Cluster:
     # ------------------------------------------------------------ nodes and the cluster
 
     def node(self, reference: str) -> dict[str, Any]:
-        for one in self.nodes.values():
-            if reference in (one["ID"], one["Description"]["Hostname"]):
-                return one
+        for item in self.nodes.values():
+            if reference in (item["ID"], item["Description"]["Hostname"]):
+                return item
         raise Refused(404, f"node {reference} not found")
 
     def info(self) -> dict[str, Any]:
@@ -253,14 +254,16 @@ def matching(items: list[dict[str, Any]], query: dict[str, str]) -> list[dict[st
     for key, table in wanted.items():
         values = list(table)
         if key == "id":
-            items = [one for one in items if any(one["ID"].startswith(value) for value in values)]
+            items = [item for item in items if any(item["ID"].startswith(value) for value in values)]
         elif key == "name":
-            items = [one for one in items if any(one["Spec"]["Name"].startswith(value) for value in values)]
+            items = [
+                item for item in items if any(item["Spec"]["Name"].startswith(value) for value in values)
+            ]
         elif key in ("service", "node"):
             field = {"service": "ServiceID", "node": "NodeID"}[key]
-            items = [one for one in items if one[field] in values]
+            items = [item for item in items if item[field] in values]
         elif key == "desired-state":
-            items = [one for one in items if one["DesiredState"] in values]
+            items = [item for item in items if item["DesiredState"] in values]
         elif key not in ("_up-to-date", "role", "mode", "label"):
             raise Refused(400, f"invalid filter '{key}'")
     return items

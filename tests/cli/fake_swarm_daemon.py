@@ -163,7 +163,7 @@ class Handler(BaseHTTPRequestHandler):
         if not rest:
             found = matching(list(cluster.services.values()), query)
             if query.get("status"):
-                found = [{**one, "ServiceStatus": cluster.counts(one["ID"])} for one in found]
+                found = [{**item, "ServiceStatus": cluster.counts(item["ID"])} for item in found]
             return 200, found
         if rest == "create":
             return 201, cluster.create(body)
@@ -249,7 +249,7 @@ class FakeDaemon(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
     def sent(self, method: str, path: str) -> list[dict[str, Any]]:
         """The recorded requests of that method whose path matches the pattern."""
         return [
-            one
-            for one in self.cluster.requests
-            if one["method"] == method and re.fullmatch(path, one["path"])
+            request
+            for request in self.cluster.requests
+            if request["method"] == method and re.fullmatch(path, request["path"])
         ]

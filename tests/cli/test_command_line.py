@@ -11,11 +11,11 @@ import pytest
 from swarmpy.cli.format import human
 from swarmpy.cli.format.template import Template
 from swarmpy.cli.parser import registry as commands
-from swarmpy.cli.parser.definitions import Verb
-from swarmpy.cli.parser.structured_values import mount
-from swarmpy.cli.parser.values import nano_cpus, size
-from swarmpy.cli.reference import page
-from swarmpy.model.durations import duration
+from swarmpy.cli.parser.definitions import Command
+from swarmpy.cli.parser.structured_values import parse_mount
+from swarmpy.cli.parser.values import parse_nano_cpus, parse_size
+from swarmpy.cli.reference import render_page
+from swarmpy.model.durations import parse_duration
 from tests.cli.conftest import ROOT, Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
@@ -32,16 +32,18 @@ HEAVY = {
 }
 
 
-def verbs() -> list[tuple[str, Verb]]:
-    found = [(f"swarmpy {word}", commands.top_verb(word)) for word in commands.TOP]
+def verbs() -> list[tuple[str, Command]]:
+    found = [(f"swarmpy {word}", commands.load_top_level(word)) for word in commands.TOP_LEVEL]
     return found + [
-        (f"swarmpy {word} {verb.name}", verb) for word in commands.NOUNS for verb in commands.noun(word).verbs
+        (f"swarmpy {word} {verb.name}", verb)
+        for word in commands.GROUPS
+        for verb in commands.load_group(word).commands
     ]
 
 
 @pytest.mark.parametrize(("path", "verb"), verbs(), ids=[path for path, _ in verbs()])
-def test_every_verb_runs_something_and_helps(path: str, verb: Verb, swarmpy: Run) -> None:
-    module, _, function = verb.run.partition(":")
+def test_every_verb_runs_something_and_helps(path: str, verb: Command, swarmpy: Run) -> None:
+    module, _, function = verb.handler.partition(":")
     assert callable(getattr(import_module(module), function))
     if verb.raw:
         return
@@ -63,16 +65,16 @@ def test_every_flag_of_docker_is_known(path: str, docker: Run) -> None:
     import re
 
     noun, name = path.split()
-    verb = commands.noun(noun).find(name)
+    verb = commands.load_group(noun).find(name)
     assert verb is not None
     known = {flag.name for flag in verb.flags} | {flag.short for flag in verb.flags if flag.short}
     theirs = re.findall(r"^ +(?:-(\w), )?--([\w-]+)", docker(noun, name, "--help").out, re.MULTILINE)
-    assert {one for pair in theirs for one in pair if one} - known == set()
+    assert {item for pair in theirs for item in pair if item} - known == set()
 
 
 def test_top_help_names_every_command(swarmpy: Run) -> None:
     text = swarmpy("--help").out
-    assert all(f"  {word} " in text for word in (*commands.TOP, *commands.NOUNS))
+    assert all(f"  {word} " in text for word in (*commands.TOP_LEVEL, *commands.GROUPS))
     assert swarmpy().out == text
     assert swarmpy("-h").out == text
     assert "Usage:  swarmpy node COMMAND" in swarmpy("node").out
@@ -174,7 +176,7 @@ def test_completion_scripts(shell: str, swarmpy: Run) -> None:
 
 
 def test_the_reference_page_is_up_to_date() -> None:
-    assert (ROOT / "docs/reference/cli.md").read_text(encoding="utf-8") == page()
+    assert (ROOT / "docs/reference/cli.md").read_text(encoding="utf-8") == render_page()
 
 
 def test_other_rooms_command_lines(swarmpy: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,31 +262,36 @@ def test_go_durations() -> None:
         "100ns",
         "-2m0s",
     ):
-        assert human.go_duration(duration(text)) == text
-    assert duration("1h2m3.5s") == 3723500000000
-    assert duration(".5s") == duration("500ms") == duration("+0.5s")
+        assert human.go_duration(parse_duration(text)) == text
+    assert parse_duration("1h2m3.5s") == 3723500000000
+    assert parse_duration(".5s") == parse_duration("500ms") == parse_duration("+0.5s")
 
 
 def test_sizes_and_cpus() -> None:
-    assert [size(text) for text in ("1", "1k", "1KB", "1.5GiB", "2 mb")] == [
+    assert [parse_size(text) for text in ("1", "1k", "1KB", "1.5GiB", "2 mb")] == [
         1,
         1024,
         1024,
         1610612736,
         2097152,
     ]
-    assert [nano_cpus(text) for text in ("1", ".5", "1/4", "1e-1")] == [10**9, 5 * 10**8, 250000000, 10**8]
-    assert human.bytes_size(8346071040) == "7.773GiB"
-    assert human.bytes_size(512) == "512B"
+    assert [parse_nano_cpus(text) for text in ("1", ".5", "1/4", "1e-1")] == [
+        10**9,
+        5 * 10**8,
+        250000000,
+        10**8,
+    ]
+    assert human.format_bytes(8346071040) == "7.773GiB"
+    assert human.format_bytes(512) == "512B"
 
 
 def test_natural_order() -> None:
     names = ["web.10", "web.9", "a", "web2.1", "web", "a1"]
-    assert sorted(names, key=human.natural) == ["a", "a1", "web", "web2.1", "web.9", "web.10"]
+    assert sorted(names, key=human.natural_sort_key) == ["a", "a1", "web", "web2.1", "web.9", "web.10"]
 
 
 def test_mounts_that_create_their_source() -> None:
-    assert mount("type=bind,src=/a,dst=/b,bind-create-src") == {
+    assert parse_mount("type=bind,src=/a,dst=/b,bind-create-src") == {
         "Type": "bind", "Source": "/a", "Target": "/b", "BindOptions": {"CreateMountpoint": True}}  # fmt: skip
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import DEFAULT_HOST, daemon_host, socket_path
+from swarmpy.cli.client import DEFAULT_HOST, resolve_host, socket_path
 from swarmpy.cli.commands.swarm import start_daemon as starting
 from swarmpy.cli.parser.definitions import CommandError
 from tests.cli.conftest import ROOT, Run, start
@@ -198,17 +198,17 @@ def test_a_misspelled_field_fails_as_with_docker(
 
 def test_no_daemon(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gone = f"unix://{tmp_path}/gone.sock"
-    sentence = (f"Cannot connect to the swarmpy daemon at {gone}. Is it running? "
+    message = (f"Cannot connect to the swarmpy daemon at {gone}. Is it running? "
                 "Start it with systemctl start swarmpy, or `swarmpy daemon` as root.\n")  # fmt: skip
     for words in (("-H", gone, "node", "ls"), (f"--host={gone}", "service", "ls"), ("-H", gone, "leave")):
         done = swarmpy(*words)
-        assert (done.code, done.err) == (1, sentence)
+        assert (done.code, done.err) == (1, message)
     monkeypatch.setenv("SWARMPY_HOST", gone)
-    assert swarmpy("info").err == sentence
+    assert swarmpy("info").err == message
     dead = socket.socket(socket.AF_UNIX)
     dead.bind(str(tmp_path / "gone.sock"))
     dead.close()
-    assert swarmpy("info").err == sentence
+    assert swarmpy("info").err == message
 
 
 def test_only_unix_sockets(swarmpy: Run) -> None:
@@ -221,10 +221,10 @@ def test_only_unix_sockets(swarmpy: Run) -> None:
 
 def test_where_the_daemon_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SWARMPY_HOST", raising=False)
-    assert daemon_host("") == DEFAULT_HOST == "unix:///run/swarmpy/swarmpy.sock"
+    assert resolve_host("") == DEFAULT_HOST == "unix:///run/swarmpy/swarmpy.sock"
     monkeypatch.setenv("SWARMPY_HOST", "unix:///a")
-    assert daemon_host("") == "unix:///a"
-    assert daemon_host("unix:///b") == "unix:///b"
+    assert resolve_host("") == "unix:///a"
+    assert resolve_host("unix:///b") == "unix:///b"
 
 
 def test_something_else_on_the_socket(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -332,7 +332,7 @@ daemon.close()
 
 def _as_daemon(monkeypatch: pytest.MonkeyPatch, *, fails: bool) -> None:
     script = FAKE_DAEMON.format(root=str(ROOT), fails=fails)
-    monkeypatch.setattr(starting, "COMMAND", (sys.executable, "-c", script))
+    monkeypatch.setattr(starting, "DAEMON_COMMAND", (sys.executable, "-c", script))
 
 
 @pytest.mark.root
@@ -367,8 +367,8 @@ def test_a_daemon_that_does_not_start(swarmpy: Run, tmp_path: Path, monkeypatch:
 
 @pytest.mark.root
 def test_a_daemon_that_never_answers(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(starting, "COMMAND", (sys.executable, "-c", "import signal; signal.pause()"))
-    monkeypatch.setattr(starting, "PATIENCE", 0.2)
+    monkeypatch.setattr(starting, "DAEMON_COMMAND", (sys.executable, "-c", "import signal; signal.pause()"))
+    monkeypatch.setattr(starting, "STARTUP_TIMEOUT", 0.2)
     done = swarmpy("-H", f"unix://{tmp_path}/new.sock", "init")
     assert done.code == 1
     assert "did not answer" in done.err
@@ -394,7 +394,7 @@ def test_systemd_starts_its_unit(
     )
     tool.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setattr(starting, "SYSTEMD", str(tmp_path))
+    monkeypatch.setattr(starting, "SYSTEMD_RUN_DIR", str(tmp_path))
     monkeypatch.setattr(starting, "DEFAULT_HOST", daemon.host)
     if works:
         starting.start_daemon(daemon.host)
@@ -440,7 +440,7 @@ def test_words_that_are_not_utf8_are_refused(line: str, daemon: FakeDaemon, swar
     assert (
         done.err
         == 'swarmpy: the argument "'
-        + next(one for one in line.split() if "{}" in one).format("caf\\udce9")
+        + next(item for item in line.split() if "{}" in item).format("caf\\udce9")
         + '" is not valid UTF-8\n'
     )
 

@@ -153,7 +153,7 @@ def test_inline_sources_and_secrets_stay_out_of_the_dump() -> None:
     text = service("") + "secrets:\n  t: {environment: T}\nconfigs:\n  c: {content: 'v=$V'}"
     project = load([write("compose.yaml", text)], environ={"T": "canary", "V": "1"})
     stack = convert(project, "s")
-    assert [base64.b64decode(one["Data"]) for one in stack.secrets + stack.configs] == [b"canary", b"v=1"]
+    assert [base64.b64decode(item["Data"]) for item in stack.secrets + stack.configs] == [b"canary", b"v=1"]
     assert "canary" not in project.dump() + repr(project) + repr(project.model)
 
 

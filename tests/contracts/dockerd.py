@@ -176,11 +176,11 @@ class PrivateEngine:
         return re.findall(rf" ({re.escape(str(self.root))}\S*) ", text)
 
     def _remove_cgroups(self) -> None:
-        for folder in sorted(Path("/sys/fs/cgroup").glob(f"*/{self.root.name}")):
-            for inner in sorted(folder.rglob("*/"), key=lambda path: len(str(path)), reverse=True):
+        for directory in sorted(Path("/sys/fs/cgroup").glob(f"*/{self.root.name}")):
+            for inner in sorted(directory.rglob("*/"), key=lambda path: len(str(path)), reverse=True):
                 if inner.is_dir():
                     inner.rmdir()
-            folder.rmdir()
+            directory.rmdir()
 
 
 class BridgedEngine(PrivateEngine):
@@ -203,8 +203,8 @@ def _busybox_tar() -> bytes:
     binary = Path("/bin/busybox").resolve().read_bytes()
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for folder in ("bin", "tmp", "etc", "data"):
-            entry = tarfile.TarInfo(folder)
+        for directory in ("bin", "tmp", "etc", "data"):
+            entry = tarfile.TarInfo(directory)
             entry.type, entry.mode = tarfile.DIRTYPE, 0o1777
             tar.addfile(entry)
         entry = tarfile.TarInfo("bin/busybox")

@@ -86,7 +86,7 @@ class Simulated:
                 return await scenario(SimEngine(self.daemon))
 
         result = self.loop.run(main())
-        assert not self.loop.problems
+        assert not self.loop.unhandled_errors
         return result
 
     def body(self, persona: str, **more: Any) -> dict[str, Any]:
@@ -94,10 +94,10 @@ class Simulated:
         return {"Image": f"{image}:1", "Labels": {"k": "v"}, **more}
 
     def kill(self) -> None:
-        self.daemon.die()
+        self.daemon.crash()
 
     def revive(self) -> None:
-        self.daemon.revive()
+        self.daemon.restart()
 
     def freeze(self) -> None:
         self.daemon.hang()
@@ -106,10 +106,10 @@ class Simulated:
         self.daemon.unhang()
 
     def kill_container(self, container_id: str) -> None:
-        self.daemon.finish(self.daemon.find(container_id), 137)
+        self.daemon.exit_container(self.daemon.find(container_id), 137)
 
     def volumes(self) -> int:
-        return sum(container.volumes for container in self.daemon.listed)
+        return sum(container.volumes for container in self.daemon.all_containers)
 
     def under_way(self) -> int:
         return 0
@@ -235,7 +235,7 @@ class Real:
             client.close()
 
     def under_way(self) -> int:
-        return self._engine.calls.under_way if self._engine else 0
+        return self._engine.client.in_flight if self._engine else 0
 
     def tidy(self) -> None:
         """Between tests: alive and empty."""

@@ -14,7 +14,7 @@ from typing import Any
 
 import docker
 
-from swarmpy.ports.network import FabricError, Joined, Plugged
+from swarmpy.ports.network import EndpointRequest, JoinResponse, NetworkError
 from tests.contracts.dockerd import IMAGE, PrivateEngine
 
 DRIVER = "swpt"
@@ -87,13 +87,13 @@ class VethPlumber:
         """Endpoint ids of the calls of that name."""
         return [endpoint for name, endpoint in self.calls if name == word]
 
-    async def create(self, endpoint: Plugged) -> tuple[tuple[str, ...], str]:
+    async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
         self.calls.append(("create", endpoint.endpoint_id))
         if "io.swarmpy.addresses" not in endpoint.options:
-            raise FabricError("this container is nobody's: attach it to the network with swarmpy")
+            raise NetworkError("this container is nobody's: attach it to the network with swarmpy")
         return tuple(endpoint.options["io.swarmpy.addresses"].split()), endpoint.options["io.swarmpy.mac"]
 
-    async def join(self, endpoint: Plugged) -> Joined:
+    async def join(self, endpoint: EndpointRequest) -> JoinResponse:
         self.calls.append(("join", endpoint.endpoint_id))
         if "io.swarmpy.hang" in endpoint.options:
             self.hanging.set()
@@ -105,7 +105,7 @@ class VethPlumber:
         await self._ip("link", "set", outer, "master", "swbr", "up")
         isolated = "io.swarmpy.isolated" in endpoint.options
         beside = tuple(endpoint.options.get("io.swarmpy.beside", "").split())
-        return Joined(inner, endpoint.options["io.swarmpy.prefix"], isolated, beside)
+        return JoinResponse(inner, endpoint.options["io.swarmpy.prefix"], isolated, beside)
 
     async def leave(self, endpoint_id: str) -> None:
         self.calls.append(("leave", endpoint_id))
@@ -116,7 +116,7 @@ class VethPlumber:
         try:
             await asyncio.to_thread(self._engine.run, "ip", *words)
         except subprocess.CalledProcessError as error:
-            raise FabricError(f"ip {words}: {error.output}") from error
+            raise NetworkError(f"ip {words}: {error.output}") from error
 
 
 def options(addresses: str, mac: str, prefix: str = "ov", **others: str) -> dict[str, str]:
@@ -131,7 +131,7 @@ def create(
     command: str = "sleep 1000",
     **config: Any,
 ) -> str:
-    """A container on the networks (name to DriverOpts), made as docs/design/network-driver.md says."""
+    """A container on the networks (name to DriverOpts), made as docs/design/networking.md says."""
     first, *others = networks
     host = {"NetworkMode": first, "Dns": ["10.77.0.1"], **config}
     body = {

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import google_crc32c
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 
 _numbers = itertools.count(1)
 
@@ -53,8 +53,8 @@ class Lab:
     def bridge(self, name: str) -> None:
         ip(f"-n {self.name(self.hub)} link add {name} type bridge")
         ip(f"-n {self.name(self.hub)} link set {name} up")
-        inside(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-iptables", "0")
-        inside(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-ip6tables", "0")
+        run_in_netns(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-iptables", "0")
+        run_in_netns(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-ip6tables", "0")
 
     def plug(self, space: str, link: str, bridge: str, *addresses: str, mac: str = "") -> None:
         """A link of the space to the bridge."""
@@ -106,7 +106,10 @@ class Server:
             made.bind(("", port))
             return made
 
-        stream, datagram = inside(space, make, socket.SOCK_STREAM), inside(space, make, socket.SOCK_DGRAM)
+        stream, datagram = (
+            run_in_netns(space, make, socket.SOCK_STREAM),
+            run_in_netns(space, make, socket.SOCK_DGRAM),
+        )
         stream.listen(1024)
         self._add(stream, lambda: self._accept(stream, name))
         self._add(datagram, lambda: self._datagram(datagram, name))
@@ -156,8 +159,8 @@ class Server:
         for key in list(self._selector.get_map().values()):
             key.fileobj.close()
         self._selector.close()
-        for one in self._sockets:
-            one.close()
+        for item in self._sockets:
+            item.close()
 
 
 def dial(address: str, port: int, *, source: tuple[str, int] | None = None,
@@ -179,7 +182,7 @@ def dial(address: str, port: int, *, source: tuple[str, int] | None = None,
 
 def connect(space: str, address: str, port: int, **more) -> tuple[socket.socket, str, str]:
     """`dial` in a namespace."""
-    return inside(space, lambda: dial(address, port, **more))
+    return run_in_netns(space, lambda: dial(address, port, **more))
 
 
 def call(space: str, address: str, port: int, **more) -> tuple[str, str]:
@@ -194,7 +197,7 @@ def without_syn_retransmits(space: str) -> Iterator[None]:
     """Fails if a client in the namespace had to send a SYN again, which costs it a second or more."""
 
     def retransmits() -> int:
-        names, values = inside(space, Path("/proc/thread-self/net/netstat").read_text).splitlines()[:2]
+        names, values = run_in_netns(space, Path("/proc/thread-self/net/netstat").read_text).splitlines()[:2]
         return int(dict(zip(names.split(), values.split(), strict=True))["TCPSynRetrans"])
 
     before = retransmits()
@@ -220,7 +223,7 @@ def say(connection: socket.socket) -> str:
 
 def datagrams(space: str, address: str, port: int) -> socket.socket:
     """A connected UDP socket."""
-    made = inside(
+    made = run_in_netns(
         space, socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
     )
     made.settimeout(5)
@@ -230,7 +233,7 @@ def datagrams(space: str, address: str, port: int) -> socket.socket:
 
 def raw_sctp(space: str) -> socket.socket:
     """A socket for SCTP packets, which no kernel refuses."""
-    made = inside(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_SCTP)
+    made = run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_SCTP)
     made.settimeout(5)
     return made
 

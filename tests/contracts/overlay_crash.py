@@ -17,20 +17,20 @@ from typing import Any
 import msgspec
 
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.ports import Link, Neighbour, Plug
+from swarmpy.ports import Link, Neighbor, VethPort
 
 DIED = 137
 TYPES: dict[str, Any] = {
     "ensure": tuple[Link],
-    "forward": tuple[str, tuple[Neighbour, ...], tuple[Neighbour, ...]],
-    "plug": tuple[Plug],
+    "forward": tuple[str, tuple[Neighbor, ...], tuple[Neighbor, ...]],
+    "plug": tuple[VethPort],
     "unplug": tuple[str, str],
     "remove": tuple[str],
     "clear": tuple[()],
 }
 
 
-def child(folder: str, home: str, name: str, arguments: Any, at: int) -> None:
+def child(directory: str, home: str, name: str, arguments: Any, at: int) -> None:
     taken = 0
 
     def step(word: str) -> None:
@@ -40,7 +40,7 @@ def child(folder: str, home: str, name: str, arguments: Any, at: int) -> None:
         taken += 1
 
     async def call() -> None:
-        await getattr(KernelOverlay(folder, home, step), name)(*msgspec.convert(arguments, TYPES[name]))
+        await getattr(KernelOverlay(directory, home, step), name)(*msgspec.convert(arguments, TYPES[name]))
 
     try:
         asyncio.run(call())
@@ -51,12 +51,12 @@ def child(folder: str, home: str, name: str, arguments: Any, at: int) -> None:
 
 
 def main() -> None:
-    folder, home = sys.argv[1:]
+    directory, home = sys.argv[1:]
     for line in sys.stdin:
         name, arguments, at = msgspec.json.decode(line)
         pid = os.fork()
         if pid == 0:
-            child(folder, home, name, arguments, at)
+            child(directory, home, name, arguments, at)
         print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
 
 

@@ -24,9 +24,9 @@ import msgspec
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.overlay.naming import free_name, port_name, room_name
+from swarmpy.adapters.overlay.naming import free_name, namespace_name, port_name
 from swarmpy.ports import Overlay
-from swarmpy.sim.fakes.netstack import OTHER_ADDRESS, OTHER_MAC, Netstack, Room, Tunnel
+from swarmpy.sim.fakes.netstack import OTHER_ADDRESS, OTHER_MAC, Namespace, Netstack, VxlanDevice
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -91,7 +91,7 @@ class Site:
     def run(self, scenario: Coroutine[Any, Any, Any]) -> Any:
         raise NotImplementedError
 
-    def delivered(self, sender: str, network_id: str, address: str, patience: float = PATIENCE) -> str:
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
         """Which sandbox of the second node hears what `sender` on the first says to the address."""
         raise NotImplementedError
 
@@ -111,16 +111,16 @@ class SimNode(Node):
         self.steps = []
         self.overlay = SimOverlay(self.stack, self.steps.append)
 
-    def _room(self, network_id: str) -> Room:
-        return self.stack.rooms[room_name(network_id)]
+    def _room(self, network_id: str) -> Namespace:
+        return self.stack.namespaces[namespace_name(network_id)]
 
     def drift(self, network_id: str, what: str) -> None:
         if what == "two vteps":
             tunnel = self._room(network_id).tunnel
             assert tunnel is not None
-            next(iter(tunnel.forwards.values())).append("10.231.0.77")
+            next(iter(tunnel.fdb.values())).append("10.231.0.77")
             return
-        assert self.stack.drift(room_name(network_id), what)
+        assert self.stack.inject_drift(namespace_name(network_id), what)
 
     async def crash(self, name: str, arguments: tuple[Any, ...], at: int) -> bool:
         process, taken = Process("agent"), 0
@@ -144,30 +144,30 @@ class SimNode(Node):
         return died
 
     def leftovers(self) -> list[str]:
-        return [name for name, room in self.stack.rooms.items() if room.identity is not None]
+        return [name for name, room in self.stack.namespaces.items() if room.identity is not None]
 
     def free_end(self, endpoint_id: str) -> tuple[str, int] | None:
-        for room in self.stack.rooms.values():
+        for room in self.stack.namespaces.values():
             port = room.ports.get(port_name(endpoint_id))
-            if port is not None and not port.place:
+            if port is not None and not port.sandbox:
                 return port.mac, port.mtu
         return None
 
     def enter(self, network_id: str, endpoint_id: str, sandbox: str, addresses: tuple[str, ...]) -> None:
-        self.stack.take(free_name(endpoint_id), sandbox)
+        self.stack.move_to_sandbox(free_name(endpoint_id), sandbox)
         self.sandboxes[endpoint_id] = sandbox
 
     def end(self, sandbox: str) -> None:
-        self.stack.end_sandbox(sandbox)
+        self.stack.remove_sandbox(sandbox)
 
     def foreign(self, network_id: str) -> None:
-        self.stack.rooms[room_name(network_id)] = Room(None)
+        self.stack.namespaces[namespace_name(network_id)] = Namespace(None)
 
     def strange_tunnel(self, vni: int, port: int) -> None:
-        self.stack.rooms["strange"] = Room(None, tunnel=Tunnel(vni, "10.9.9.9", port, 1450))
+        self.stack.namespaces["strange"] = Namespace(None, tunnel=VxlanDevice(vni, "10.9.9.9", port, 1450))
 
     def remove_strange_tunnel(self) -> None:
-        del self.stack.rooms["strange"]
+        del self.stack.namespaces["strange"]
 
 
 class SimSite(Site):
@@ -183,13 +183,13 @@ class SimSite(Site):
     def run(self, scenario: Coroutine[Any, Any, Any]) -> Any:
         return self.loop.run(scenario)
 
-    def delivered(self, sender: str, network_id: str, address: str, patience: float = PATIENCE) -> str:
-        way = self.nodes[0].stack.route(room_name(network_id), address)
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
+        way = self.nodes[0].stack.route(namespace_name(network_id), address)
         if way is None:
             return ""
         mac, vtep, vni, port = way
         there = next((node for node in self.nodes if node.address == vtep), None)
-        return there.sandboxes.get(there.stack.arrives(vni, port, mac), "") if there else ""
+        return there.sandboxes.get(there.stack.receiving_endpoint(vni, port, mac), "") if there else ""
 
 
 # ---------------------------------------------------------------- real
@@ -209,7 +209,7 @@ def inside(path: str, job: Callable[[], Any]) -> Any:
     """Something quick, done in the namespace."""
     home = os.open(path, os.O_RDONLY)
     try:
-        return netns.aside(home, job)
+        return netns.run_in_netns_fd(home, job)
     finally:
         os.close(home)
 
@@ -218,7 +218,7 @@ class RealNode(Node):
     def __init__(self, name: str, address: str, folder: Path) -> None:
         self.name = name
         self.address = address
-        self.folder = str(folder)
+        self.directory = str(folder)
         self.home = f"/run/netns/{name}"
         self.sandboxes: list[str] = []
         self.closing: list[KernelOverlay] = []
@@ -226,7 +226,7 @@ class RealNode(Node):
 
     def renew(self) -> None:
         self.steps = []
-        self.overlay = KernelOverlay(self.folder, self.home, self.steps.append)
+        self.overlay = KernelOverlay(self.directory, self.home, self.steps.append)
         self.closing.append(self.overlay)
 
     def ip(self, network_id: str, *lines: str) -> None:
@@ -236,9 +236,9 @@ class RealNode(Node):
     def drift(self, network_id: str, what: str) -> None:
         path = self.overlay.namespace(network_id)
         held = json.loads(run(f"nsenter --net={path} ip -j link"))
-        port = next((one["ifname"] for one in held if one["ifname"].startswith("sp")), "")
+        port = next((item["ifname"] for item in held if item["ifname"].startswith("sp")), "")
         found = json.loads(run(f"nsenter --net={path} ip -j addr show dev br0"))
-        first = next((f"{one['local']}/{one['prefixlen']}" for one in found[0]["addr_info"]), "")
+        first = next((f"{item['local']}/{item['prefixlen']}" for item in found[0]["addr_info"]), "")
         lines = {
             "tunnel gone": ["link del vx0"],
             "tunnel down": ["link set vx0 down"],
@@ -270,7 +270,7 @@ class RealNode(Node):
 
     async def crash(self, name: str, arguments: tuple[Any, ...], at: int) -> bool:
         if self.server is None:
-            command = [sys.executable, "-m", "tests.contracts.overlay_crash", self.folder, self.home]
+            command = [sys.executable, "-m", "tests.contracts.overlay_crash", self.directory, self.home]
             self.server = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self.server.stdin is not None
         assert self.server.stdout is not None
@@ -283,15 +283,15 @@ class RealNode(Node):
 
     def leftovers(self) -> list[str]:
         links = json.loads(run(f"ip -n {self.name} -j link"))
-        names = [one["ifname"] for one in links if one["ifname"] not in ("lo", "eth0", "strange")]
+        names = [link["ifname"] for link in links if link["ifname"] not in ("lo", "eth0", "strange")]
         mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()
-                  if line.split()[1].startswith(self.folder + "/")]  # fmt: skip
-        return sorted([*os.listdir(self.folder), *names, *mounts])
+                  if line.split()[1].startswith(self.directory + "/")]  # fmt: skip
+        return sorted([*os.listdir(self.directory), *names, *mounts])
 
     def free_end(self, endpoint_id: str) -> tuple[str, int] | None:
-        for one in json.loads(run(f"ip -n {self.name} -j link")):
-            if one["ifname"] == free_name(endpoint_id):
-                return one["address"], one["mtu"]
+        for load in json.loads(run(f"ip -n {self.name} -j link")):
+            if load["ifname"] == free_name(endpoint_id):
+                return load["address"], load["mtu"]
         return None
 
     def enter(self, network_id: str, endpoint_id: str, sandbox: str, addresses: tuple[str, ...]) -> None:
@@ -327,16 +327,16 @@ class RealNode(Node):
     def foreign(self, network_id: str) -> None:
         name = f"{self.name}foreign"
         run(f"ip netns add {name}")
-        target = Path(self.folder) / room_name(network_id)
-        Path(self.folder).mkdir(exist_ok=True)
+        target = Path(self.directory) / namespace_name(network_id)
+        Path(self.directory).mkdir(exist_ok=True)
         target.touch()
         run(f"mount --bind /run/netns/{name} {target}")
         run(f"ip netns del {name}")
 
     def drop_foreign(self) -> None:
-        for name in os.listdir(self.folder):
-            run(f"umount {self.folder}/{name}")
-            os.unlink(f"{self.folder}/{name}")
+        for name in os.listdir(self.directory):
+            run(f"umount {self.directory}/{name}")
+            os.unlink(f"{self.directory}/{name}")
 
     def strange_tunnel(self, vni: int, port: int) -> None:
         batch(self.name, f"link add strange type vxlan id {vni} dstport {port} local 10.9.9.9",
@@ -359,8 +359,8 @@ class RealNode(Node):
         if self.server is not None:
             self.server.communicate()
         # Bound onto itself (os.path.ismount does not see that) where the adapter made any namespace.
-        if any(line.split()[1] == self.folder for line in Path("/proc/mounts").read_text().splitlines()):
-            run(f"umount {self.folder}")
+        if any(line.split()[1] == self.directory for line in Path("/proc/mounts").read_text().splitlines()):
+            run(f"umount {self.directory}")
 
 
 class RealSite(Site):
@@ -379,7 +379,7 @@ class RealSite(Site):
         made.settimeout(PATIENCE)
         return made
 
-    def delivered(self, sender: str, network_id: str, address: str, patience: float = PATIENCE) -> str:
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         ears: dict[socket.socket, str] = {}
         with contextlib.ExitStack() as stack:
@@ -389,7 +389,7 @@ class RealSite(Site):
                 ears[ear] = sandbox
             mouth = stack.enter_context(self.socket(self.nodes[0], sender, family))
             mouth.sendto(b"hello", (address, 7000))
-            heard, _, _ = select.select(list(ears), [], [], patience)
+            heard, _, _ = select.select(list(ears), [], [], timeout)
             return ears[heard[0]] if heard else ""
 
 
@@ -397,7 +397,7 @@ class RealSite(Site):
 def real_nodes() -> Iterator[list[RealNode]]:
     """Two nodes with a cable between them."""
     # Not pytest's own folder: it clears those of earlier runs, and what is mounted cannot be cleared.
-    folder = Path(tempfile.mkdtemp(prefix="swt"))
+    directory = Path(tempfile.mkdtemp(prefix="swt"))
     names = [f"swt{os.getpid()}n{number}" for number in range(2)]
     made: list[RealNode] = []
     try:
@@ -407,12 +407,12 @@ def real_nodes() -> Iterator[list[RealNode]]:
               f"addr add {ADDRESSES[0]}/24 dev eth0", "link set eth0 up")  # fmt: skip
         batch(names[1], "link set lo up", f"addr add {ADDRESSES[1]}/24 dev eth0", "link set eth0 up")
         for name, address in zip(names, ADDRESSES, strict=True):
-            made.append(RealNode(name, address, folder / name))
-            (folder / name).mkdir()
+            made.append(RealNode(name, address, directory / name))
+            (directory / name).mkdir()
         yield made
     finally:
         for node in made:
             node.close()
         for name in names:
             subprocess.run(["ip", "netns", "del", name], check=False)
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)

@@ -11,7 +11,7 @@ import struct
 import threading
 from typing import Any
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 
 
 class Tap(threading.Thread):
@@ -21,11 +21,11 @@ class Tap(threading.Thread):
     def __init__(self, space: str, port: str, canary: bytes) -> None:
         super().__init__(daemon=True)
         self.canary = canary
-        self.socket = inside(space, socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+        self.socket = run_in_netns(space, socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
         self.socket.bind((port, 3))
         self.socket.setsockopt(socket.SOL_SOCKET, 33, 8 << 20)
         self.packets: list[bytes] = []
-        self.marker = inside(space, socket.socket, socket.AF_PACKET, socket.SOCK_RAW)
+        self.marker = run_in_netns(space, socket.socket, socket.AF_PACKET, socket.SOCK_RAW)
         self.marker.bind((port, 0))
         self.seen = threading.Event()
         self.start()

@@ -19,9 +19,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
-from swarmpy.adapters.linux.netns import apart, inside
+from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
-from swarmpy.ports import Balancer, FabricError, SandboxTable, VirtualService
+from swarmpy.ports import Balancer, NetworkError, SandboxTable, VirtualService
 from tests.contracts.netlab import (
     Lab,
     call,
@@ -82,11 +82,11 @@ async def balancer(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[Ba
 
 
 def rules(space: str) -> str:
-    return inside(space, libnftables.run, "list ruleset\n")
+    return run_in_netns(space, libnftables.run, "list ruleset\n")
 
 
 def leftovers(name: str, space: str) -> str:
-    return rules(space) if name == "nftables" else inside(space, ipvs_rules)
+    return rules(space) if name == "nftables" else run_in_netns(space, ipvs_rules)
 
 
 def ipvs_rules() -> str:
@@ -131,7 +131,7 @@ async def test_a_backend_that_calls_its_own_service_may_meet_itself(balancer: Ba
 
 async def test_the_address_answers_ping(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
-    done = inside(lab.client, ping, VIP)
+    done = run_in_netns(lab.client, ping, VIP)
     assert "1 packets received" in done
 
 
@@ -166,7 +166,7 @@ async def test_idle_connections_are_kept_for_days(lab: Lab) -> None:
     balancer = NftBalancer()
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, *_ = connect(lab.client, VIP, 80)
-    shown = inside(lab.client, Path("/proc/thread-self/net/nf_conntrack").read_text)
+    shown = run_in_netns(lab.client, Path("/proc/thread-self/net/nf_conntrack").read_text)
     flow = f"ESTABLISHED src={CLIENT} dst={VIP} sport={made.getsockname()[1]} "
     [left] = [int(line.split()[4]) for line in shown.splitlines() if flow in line]
     assert left > 4 * 24 * 3600
@@ -179,9 +179,9 @@ async def test_a_udp_flow_moves_at_once_when_its_backend_goes(balancer: Balancer
     await balancer.apply(lab.client, first, None)
     with datagrams(lab.client, VIP, 80) as made, datagrams(lab.client, VIP, 80) as other:
         flows = {}
-        for one in (made, other):
-            one.send(b"x")
-            flows[one.recv(100).decode().split()[0]] = one
+        for item in (made, other):
+            item.send(b"x")
+            flows[item.recv(100).decode().split()[0]] = item
         assert set(flows) == set(BACKENDS[:2])
         await balancer.apply(lab.client, table(BACKENDS[1], BACKENDS[2]), first)
         flows[BACKENDS[0]].send(b"x")
@@ -226,7 +226,7 @@ async def test_version_6(balancer: Balancer, lab: Lab) -> None:
     with datagrams(lab.client, VIP6, 80) as made:
         made.send(b"x")
         held = made.recv(100).decode().split()[0]
-        left = tuple(one for one in BACKENDS6 if one != held)
+        left = tuple(item for item in BACKENDS6 if item != held)
         await balancer.apply(lab.client, table(*left, vip="fd50:0::2"), both)
         made.send(b"x")
         assert made.recv(100).decode().split()[0] in left
@@ -266,7 +266,7 @@ async def test_the_fingerprint_tells_what_others_did(balancer: Balancer, lab: La
     assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     await balancer.clear(lab.client)
     assert await balancer.observe(lab.client) == ""
-    with pytest.raises(FabricError, match="cannot be opened"):
+    with pytest.raises(NetworkError, match="cannot be opened"):
         await balancer.observe("/run/netns/there-is-none")
     await balancer.clear("/run/netns/there-is-none")
 
@@ -291,9 +291,9 @@ async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> Non
     balancer, wanted = NftBalancer(), table(*BACKENDS)
     try:
         print_of = await balancer.apply(lab.client, wanted, None)
-        inside(lab.client, libnftables.run, "table ip other {}\n")
+        run_in_netns(lab.client, libnftables.run, "table ip other {}\n")
         assert await balancer.observe(lab.client) == print_of
-        inside(
+        run_in_netns(
             lab.client,
             libnftables.run,
             damage.replace("; ", "\n") + "\n" if "{" not in damage else damage + "\n",
@@ -304,7 +304,7 @@ async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> Non
         assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     finally:
         await balancer.clear(lab.client)
-        inside(lab.client, libnftables.run, "flush ruleset\n")
+        run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
 
 
 async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
@@ -313,15 +313,15 @@ async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
         await balancer.apply(lab.client, first, None)
         print_of = await balancer.apply(lab.client, second, first)
         assert await NftBalancer().observe(lab.client) == print_of, "for an agent that begins anew, too"
-        inside(lab.client, libnftables.run, "table ip other {}\n")
+        run_in_netns(lab.client, libnftables.run, "table ip other {}\n")
         assert await balancer.observe(lab.client) == print_of
         assert await NftBalancer().observe(lab.client) == print_of
         await balancer.apply(lab.client, first, second)
-        inside(lab.client, libnftables.run, "flush chain inet swarmpy v4.10.50.0.2\n")
+        run_in_netns(lab.client, libnftables.run, "flush chain inet swarmpy v4.10.50.0.2\n")
         assert await balancer.observe(lab.client) == ""
     finally:
         await balancer.clear(lab.client)
-        inside(lab.client, libnftables.run, "flush ruleset\n")
+        run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
 
 
 async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
@@ -330,11 +330,11 @@ async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
 
     def short(commands: str) -> None:
         libnftables.run(commands)
-        raise FabricError("cut short")
+        raise NetworkError("cut short")
 
     try:
         await NftBalancer().apply(lab.client, first, None)
-        with pytest.raises(FabricError, match="cut short"):
+        with pytest.raises(NetworkError, match="cut short"):
             await NftBalancer(short).apply(lab.client, second, first)
         assert await NftBalancer().observe(lab.client) == ""
         print_of = await NftBalancer().apply(lab.client, second, first)
@@ -347,12 +347,12 @@ async def test_a_missing_library_is_named(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(libnftables, "SONAME", "libnftables-of-another-machine.so.1")
-    libnftables._library.cache_clear()
+    libnftables._load_library.cache_clear()
     try:
         assert not await NftBalancer().probe()
         assert "apt-get install libnftables1" in caplog.text
     finally:
-        libnftables._library.cache_clear()
+        libnftables._load_library.cache_clear()
 
 
 async def test_a_kernel_that_refuses_a_rule_is_named(caplog: pytest.LogCaptureFixture) -> None:
@@ -366,7 +366,7 @@ async def test_a_kernel_that_refuses_a_rule_is_named(caplog: pytest.LogCaptureFi
 @pytest.mark.parametrize("bad", ["10.0.0.1; flush ruleset", "10.0.0.1 }", "", "web"])
 async def test_only_addresses_get_into_a_rule_set(lab: Lab, bad: str) -> None:
     for wanted in (table(bad), table(*BACKENDS, vip=bad)):
-        with pytest.raises(FabricError, match="cannot stand in a rule set"):
+        with pytest.raises(NetworkError, match="cannot stand in a rule set"):
             await NftBalancer().apply(lab.client, wanted, None)
     assert rules(lab.client) == ""
 
@@ -379,9 +379,9 @@ async def test_every_protocol_goes_to_the_backends(balancer: Balancer, lab: Lab)
         sender = opened.enter_context(raw_sctp(lab.client))
         for port in range(40001, 40007):
             sender.sendto(sctp_init(port, 80), (VIP, 0))
-        for one in heard:
+        for item in heard:
             for _ in range(2):
-                packet = one.recv(2000)
+                packet = item.recv(2000)
                 assert packet[12:16] == socket.inet_aton(CLIENT)
                 assert packet[22:24] == (80).to_bytes(2)
 
@@ -398,7 +398,7 @@ async def test_the_rules_of_others_stay(balancer: Balancer, lab: Lab) -> None:
         text = f"*nat\n{rule if act == 'make' else flush}\nCOMMIT\n"
         subprocess.run(["iptables-legacy-restore", "--noflush"], input=text, text=True, check=True)
 
-    inside(lab.client, others, "make")
+    run_in_netns(lab.client, others, "make")
     before = leftovers(balancer.name, lab.client)
     assert "127.0.0.11" in before
     await balancer.apply(lab.client, table(*BACKENDS), None)
@@ -407,7 +407,7 @@ async def test_the_rules_of_others_stay(balancer: Balancer, lab: Lab) -> None:
     # tables that are used for the first time are shown from then on; they hold nothing of ours
     assert set(leftovers(balancer.name, lab.client).splitlines()) - set(before.splitlines()) <= EMPTY_TABLES
     assert "127.0.0.11" in leftovers(balancer.name, lab.client)
-    inside(lab.client, others, "remove")
+    run_in_netns(lab.client, others, "remove")
 
 
 EMPTY_TABLES = {
@@ -443,7 +443,7 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
         # the seal, the chain of one service emptied, its two rules
         assert len(sent[1].splitlines()) == 4
         assert await balancer.observe(lab.client) == second != first
-        shown = inside(lab.client, libnftables.run, "list chain inet swarmpy v4.10.51.2.1\n")
+        shown = run_in_netns(lab.client, libnftables.run, "list chain inet swarmpy v4.10.51.2.1\n")
         assert "10.52.0.10" in shown
         assert "10.52.0.0" not in shown
     finally:
@@ -452,20 +452,20 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
 
 def test_who_waits_for_the_kernel_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transaction that removes anything takes many times as long as its work."""
-    settle, finished = libnftables._settle, threading.Event()
+    settle, finished = libnftables._wait_for_release, threading.Event()
 
     def meanwhile() -> None:
-        monkeypatch.setattr(libnftables, "_settle", settle)
+        monkeypatch.setattr(libnftables, "_wait_for_release", settle)
         other = threading.Thread(
-            target=lambda: (apart(libnftables.run, "add table inet two\n"), finished.set())
+            target=lambda: (run_in_new_netns(libnftables.run, "add table inet two\n"), finished.set())
         )
         other.start()
         assert finished.wait(10)
         other.join()
         settle()
 
-    monkeypatch.setattr(libnftables, "_settle", meanwhile)
-    apart(libnftables.run, "add table inet one\ndelete table inet one\n")
+    monkeypatch.setattr(libnftables, "_wait_for_release", meanwhile)
+    run_in_new_netns(libnftables.run, "add table inet one\ndelete table inet one\n")
     assert finished.is_set()
 
 
@@ -489,7 +489,7 @@ async def test_a_gone_sandbox_is_cleared_and_a_new_one_of_its_name_is_empty(bala
     assert await balancer.apply(space, table(*BACKENDS), table(*BACKENDS)) == print_of
     made.close()
     await balancer.clear(space)
-    with pytest.raises(FabricError):
+    with pytest.raises(NetworkError):
         await balancer.apply(space, table(*BACKENDS), None)
 
 

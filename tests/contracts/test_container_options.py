@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import AssignedTask
 from swarmpy.plan.agent.tasks.container import create_body
-from swarmpy.plan.template import NodeFacts
+from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Engine, LogQuery
 from tests.contracts.dockerd import IMAGE
 from tests.contracts.engines import Real, until
@@ -48,13 +48,13 @@ def test_wishes_are_granted(
         "ContainerSpec": {"Image": IMAGE, "Command": ["sh", "-c", script], **container},
         "Resources": resources,
     }
-    task = Assigned(
+    task = AssignedTask(
         id="t", service_id="s", service_name="web", slot=1, node_id="n1", template=json.dumps(template),
         endpoint="{}", desired=TaskState.RUNNING,
     )  # fmt: skip
 
     async def scenario(engine: Engine) -> None:
-        key = await engine.create("c1", create_body(task, NodeFacts("n1"), "c", {})[0])
+        key = await engine.create("c1", create_body(task, NodeContext("n1"), "c", {})[0])
         await engine.start(key)
 
         async def over() -> bool:

@@ -19,10 +19,24 @@ import pytest
 from aiohttp import web
 
 from swarmpy.adapters.docker import DockerEngine, client, healthchecks, inspect_cache, networks
-from swarmpy.adapters.docker.decoding import LONGEST, container_seen, demultiplexed, lines, reference, refusal
-from swarmpy.adapters.docker.engine import PORTION
-from swarmpy.agent.description import description_of
-from swarmpy.ports import ContainerSeen, EngineError, EngineGoneError, LogFrame, LogQuery, NameTakenError
+from swarmpy.adapters.docker.decoding import (
+    MAX_TTY_LINE,
+    container_from_inspect,
+    decode_error,
+    multiplexed_frames,
+    split_reference,
+    tty_frames,
+)
+from swarmpy.adapters.docker.engine import LOG_FRAMES_PER_YIELD
+from swarmpy.agent.description import describe_node
+from swarmpy.ports import (
+    EngineError,
+    EngineUnavailableError,
+    LogFrame,
+    LogQuery,
+    NameConflictError,
+    ObservedContainer,
+)
 
 VERSION = b'{"ApiVersion":"1.41"}'
 
@@ -93,7 +107,7 @@ async def test_half_an_event_is_the_end_of_the_engine(scripted: Callable[[bytes]
         async for event in engine.events():
             seen.append(event.action)  # noqa: PERF401  what came before the end counts
 
-    with pytest.raises(EngineGoneError, match="broke off after"):
+    with pytest.raises(EngineUnavailableError, match="broke off after"):
         await watch()
     assert seen == ["start"]
 
@@ -102,7 +116,7 @@ async def test_half_a_line_of_a_pull_is_the_end_of_the_engine(
     scripted: Callable[[bytes], DockerEngine],
 ) -> None:
     engine = scripted(chunked(b'{"status":"Pulling"}\r\n', b'{"status":"Pul'))
-    with pytest.raises(EngineGoneError, match="broke off after"):
+    with pytest.raises(EngineUnavailableError, match="broke off after"):
         await engine.pull("web:1")
 
 
@@ -110,7 +124,7 @@ async def test_what_a_registry_says_names_the_image(scripted: Callable[[bytes], 
     engine = scripted(chunked(b'{"error":"toomanyrequests: slow down"}\r\n'))
     with pytest.raises(EngineError, match=r"^web:1 cannot be pulled: toomanyrequests: slow down$") as refused:
         await engine.pull("web:1")
-    assert not isinstance(refused.value, EngineGoneError)
+    assert not isinstance(refused.value, EngineUnavailableError)
 
 
 async def test_networks_that_share_addresses_are_told_so(scripted: Callable[[bytes], DockerEngine]) -> None:
@@ -157,14 +171,14 @@ async def test_a_start_that_hangs_holds_up_no_look(scripted: Callable[[bytes], D
         b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(listed) + listed
     )
     [found] = await engine.containers([])
-    assert found == ContainerSeen("c1", "web.1", {"k": "v"}, "created", networks=(("none", ""),))
+    assert found == ObservedContainer("c1", "web.1", {"k": "v"}, "created", networks=(("none", ""),))
 
 
 async def test_an_absent_engine_costs_no_sockets(tmp_path: Path) -> None:
     """Sockets that are forgotten open make this run fail by their warnings."""
     engine = DockerEngine(f"unix://{tmp_path}/none")
     for _ in range(20):
-        with pytest.raises(EngineGoneError, match=f"unix://{tmp_path}/none does not answer"):
+        with pytest.raises(EngineUnavailableError, match=f"unix://{tmp_path}/none does not answer"):
             await engine.info()
     gc.collect()
     await engine.close()
@@ -173,9 +187,9 @@ async def test_an_absent_engine_costs_no_sockets(tmp_path: Path) -> None:
 def test_the_health_of_what_does_not_run_is_not_told() -> None:
     """An Engine calls every stopped container with a probe unhealthy."""
     state = {"Status": "exited", "Running": False, "Health": {"Status": "unhealthy", "FailingStreak": 3}}
-    assert container_seen({"Id": "c", "State": state}).health == ""
+    assert container_from_inspect({"Id": "c", "State": state}).health == ""
     state = {**state, "Status": "running", "Running": True}
-    assert container_seen({"Id": "c", "State": state}).health == "unhealthy"
+    assert container_from_inspect({"Id": "c", "State": state}).health == "unhealthy"
 
 
 @pytest.mark.parametrize(
@@ -185,22 +199,22 @@ def test_a_paused_container_is_not_unhealthy(retries: int, streak: int, health: 
     """The Engine calls it so, and keeps the count of failed probes: one was enough to end its task."""
     state = {"Status": "paused", "Running": True, "Health": {"Status": "unhealthy", "FailingStreak": streak}}
     config = {"Healthcheck": {"Test": ["CMD", "x"], "Retries": retries}}
-    assert container_seen({"Id": "c", "State": state, "Config": config}).health == health
+    assert container_from_inspect({"Id": "c", "State": state, "Config": config}).health == health
 
 
 async def test_calls_that_were_given_up_stay_bounded(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One whose caller has gone still counts, or a hanging Engine would be asked for ever."""
-    monkeypatch.setattr(client, "CALLS", 2)
+    monkeypatch.setattr(client, "MAX_REQUESTS", 2)
     told, engine = dockerd
     await engine.close()
-    engine.calls = client.Calls(engine.url)
+    engine.client = client.DockerClient(engine.url)
     told.states, told.stuck = {"a": {}}, {"a": "nothing"}
     for _ in range(5):
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(engine.inspect("a"), 0.05)
-    assert len(told.inspected) == engine.calls.under_way == 2
+    assert len(told.inspected) == engine.client.in_flight == 2
     told.stuck.clear()
     told.ended.set()
     assert (await engine.inspect("a")).pid == 7
@@ -220,7 +234,7 @@ async def test_who_does_not_tell_its_version_is_not_there(tmp_path: Path, said: 
     await web.UnixSite(runner, str(tmp_path / "s")).start()
     engine = DockerEngine(f"unix://{tmp_path}/s")
     for ask in (anext(engine.events()), engine.start("c"), engine.info()):
-        with pytest.raises(EngineGoneError, match="asked for its version, it says"):
+        with pytest.raises(EngineUnavailableError, match="asked for its version, it says"):
             await ask
     await engine.close()
     await runner.cleanup()
@@ -242,7 +256,7 @@ async def test_much_output_leaves_others_their_turns(dockerd: tuple[Dockerd, Doc
     frames = [frame async for frame in engine.logs("c", LogQuery())]
     counting.cancel()
     assert len(frames) == 5000
-    assert turns >= 5000 // PORTION
+    assert turns >= 5000 // LOG_FRAMES_PER_YIELD
 
 
 class Dockerd:
@@ -257,7 +271,7 @@ class Dockerd:
         """Networks, and the options with which all containers were connected to them."""
         self.plugins: list[dict[str, Any]] | None = None
         """Those that the Engine manages; None: it does not know the call."""
-        self.refusal = ""
+        self.error = ""
         """With what a container is refused as in conflict with what is there."""
         self.stuck: dict[str, str] = {}
         """Containers whose inspect never ends, after "nothing" or the "head" of an answer, or is "cut" off."""
@@ -365,8 +379,8 @@ class Dockerd:
         return web.Response(body=self.output)
 
     async def _create(self, _: web.Request) -> web.Response:
-        if self.refusal:
-            return web.json_response({"message": self.refusal}, status=409)
+        if self.error:
+            return web.json_response({"message": self.error}, status=409)
         await asyncio.sleep(0.5)
         return web.json_response({"Id": "c1"}, status=201)
 
@@ -403,15 +417,15 @@ async def test_a_container_that_cannot_be_inspected_hides_no_other(
     watching = asyncio.create_task(anext(engine.events()))
     await asyncio.sleep(0)
     told.words["c"] = ("running", "Up 2 seconds (health: starting)")
-    seen = {one.id: (one.state, one.exit_code, one.pid) for one in await engine.containers([])}
-    assert [one.health for one in await engine.containers([])] == ["", "", "starting"], (
+    seen = {item.id: (item.state, item.exit_code, item.pid) for item in await engine.containers([])}
+    assert [item.health for item in await engine.containers([])] == ["", "", "starting"], (
         "no probe succeeded yet"
     )
     assert seen == {"a": ("running", 0, 7), "b": ("exited", 137, 0), "c": ("running", 0, 0)}
     told.states["c"] = {}
-    assert {one.id: one.pid for one in await engine.containers([])} == {"a": 7, "b": 0, "c": 7}
+    assert {item.id: item.pid for item in await engine.containers([])} == {"a": 7, "b": 0, "c": 7}
     told.states["c"], told.words["c"] = None, ("running", "Up 2 seconds (unhealthy)")
-    assert [one.health for one in await engine.containers([])] == ["", "", "starting"], (
+    assert [item.health for item in await engine.containers([])] == ["", "", "starting"], (
         "it may have been paused"
     )
     told.ended.set()
@@ -423,14 +437,14 @@ async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch, after: str
 ) -> None:
     """Its shim hangs. Each look took two minutes and then failed: the node was in trouble for good."""
-    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
     told, engine = dockerd
     told.words = {"a": ("running", "Up"), "b": ("running", "Up"), "c": ("running", "Up")}
     told.states, told.stuck = {"a": {}, "b": {}, "c": {}}, {"c": after}
 
     async def look() -> dict[str, tuple[str, int, int]]:
         async with asyncio.timeout(30):
-            return {one.id: (one.state, one.pid, one.exit_code) for one in await engine.containers([])}
+            return {item.id: (item.state, item.pid, item.exit_code) for item in await engine.containers([])}
 
     assert await look() == {"a": ("running", 7, 0), "b": ("running", 7, 0), "c": ("running", 0, 0)}
     told.stuck["b"] = after
@@ -440,7 +454,7 @@ async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
     told.words["b"] = ("exited", "Exited (137) 1 second ago")
     assert (await look())["b"] == ("exited", 0, 137)
     told.stuck.clear()
-    monkeypatch.setattr(inspect_cache, "SOON", 0.0)
+    monkeypatch.setattr(inspect_cache, "FIRST_RETRY_INTERVAL", 0.0)
     assert (await look())["c"] == ("running", 7, 0)
 
 
@@ -449,40 +463,40 @@ async def test_what_became_of_an_ended_container_is_waited_for(
 ) -> None:
     """After a reboot all inspects are slow, and a listing does not tell that the machine ended it: its task counted as
     complete, and was not replaced."""
-    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.01)
+    monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.01)
     told, engine = dockerd
     told.words, told.states = {"a": ("exited", "Exited (0) 1 minute ago")}, {"a": {"Status": "exited"}}
     told.slow = 0.5
-    assert [one.pid for one in await engine.containers([])] == [7], "it was inspected"
+    assert [item.pid for item in await engine.containers([])] == [7], "it was inspected"
 
 
 async def test_an_engine_that_only_lists_containers_is_gone(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.1)
+    monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.1)
     told, engine = dockerd
     told.words = dict.fromkeys("abcdefgh", ("running", "Up"))
     told.stuck = dict.fromkeys("abcdefgh", "nothing")
-    with pytest.raises(EngineGoneError, match="lists containers"):
+    with pytest.raises(EngineUnavailableError, match="lists containers"):
         await engine.containers([])
-    assert len(told.inspected) == inspect_cache.MANY
+    assert len(told.inspected) == inspect_cache.MAX_TIMEOUTS
 
 
 async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
     told, engine = dockerd
     told.words, told.states = {"a": ("running", "Up")}, {"a": {}}
     watching = asyncio.create_task(anext(engine.events()))
     await asyncio.sleep(0)
-    assert [one.pid for one in await engine.containers([])] == [7]
+    assert [item.pid for item in await engine.containers([])] == [7]
     await engine.disconnect("a", "front")  # from now on another look is needed
     told.stuck = {"a": "nothing"}
-    assert [one.pid for one in await engine.containers([])] == [7]
+    assert [item.pid for item in await engine.containers([])] == [7]
     told.stuck, told.states = {}, {"a": {"Pid": 8}}
-    monkeypatch.setattr(inspect_cache, "AGAIN", 0.0)
-    assert [one.pid for one in await engine.containers([])] == [8]
+    monkeypatch.setattr(inspect_cache, "RETRY_INTERVAL", 0.0)
+    assert [item.pid for item in await engine.containers([])] == [8]
     told.ended.set()
     await asyncio.gather(watching, return_exceptions=True)
 
@@ -491,7 +505,7 @@ async def test_an_engine_that_goes_during_a_look_is_gone(dockerd: tuple[Dockerd,
     """Which is told with the same error as an answer that breaks off because it takes too long."""
     told, engine = dockerd
     told.words, told.stuck = {"a": ("running", "Up")}, {"a": "cut"}
-    with pytest.raises(EngineGoneError):
+    with pytest.raises(EngineUnavailableError):
         await engine.containers([])
 
 
@@ -502,8 +516,8 @@ async def test_whose_guest_a_container_is_shows_before_it_starts(
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words, told.states = {"a": ("created", "Created")}, {"a": {"Status": "created", "Running": False}}
-    [guest] = await engine.connected(without="io.swarmpy.task")
-    assert guest.options == told.places
+    [standalone] = await engine.connected_containers(without="io.swarmpy.task")
+    assert standalone.options == told.places
 
 
 async def test_one_damaged_container_hides_no_other_guest(dockerd: tuple[Dockerd, DockerEngine]) -> None:
@@ -512,7 +526,7 @@ async def test_one_damaged_container_hides_no_other_guest(dockerd: tuple[Dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words = {"a": ("running", "Up"), "b": ("exited", "Exited (137) 2 days ago")}
     told.states = {"a": {}, "b": None}
-    assert "a" in [one.id for one in await engine.connected(without="io.swarmpy.task")]
+    assert "a" in [item.id for item in await engine.connected_containers(without="io.swarmpy.task")]
 
 
 async def test_a_guest_that_cannot_be_inspected_any_more_stays_one(
@@ -522,21 +536,21 @@ async def test_a_guest_that_cannot_be_inspected_any_more_stays_one(
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words, told.states = {"a": ("running", "Up")}, {"a": {}}
-    before = await engine.connected(without="io.swarmpy.task")
+    before = await engine.connected_containers(without="io.swarmpy.task")
     told.states = {"a": None}
-    assert await engine.connected(without="io.swarmpy.task") == before
+    assert await engine.connected_containers(without="io.swarmpy.task") == before
     told.words = {"a": ("exited", "Exited (137) 1 second ago")}
-    [guest] = await engine.connected(without="io.swarmpy.task")
-    assert (guest.state, guest.options) == ("exited", told.places)
+    [standalone] = await engine.connected_containers(without="io.swarmpy.task")
+    assert (standalone.state, standalone.options) == ("exited", told.places)
     told.places = {"back": {}}
-    assert [one.options for one in await engine.connected(without="io.swarmpy.task")] == [{}]
+    assert [item.options for item in await engine.connected_containers(without="io.swarmpy.task")] == [{}]
 
 
 async def test_a_guest_whose_inspect_never_ends_holds_up_no_look(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each look took two minutes and then failed: after a restart of the daemon no task of the node came to run."""
-    monkeypatch.setattr(inspect_cache, "PATIENCE", 0.2)
+    monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words = {"a": ("running", "Up"), "b": ("exited", "Exited (0) 1 day ago"), "c": ("running", "Up")}
@@ -544,8 +558,8 @@ async def test_a_guest_whose_inspect_never_ends_holds_up_no_look(
 
     async def look() -> dict[str, int]:
         async with asyncio.timeout(30):
-            found = await engine.connected(without="io.swarmpy.task")
-            return {one.id: len(one.options) for one in found}
+            found = await engine.connected_containers(without="io.swarmpy.task")
+            return {item.id: len(item.options) for item in found}
 
     assert await look() == {"a": 1, "b": 0, "c": 1}
     told.stuck["c"] = "head"
@@ -561,9 +575,9 @@ async def test_probes_that_fail_after_a_pause_are_noticed(dockerd: tuple[Dockerd
     told.states = {"a": {"Health": {"Status": "unhealthy", "FailingStreak": 0}}}
     watching = asyncio.create_task(anext(engine.events()))
     await asyncio.sleep(0)
-    assert [one.health for one in await engine.containers([])] == ["starting"]
+    assert [item.health for item in await engine.containers([])] == ["starting"]
     told.states = {"a": {"Health": {"Status": "unhealthy", "FailingStreak": 3}}}
-    assert [one.health for one in await engine.containers([])] == ["unhealthy"]
+    assert [item.health for item in await engine.containers([])] == ["unhealthy"]
     told.ended.set()
     await asyncio.gather(watching, return_exceptions=True)
 
@@ -579,9 +593,9 @@ async def test_probes_that_an_engine_forgot_begin_anew(
     told.states = {key: {"Health": {"Status": "healthy", "Log": [{"End": "long ago"}]}} for key in "ab"}
     told.states["c"] = {"Health": {"Status": "starting"}}
     hour_ago = time.monotonic() - 3600
-    seen: healthchecks.Seen = {"a": ("long ago", hour_ago), "b": ("before that", hour_ago)}
+    seen: healthchecks.LastProbes = {"a": ("long ago", hour_ago), "b": ("before that", hour_ago)}
     for _ in range(3):
-        seen = await healthchecks.looked(engine.calls, seen)
+        seen = await healthchecks.restart_stalled(engine.client, seen)
     assert told.paused == ([("pause", "a"), ("unpause", "a")] if release.startswith("20") else [])
 
 
@@ -590,10 +604,10 @@ async def test_a_daemon_that_ends_leaves_no_container_paused(
 ) -> None:
     told, engine = dockerd
     told.release, told.words, told.states = "20.10.24", {"a": ("running", "Up")}, {"a": {}}
-    monkeypatch.setattr(healthchecks, "EVERY", 0.01)
-    monkeypatch.setattr(healthchecks, "LATE", 0.0)
-    monkeypatch.setattr(healthchecks, "USUAL", 0)
-    monkeypatch.setattr(healthchecks, "_let_go_on", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr(healthchecks, "POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(healthchecks, "OVERDUE_GRACE", 0.0)
+    monkeypatch.setattr(healthchecks, "DEFAULT_PERIOD_NS", 0)
+    monkeypatch.setattr(healthchecks, "_unpause", lambda *_: asyncio.Event().wait())
     watching = asyncio.create_task(anext(engine.events()))
     while not told.paused:
         await asyncio.sleep(0.01)
@@ -619,19 +633,19 @@ async def test_containers_that_take_long_to_stop_hold_up_nobody(
 async def test_a_container_whose_volumes_take_long_to_fill_is_waited_for(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmpy.adapters.docker.client.ANSWER", 0.2)
+    monkeypatch.setattr("swarmpy.adapters.docker.client.READ_TIMEOUT", 0.2)
     assert await dockerd[1].create("web.1", {"Image": "x"}) == "c1"
 
 
 async def test_only_a_name_that_is_in_use_is_waited_for(dockerd: tuple[Dockerd, DockerEngine]) -> None:
     """A volume that another driver has stays so: the task was "preparing" for ever."""
     told, engine = dockerd
-    told.refusal = 'create data: conflict: driver "local" already has volume "data"'
+    told.error = 'create data: conflict: driver "local" already has volume "data"'
     with pytest.raises(EngineError, match="already has volume") as refused:
         await engine.create("web.1", {"Image": "x"})
-    assert not isinstance(refused.value, NameTakenError)
-    told.refusal = 'Conflict. The container name "/web.1" is already in use by container "c7".'
-    with pytest.raises(NameTakenError):
+    assert not isinstance(refused.value, NameConflictError)
+    told.error = 'Conflict. The container name "/web.1" is already in use by container "c7".'
+    with pytest.raises(NameConflictError):
         await engine.create("web.1", {"Image": "x"})
 
 
@@ -650,12 +664,12 @@ async def test_nobody_hears_of_a_refusal_that_he_did_not_wait_for(
     dockerd: tuple[Dockerd, DockerEngine], caplog: pytest.LogCaptureFixture
 ) -> None:
     told, engine = dockerd
-    told.refusal = "no"
+    told.error = "no"
     creating = asyncio.create_task(engine.create("web.1", {"Image": "x"}))
-    while not engine.calls.under_way:
+    while not engine.client.in_flight:
         await asyncio.sleep(0)
     creating.cancel()
-    while engine.calls.under_way:
+    while engine.client.in_flight:
         await asyncio.sleep(0.01)
     del creating
     gc.collect()
@@ -665,10 +679,10 @@ async def test_nobody_hears_of_a_refusal_that_he_did_not_wait_for(
 async def test_who_reads_a_stream_hears_of_its_end(dockerd: tuple[Dockerd, DockerEngine]) -> None:
     _, engine = dockerd
     watching = asyncio.ensure_future(anext(engine.events()))
-    while not engine.calls._answers:
+    while not engine.client._responses:
         await asyncio.sleep(0.01)
     await engine.close()
-    with pytest.raises(EngineGoneError):
+    with pytest.raises(EngineUnavailableError):
         await asyncio.wait_for(watching, 5)
 
 
@@ -686,7 +700,7 @@ async def test_plugins_that_the_engine_manages_are_told_of(dockerd: tuple[Docker
         plugin("both:latest", "docker.networkdriver/1.0", "docker.volumedriver/1.0", "docker.authz/1.0"),
         plugin("off:latest", "docker.volumedriver/1.0", enabled=False),
     ]
-    assert description_of(await engine.info()).plugins == (
+    assert describe_node(await engine.info()).plugins == (
         ("Log", "grafana/loki:3"),
         ("Network", "both:latest"),
         ("Volume", "local"),
@@ -699,7 +713,7 @@ async def test_nothing_is_remembered_of_what_was_removed(dockerd: tuple[Dockerd,
     told, engine = dockerd
     told.words = {"a": ("exited", "Exited (0) now")}
     await engine.remove("a")
-    assert not engine._looks._touched
+    assert not engine._task_cache._generations
 
 
 async def said(*pieces: bytes) -> AsyncIterator[bytes]:
@@ -709,10 +723,10 @@ async def said(*pieces: bytes) -> AsyncIterator[bytes]:
 
 async def test_a_terminal_that_never_ends_its_line_is_not_kept_whole() -> None:
     first = said(b"2026-01-01T00:00:00Z a b", *[b"x" * 65536] * 20, b"\n2026-01-01T00:00:01Z c d")
-    frames = [frame async for frame in lines(first, stamped=True)]
-    assert max(len(one.data) for one in frames) <= LONGEST + 65536
-    assert b"".join(one.data for one in frames) == b"a b" + b"x" * 65536 * 20 + b"\nc d"
-    assert [one.time[-3:] for one in frames] == ["00Z"] * (len(frames) - 1) + ["01Z"]
+    frames = [frame async for frame in tty_frames(first, timestamps=True)]
+    assert max(len(frame.data) for frame in frames) <= MAX_TTY_LINE + 65536
+    assert b"".join(frame.data for frame in frames) == b"a b" + b"x" * 65536 * 20 + b"\nc d"
+    assert [frame.time[-3:] for frame in frames] == ["00Z"] * (len(frames) - 1) + ["01Z"]
 
 
 async def test_a_terminals_long_line_has_one_stamp() -> None:
@@ -721,9 +735,9 @@ async def test_a_terminals_long_line_has_one_stamp() -> None:
     for count in (3, 40):
         raw = stamp + stamp.join([text] * count) + b"\n"
         chunks = [raw[start : start + 9999] for start in range(0, len(raw), 9999)]
-        frames = [frame async for frame in lines(said(*chunks), stamped=True)]
-        assert b"".join(one.data for one in frames) == text * count + b"\n"
-        assert {one.time for one in frames} == {stamp.decode().strip()}
+        frames = [frame async for frame in tty_frames(said(*chunks), timestamps=True)]
+        assert b"".join(frame.data for frame in frames) == text * count + b"\n"
+        assert {frame.time for frame in frames} == {stamp.decode().strip()}
 
 
 async def test_what_the_engine_says_of_a_damaged_log_is_no_output() -> None:
@@ -732,8 +746,10 @@ async def test_what_the_engine_says_of_a_damaged_log_is_no_output() -> None:
     def framed(kind: int, data: bytes) -> bytes:
         return struct.pack(">BxxxL", kind, len(data)) + data
 
-    why = b"Error grabbing logs: invalid character 'x'\n"
-    frames = demultiplexed(said(framed(2, b"2026-01-01T00:00:00Z a\n") + framed(3, why)), stamped=True)
+    reason = b"Error grabbing logs: invalid character 'x'\n"
+    frames = multiplexed_frames(
+        said(framed(2, b"2026-01-01T00:00:00Z a\n") + framed(3, reason)), timestamps=True
+    )
     assert await anext(frames) == LogFrame("stderr", b"a\n", "2026-01-01T00:00:00Z")
     with pytest.raises(EngineError, match=r"^Error grabbing logs: invalid character 'x'$"):
         await anext(frames)
@@ -753,7 +769,10 @@ async def test_what_the_engine_says_of_a_damaged_log_is_no_output() -> None:
 )
 def test_a_volumes_plugin_that_is_away_is_not_the_engine(sentence: str, away: bool) -> None:
     """What is told of an Engine is tried again for ever; what is told of a volume ends the task."""
-    assert isinstance(refusal(500, json.dumps({"message": sentence}).encode()), EngineGoneError) is away
+    assert (
+        isinstance(decode_error(500, json.dumps({"message": sentence}).encode()), EngineUnavailableError)
+        is away
+    )
 
 
 async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
@@ -764,12 +783,12 @@ async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
     engine = scripted(
         b"HTTP/1.1 500 Error\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(body) + body
     )
-    with pytest.raises(EngineGoneError, match="connection refused"):
+    with pytest.raises(EngineUnavailableError, match="connection refused"):
         await engine.start("c1")
-    monkeypatch.setattr(client, "OUTAGE", 0.0)
+    monkeypatch.setattr(client, "MAX_OUTAGE", 0.0)
     with pytest.raises(EngineError, match="connection refused") as refused:
         await engine.start("c1")
-    assert not isinstance(refused.value, EngineGoneError)
+    assert not isinstance(refused.value, EngineUnavailableError)
 
 
 @pytest.mark.parametrize(
@@ -784,7 +803,7 @@ async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
 )
 def test_the_parts_of_a_reference(image: str, parts: tuple[str, str]) -> None:
     """The Engine pulls all tags of a name that comes without one."""
-    assert reference(image) == parts
+    assert split_reference(image) == parts
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The network driver against a real Engine, asked as docs/design/network-driver.md says."""
+"""The network driver against a real Engine, asked as docs/design/networking.md says."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import docker.errors
 import pytest
 from docker.utils import version_gte
 
-from swarmpy.adapters.dns import NameServers
+from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.docker.networks import NETWORK_DRIVER, NETWORK_LABEL
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.plan.agent.network.dns import Resolver
-from swarmpy.plan.agent.network.endpoints import asking, local_networks
+from swarmpy.plan.agent.network.endpoints import dns_host_config, local_networks
 from swarmpy.ports import EngineError
 from tests.contracts.netengine import DRIVER, NetEngine, VethPlumber, create, options
 
@@ -144,14 +144,17 @@ async def test_other_subnets_of_a_network_are_reached_by_its_link(client) -> Non
 
 async def test_names_are_asked_through_the_engines_resolver(client, engine, tmp_path) -> None:
     """The one server of HostConfig.Dns sees the container's own address in that network."""
-    asked: list[Question] = []
+    asked: list[DnsQuery] = []
 
-    def resolve(question: Question) -> Answer:
-        asked.append(question)
-        known = {"web": Answer(addresses=("10.77.0.99",)), "tasks.web": Answer(addresses=("10.77.0.98",))}
-        return known.get(question.name, Answer(refused=True))
+    def resolve(query: DnsQuery) -> DnsAnswer:
+        asked.append(query)
+        known = {
+            "web": DnsAnswer(addresses=("10.77.0.99",)),
+            "tasks.web": DnsAnswer(addresses=("10.77.0.98",)),
+        }
+        return known.get(query.name, DnsAnswer(refused=True))
 
-    names = NameServers(resolve, resolv_conf=tmp_path / "none")
+    names = NetworkDnsServers(resolve, resolv_conf=tmp_path / "none")
     engine.run("ip", "addr", "replace", "10.77.0.1/24", "dev", "swbr")
     await names.serve("net", engine.namespace, ["10.77.0.1"])
     script = (
@@ -162,8 +165,8 @@ async def test_names_are_asked_through_the_engines_resolver(client, engine, tmp_
     assert "10.77.0.99" in text
     assert "10.77.0.98" in text
     assert text.rstrip().endswith("none")
-    assert {(question.network_id, question.client) for question in asked} == {("net", "10.77.0.5")}
-    assert {question.name for question in asked} == {"web", "tasks.web", "missing"}
+    assert {(query.network_id, query.client) for query in asked} == {("net", "10.77.0.5")}
+    assert {query.name for query in asked} == {"web", "tasks.web", "missing"}
 
 
 @pytest.mark.parametrize("more", [{}, {"io.swarmpy.isolated": "1"}], ids=["open", "isolated"])
@@ -173,17 +176,17 @@ async def test_a_name_server_that_only_the_container_reaches_is_asked_for_what_w
     """`--dns 10.77.0.53`: that server is another container of the network."""
     asked: set[str] = set()
 
-    def others(question: Question) -> Answer:
-        asked.add(question.name)
-        return Answer(addresses=("192.0.2.7",)) if question.name == "db.corp" else Answer(refused=True)
+    def others(query: DnsQuery) -> DnsAnswer:
+        asked.add(query.name)
+        return DnsAnswer(addresses=("192.0.2.7",)) if query.name == "db.corp" else DnsAnswer(refused=True)
 
     table = NetworkTable(
         id="net", name="ova", vni=4097, mtu=1450, subnets=("10.77.0.0/24",), gateways=("10.77.0.1/24",),
         internal=bool(more), services=(ServiceEntry(id="s", name="web", vips=("10.77.0.99",)),),
         endpoints=(Endpoint(id="t", name="t", node_id="n", vtep="", mac="", addresses=("10.77.0.5",)),),
     )  # fmt: skip
-    ours = NameServers(Resolver({"net": table}, {"t": ()}).answer)
-    theirs = NameServers(others)
+    ours = NetworkDnsServers(Resolver({"net": table}, {"t": ()}).answer)
+    theirs = NetworkDnsServers(others)
     engine.run("ip", "addr", "replace", "10.77.0.1/24", "dev", "swbr")
     server = create(client, {"ova": options("10.77.0.53/24", "02:00:00:00:77:53")})
     try:
@@ -192,7 +195,7 @@ async def test_a_name_server_that_only_the_container_reaches_is_asked_for_what_w
         script = (
             "for name in web db.corp; do busybox nslookup $name; done; busybox nslookup missing || echo none"
         )
-        told = asking({"Dns": ["10.77.0.53"]}, list(local_networks({"net": table}, "n").values()))
+        told = dns_host_config({"Dns": ["10.77.0.53"]}, list(local_networks({"net": table}, "n").values()))
         text = await output(client, create(client, {"ova": {**A, **more}}, script, **told))
     finally:
         await ours.stop()
@@ -280,10 +283,10 @@ async def test_hanging_in_join_delays_only_that_container(client, engine, plumbe
 
 
 async def test_hanging_in_join_ends_at_the_deadline(client, driver) -> None:
-    driver._deadline = 1
+    driver._timeout = 1
     with pytest.raises(docker.errors.APIError, match="could not plug it in within 1 s"):
         await asyncio.to_thread(client.start, create(client, {"ova": {**A, "io.swarmpy.hang": "1"}}))
-    driver._deadline = 20
+    driver._timeout = 20
 
 
 async def test_a_refusal_reaches_the_user(client, engine, plumber) -> None:
@@ -326,8 +329,8 @@ async def ours(
     monkeypatch.setattr("swarmpy.adapters.docker.networks.NETWORK_DRIVER", DRIVER)
     made = DockerEngine(engine.url)
     yield made
-    for one in client.networks(filters={"label": [NETWORK_LABEL]}):
-        await asyncio.to_thread(client.remove_network, one["Id"])
+    for network in client.networks(filters={"label": [NETWORK_LABEL]}):
+        await asyncio.to_thread(client.remove_network, network["Id"])
     await made.close()
 
 
@@ -364,5 +367,5 @@ async def test_a_network_that_is_there_twice_is_there_once_again_and_the_used_on
         others = [await asyncio.to_thread(make) for _ in range(2)]
         assert len({used, *others}) == 3
     await ours.ensure_network("front", "id")
-    assert [one["Id"] for one in await asyncio.to_thread(client.networks, ["front"])] == [used]
+    assert [item["Id"] for item in await asyncio.to_thread(client.networks, ["front"])] == [used]
     await asyncio.to_thread(client.remove_container, container, force=True)

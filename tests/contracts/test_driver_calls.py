@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 
 from swarmpy.adapters.driver import NetworkDriver, server
-from swarmpy.ports.network import FabricError, Joined, Plugged
+from swarmpy.ports.network import EndpointRequest, JoinResponse, NetworkError
 
 MAC = "02:00:00:00:00:01"
 
@@ -43,13 +43,13 @@ class Plumber:
             raise self.failing
         self.calls.append(("done", *call))
 
-    async def create(self, endpoint: Plugged) -> tuple[tuple[str, ...], str]:
+    async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
         await self._work("create", endpoint)
         return ("10.1.0.5/24", "fd00::5/64"), MAC
 
-    async def join(self, endpoint: Plugged) -> Joined:
+    async def join(self, endpoint: EndpointRequest) -> JoinResponse:
         await self._work("join", endpoint)
-        return Joined("v1", "eth", "io.swarmpy.isolated" in endpoint.options)
+        return JoinResponse("v1", "eth", "io.swarmpy.isolated" in endpoint.options)
 
     async def leave(self, endpoint_id: str) -> None:
         await self._work("leave", endpoint_id)
@@ -62,7 +62,7 @@ def plumber() -> Plumber:
 
 @pytest.fixture
 async def driver(tmp_path: Path, plumber: Plumber) -> AsyncIterator[NetworkDriver]:
-    driver = NetworkDriver(tmp_path / "plugins" / "d.sock", deadline=0.3)
+    driver = NetworkDriver(tmp_path / "plugins" / "d.sock", timeout=0.3)
     await driver.start(plumber)
     yield driver
     plumber.gate.set()
@@ -115,8 +115,8 @@ async def test_a_whole_life(client: Client, plumber: Plumber) -> None:
         assert await client.call(word, NetworkID="n", EndpointID="e1") == {}
     opts = {"io.swarmpy.task": "t1"}
     asked = [call for call in plumber.calls if call[0] != "done"]
-    assert asked[0] == ("create", Plugged("e1", opts))
-    assert asked[1] == ("join", Plugged("e1", opts, "/s"))
+    assert asked[0] == ("create", EndpointRequest("e1", opts))
+    assert asked[1] == ("join", EndpointRequest("e1", opts, "/s"))
     assert asked[2:] == [("leave", "e1")] * 4
 
 
@@ -179,7 +179,7 @@ async def test_what_the_engine_chose_must_agree(client: Client) -> None:
 
 
 async def test_failures_of_the_plumber(client: Client, plumber: Plumber, caplog) -> None:
-    plumber.failing = FabricError("there is no room")
+    plumber.failing = NetworkError("there is no room")
     assert await client.create() == {"Err": "there is no room"}
     plumber.failing = RuntimeError("a bug with a secret in it")
     answer = await client.create()
@@ -189,11 +189,11 @@ async def test_failures_of_the_plumber(client: Client, plumber: Plumber, caplog)
 
 
 async def test_a_hung_plumber_delays_that_call_only(client: Client, driver, plumber: Plumber) -> None:
-    driver._deadline = 60
+    driver._timeout = 60
     await client.create("e1")
     plumber.gate.clear()
     hung = asyncio.create_task(client.join("e1"))
-    while ("join", Plugged("e1", {}, "/s")) not in plumber.calls:
+    while ("join", EndpointRequest("e1", {}, "/s")) not in plumber.calls:
         await asyncio.sleep(0)
     assert await client.raw("NetworkDriver.GetCapabilities", b"")
     assert not hung.done()
@@ -221,7 +221,7 @@ async def test_a_plug_made_after_its_deadline_is_pulled(client: Client, plumber:
 
 
 async def test_calls_for_one_endpoint_keep_their_order(client: Client, driver, plumber: Plumber) -> None:
-    driver._deadline = 60
+    driver._timeout = 60
     await client.create("e1")
     plumber.gate.clear()
     join = asyncio.create_task(client.join("e1"))
@@ -244,7 +244,7 @@ async def test_a_body_that_never_ends_is_given_up(driver: NetworkDriver, tmp_pat
 
 
 async def test_what_is_remembered_is_bounded(client: Client, monkeypatch) -> None:
-    monkeypatch.setattr(server, "REMEMBERED", 3)
+    monkeypatch.setattr(server, "MAX_CACHED_ENDPOINTS", 3)
     for number in range(5):
         await client.create(f"e{number}")
     assert "Err" in await client.join("e1")
@@ -286,7 +286,7 @@ async def test_a_socket_that_somebody_removed_is_made_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """No container of the node could be connected until its daemon was restarted."""
-    monkeypatch.setattr(server, "LOOK", 0.01)
+    monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "plugins" / "d.sock"
     driver = NetworkDriver(path)
     await driver.start(Plumber())
@@ -311,7 +311,7 @@ async def test_a_socket_that_somebody_removed_is_made_anew(
 async def test_a_socket_that_another_driver_put_in_its_place_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "LOOK", 0.01)
+    monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "d.sock"
     first, second = NetworkDriver(path), NetworkDriver(path)
     await first.start(Plumber())

@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from swarmpy.ports import (
-    ContainerSeen,
     Engine,
     EngineError,
     EngineEvent,
-    EngineGoneError,
+    EngineUnavailableError,
     LogQuery,
-    NameTakenError,
+    NameConflictError,
+    ObservedContainer,
 )
 from tests.contracts.engines import House, Simulated, until
 
@@ -43,9 +43,9 @@ async def launch(engine: Engine, house: House, persona: str = "serve", name: str
     return key
 
 
-async def reaches(engine: Engine, key: str, **wanted: Any) -> ContainerSeen:
+async def reaches(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
     """The container once it looks like this."""
-    last: list[ContainerSeen] = []
+    last: list[ObservedContainer] = []
 
     async def there() -> bool:
         last[:] = [await engine.inspect(key)]
@@ -119,7 +119,7 @@ def test_create_shows_in_all_views(house: House) -> None:
         assert (seen.started_at, seen.finished_at, seen.oom_killed) == (0, 0, False)
 
         async def ids(*wanted: str) -> set[str]:
-            return {one.id for one in await engine.containers(wanted)}
+            return {item.id for item in await engine.containers(wanted)}
 
         assert await ids() == {key, other}
         assert await ids("k") == {key, other}
@@ -130,7 +130,7 @@ def test_create_shows_in_all_views(house: House) -> None:
         assert await ids("k=v", "k=w") == set()
         assert await ids("nothing") == set()
         [listed] = await engine.containers(["k=v"])
-        assert listed == ContainerSeen(key, "c1", labels, "created", networks=seen.networks)
+        assert listed == ObservedContainer(key, "c1", labels, "created", networks=seen.networks)
         await engine.start(key)
         assert await engine.containers(["k=v"]) == [await engine.inspect(key)]
         assert (await engine.inspect("c1")).id == key
@@ -152,10 +152,10 @@ def test_images(house: House) -> None:
 def test_a_taken_name_is_a_conflict(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         await engine.create("c1", house.body("serve"))
-        with pytest.raises(NameTakenError, match=r"c1.*already in use") as refused:
+        with pytest.raises(NameConflictError, match=r"c1.*already in use") as refused:
             await engine.create("c1", house.body("job"))
         assert (refused.value.conflict, refused.value.missing) == (True, False)
-        assert not isinstance(refused.value, EngineGoneError)
+        assert not isinstance(refused.value, EngineUnavailableError)
 
     house.run(scenario)
 
@@ -226,11 +226,11 @@ def test_after_the_grace_comes_the_kill(house: House) -> None:
         # If the grace period that is asked for were ignored, the container's own would outlast the test.
         key = await launch(engine, house, "stubborn", StopTimeout=3600)
         await asyncio.sleep(0.3)
-        began = loop.time()
+        started = loop.time()
         await engine.stop(key, 1)
-        assert loop.time() - began > 0.9
+        assert loop.time() - started > 0.9
         if isinstance(house, Simulated):  # in virtual time
-            assert loop.time() - began < 10
+            assert loop.time() - started < 10
         ended = await engine.inspect(key)
         assert (ended.state, ended.exit_code, ended.oom_killed) == ("exited", 137, False)
 
@@ -262,7 +262,7 @@ def test_what_cannot_start_says_why_and_stays_created(house: House) -> None:
         with pytest.raises(EngineError, match="OCI runtime create failed") as refused:
             await engine.start(key)
         assert not refused.value.missing
-        assert not isinstance(refused.value, EngineGoneError)
+        assert not isinstance(refused.value, EngineUnavailableError)
         left = await engine.inspect(key)
         assert (left.state, left.pid, left.exit_code) == ("created", 0, 127)
         assert left.error
@@ -371,7 +371,7 @@ async def _told(seen: list[Any], key: str, actions: list[str]) -> bool:
 
 
 def actions_of(seen: list[Any], key: str) -> list[str]:
-    return [one.action for one in seen if isinstance(one, EngineEvent) and one.container_id == key]
+    return [item.action for item in seen if isinstance(item, EngineEvent) and item.container_id == key]
 
 
 # ------------------------------------------------------------ events
@@ -388,7 +388,7 @@ def test_events_tell_a_life_in_order(house: House) -> None:
             life = ["create", "start", "die", "destroy"]
             await until(lambda: _told(seen, job, life))
             await until(lambda: _told(seen, served, life))
-            assert all(one.labels["k"] == "v" for one in seen)
+            assert all(item.labels["k"] == "v" for item in seen)
             assert actions_of(seen, job) == actions_of(seen, served) == life
 
     house.run(scenario)
@@ -506,7 +506,7 @@ def test_followed_logs_break_with_the_engine(house: House) -> None:
         await asyncio.sleep(0.2)
         assert not following.done()
         house.kill()
-        with pytest.raises(EngineGoneError):
+        with pytest.raises(EngineUnavailableError):
             await asyncio.wait_for(following, 10)
 
     house.run(scenario)
@@ -519,7 +519,7 @@ def test_a_missing_image_cannot_be_pulled(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=house.missing.rpartition(":")[0]) as refused:
             await engine.pull(house.missing)
-        assert not isinstance(refused.value, EngineGoneError)
+        assert not isinstance(refused.value, EngineUnavailableError)
         assert not await engine.has_image(house.missing)
 
     house.run(scenario)
@@ -529,7 +529,7 @@ def test_a_registry_that_is_away_is_not_the_engine_being_away(house: House) -> N
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=f"{house.unreachable} .*connection refused") as refused:
             await engine.pull(house.unreachable)
-        assert not isinstance(refused.value, EngineGoneError)
+        assert not isinstance(refused.value, EngineUnavailableError)
 
     house.run(scenario)
 
@@ -556,7 +556,7 @@ def test_a_pull_breaks_with_the_engine(house: House) -> None:
         await asyncio.sleep(0.5)
         house.kill()
         house.revive()
-        with pytest.raises(EngineGoneError):
+        with pytest.raises(EngineUnavailableError):
             await asyncio.wait_for(pulling, 10)
 
     house.run(scenario)
@@ -569,8 +569,8 @@ async def asks(engine: Engine, key: str, image: str) -> list[BaseException | Any
     """What every method answers."""
 
     async def first(stream: AsyncIterator[Any]) -> Any:
-        async for one in stream:
-            return one
+        async for item in stream:
+            return item
         return None
 
     return await asyncio.gather(
@@ -587,7 +587,7 @@ def test_without_engine_every_method_says_so(house: House) -> None:
         before = await engine.inspect(key)
         house.kill()
         for answer in await asyncio.wait_for(asks(engine, key, house.image), 10):
-            assert isinstance(answer, EngineGoneError)
+            assert isinstance(answer, EngineUnavailableError)
             assert "container engine" in str(answer)
             assert "does not answer" in str(answer)
         house.revive()
@@ -607,13 +607,13 @@ def test_the_death_of_the_engine_ends_events_and_leaves_containers(house: House)
         done = await launch(engine, house, "crash", "c2")
         idle = await engine.create("c3", house.body("serve"))
         await reaches(engine, done, state="exited")
-        before = {one.id: one for one in await engine.containers(["k=v"])}
+        before = {item.id: item for item in await engine.containers(["k=v"])}
         async with watching(engine, house) as seen:
             house.kill()
             await until(lambda: _ended(seen))
-            assert [type(one) for one in seen] == [EngineGoneError]
+            assert [type(item) for item in seen] == [EngineUnavailableError]
         house.revive()
-        after = {one.id: one for one in await engine.containers(["k=v"])}
+        after = {item.id: item for item in await engine.containers(["k=v"])}
         assert after == before
         assert set(after) == {served, done, idle}
         async with watching(engine, house) as seen:
@@ -636,7 +636,7 @@ def test_a_stop_under_way_breaks_with_the_engine(house: House) -> None:
         await asyncio.sleep(0.3)
         house.kill()
         house.revive()
-        with pytest.raises(EngineGoneError):
+        with pytest.raises(EngineUnavailableError):
             await asyncio.wait_for(stopping, 10)
 
     house.run(scenario)
@@ -688,4 +688,4 @@ def test_a_given_up_request_may_still_be_carried_out(house: House) -> None:
 
 
 async def _made(engine: Engine) -> bool:
-    return [one.name for one in await engine.containers([])] == ["c1"]
+    return [item.name for item in await engine.containers([])] == ["c1"]

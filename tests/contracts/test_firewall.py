@@ -14,10 +14,10 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.nftables import NftGuard, libnftables
-from swarmpy.adapters.nftables.firewall import rules as text
-from swarmpy.ports import FabricError, GuardTable
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.adapters.nftables import NftFirewall, libnftables
+from swarmpy.adapters.nftables.firewall import render_rules as text
+from swarmpy.ports import FirewallTable, NetworkError
 from tests.contracts.netlab import Lab, ip
 from tests.contracts.spoofer import NOBODY, process, send
 
@@ -64,7 +64,7 @@ class Member:
 
     def send(self, number: int, word: bytes) -> None:
         """The member's own VXLAN device sends."""
-        with inside(self.networks[number], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as made:
+        with run_in_netns(self.networks[number], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as made:
             made.bind((f"vx{(4, 6)[number]}", 0))
             made.send(frame(word)[8:])
 
@@ -76,7 +76,9 @@ class Ear:
         self.member = member
         self.sockets = []
         for number, network in enumerate(member.networks):
-            made = inside(network, socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x88B5))
+            made = run_in_netns(
+                network, socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x88B5)
+            )
             made.bind((f"vx{(4, 6)[number]}", 0x88B5))
             made.settimeout(10)
             self.sockets.append(made)
@@ -107,7 +109,7 @@ def lab() -> Iterator[Lab]:
         ip(f"-n {behind} address add {INSIDE}/24 dev eth0")
         ip(f"-n {behind} link set eth0 up")
         ip(f"-n {behind} route add default via 172.31.7.1")
-        inside(made.one.space, open_forwarding)
+        run_in_netns(made.one.space, open_forwarding)
         made.ears = {"one": Ear(made.one), "two": Ear(made.two)}
         yield made
         for ear in made.ears.values():
@@ -125,29 +127,29 @@ def open_forwarding() -> None:
 
 
 @pytest.fixture
-async def guard(lab: Lab) -> NftGuard:
-    made = NftGuard(lab.one.space)
+async def guard(lab: Lab) -> NftFirewall:
+    made = NftFirewall(lab.one.space)
     await made.clear()
     assert await made.observe() == ""
     return made
 
 
-TABLE = GuardTable(local=ONE[0], port=PORT, peers=TWO)
+TABLE = FirewallTable(local=ONE[0], port=PORT, peers=TWO)
 BOTH = replace(TABLE, local=ONE[0], peers=(TWO[0], TWO[1]))
 
 
 def rules(space: str) -> str:
-    return inside(space, libnftables.run, "list ruleset\n")
+    return run_in_netns(space, libnftables.run, "list ruleset\n")
 
 
 def forge(space: str, target: str, data: bytes, *, port: int = PORT, source: str = "") -> str:
     """From another machine, or from a container."""
-    return inside(space, send, target, port, data, source)
+    return run_in_netns(space, send, target, port, data, source)
 
 
 @pytest.mark.parametrize("version", [4, 6])
 async def test_a_members_frames_pass_and_a_strangers_are_dropped(
-    guard: NftGuard, lab: Lab, version: int
+    guard: NftFirewall, lab: Lab, version: int
 ) -> None:
     number = (4, 6).index(version)
     vni = VNI + version
@@ -158,7 +160,7 @@ async def test_a_members_frames_pass_and_a_strangers_are_dropped(
     assert lab.ears["one"].heard(number, lab.two, b"second") == []
 
 
-async def test_a_strangers_fragments_are_dropped(guard: NftGuard, lab: Lab) -> None:
+async def test_a_strangers_fragments_are_dropped(guard: NftFirewall, lab: Lab) -> None:
     big = frame(b"x" * 3000, VNI + 4)
     forge(lab.stranger, ONE[0], big)
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"x" * 1986], "fragments do not arrive at all"
@@ -170,7 +172,7 @@ async def test_a_strangers_fragments_are_dropped(guard: NftGuard, lab: Lab) -> N
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("user", [0, NOBODY])
 async def test_a_process_cannot_speak_in_the_nodes_name(
-    guard: NftGuard, lab: Lab, user: int, version: int
+    guard: NftFirewall, lab: Lab, user: int, version: int
 ) -> None:
     """The node's VXLAN device itself goes on sending."""
     number = (4, 6).index(version)
@@ -185,7 +187,7 @@ async def test_a_process_cannot_speak_in_the_nodes_name(
     assert lab.ears["two"].heard(number, lab.one, b"second") == []
 
 
-async def test_a_process_cannot_speak_to_its_own_node(guard: NftGuard, lab: Lab) -> None:
+async def test_a_process_cannot_speak_to_its_own_node(guard: NftFirewall, lab: Lab) -> None:
     process(lab.one.space, ONE[0], PORT, frame(b"before", VNI + 4))
     process(lab.one.space, "127.0.0.1", PORT, frame(b"again", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"before", b"again"]
@@ -195,7 +197,7 @@ async def test_a_process_cannot_speak_to_its_own_node(guard: NftGuard, lab: Lab)
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
-async def test_a_container_cannot_speak_to_members(guard: NftGuard, lab: Lab) -> None:
+async def test_a_container_cannot_speak_to_members(guard: NftFirewall, lab: Lab) -> None:
     """Masqueraded, it would have the node's address."""
     forge(lab.behind, TWO[0], frame(b"before", VNI + 4))
     assert lab.ears["two"].heard(0, lab.one, b"first") == [b"before"], "nothing to guard against"
@@ -204,7 +206,7 @@ async def test_a_container_cannot_speak_to_members(guard: NftGuard, lab: Lab) ->
     assert lab.ears["two"].heard(0, lab.one, b"second") == []
 
 
-async def test_a_container_cannot_pose_as_a_member(guard: NftGuard, lab: Lab) -> None:
+async def test_a_container_cannot_pose_as_a_member(guard: NftFirewall, lab: Lab) -> None:
     """Containers may send raw packets by default: with a member's address, to their own node or through it."""
     forge(lab.behind, ONE[0], frame(b"before", VNI + 4), source=TWO[0])
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"before"], "nothing to guard against"
@@ -214,14 +216,14 @@ async def test_a_container_cannot_pose_as_a_member(guard: NftGuard, lab: Lab) ->
 
 
 async def test_a_forged_member_is_dropped_in_fragments_after_dnat_and_on_the_loopback(
-    guard: NftGuard, lab: Lab
+    guard: NftFirewall, lab: Lab
 ) -> None:
     redirect = "table ip turn { chain pre { type nat hook prerouting priority -100; udp dport 4001 redirect to 4789; }; }\n"
-    inside(lab.one.space, libnftables.run, redirect)
+    run_in_netns(lab.one.space, libnftables.run, redirect)
     ip(f"-n {lab.name(lab.behind)} address add {TWO[0]}/32 dev eth0")
 
     def forge_all() -> list[bytes]:
-        with inside(lab.behind, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as posing:
+        with run_in_netns(lab.behind, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as posing:
             posing.bind((TWO[0], 0))
             posing.sendto(frame(b"x" * 3000, VNI + 4), (ONE[0], PORT))
             posing.sendto(frame(b"turned", VNI + 4), (ONE[0], 4001))
@@ -234,7 +236,7 @@ async def test_a_forged_member_is_dropped_in_fragments_after_dnat_and_on_the_loo
         assert forge_all() == []
     finally:
         ip(f"-n {lab.name(lab.behind)} address del {TWO[0]}/32 dev eth0")
-        inside(lab.one.space, libnftables.run, "delete table ip turn\n")
+        run_in_netns(lab.one.space, libnftables.run, "delete table ip turn\n")
 
 
 def test_the_reverse_path_is_looked_up_in_prerouting_only() -> None:
@@ -243,9 +245,11 @@ def test_the_reverse_path_is_looked_up_in_prerouting_only() -> None:
     assert "hook prerouting" in chain
 
 
-async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(guard: NftGuard, lab: Lab) -> None:
+async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(
+    guard: NftFirewall, lab: Lab
+) -> None:
     """Not even of a member. (That what came encrypted passes takes a kernel with IPsec: tests/uml.)"""
-    with inside(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
+    with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", SEALED))
         ear.settimeout(10)
         await guard.apply(BOTH)
@@ -260,7 +264,7 @@ async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(guard: 
 
 
 async def test_nothing_leaves_in_the_clear_for_the_port_of_encrypted_networks(
-    guard: NftGuard, lab: Lab
+    guard: NftFirewall, lab: Lab
 ) -> None:
     """As when somebody flushed IPsec's policies: not even the VXLAN device may."""
     one, network = lab.name(lab.one.space), lab.name(lab.one.networks[0])
@@ -269,8 +273,8 @@ async def test_nothing_leaves_in_the_clear_for_the_port_of_encrypted_networks(
     ip(f"-n {network} link set vxs up")
     try:
         with (
-            inside(lab.two.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear,
-            inside(lab.one.networks[0], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as device,
+            run_in_netns(lab.two.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear,
+            run_in_netns(lab.one.networks[0], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as device,
         ):
             ear.bind(("", SEALED))
             ear.settimeout(10)
@@ -296,23 +300,23 @@ def words(ear: socket.socket, last: bytes) -> list[bytes]:
     return found[:-1]
 
 
-async def test_other_ports_and_other_machines_are_none_of_its_business(guard: NftGuard, lab: Lab) -> None:
+async def test_other_ports_and_other_machines_are_none_of_its_business(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(BOTH)
-    with inside(lab.stranger, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
+    with run_in_netns(lab.stranger, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", PORT))
         ear.settimeout(10)
         assert process(lab.one.space, STRANGER[0], PORT, b"own") == "sent"
         assert ear.recv(100) == b"own"
         forge(lab.behind, STRANGER[0], b"behind")
         assert ear.recv(100) == b"behind"
-    with inside(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
+    with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", 4000))
         ear.settimeout(10)
         forge(lab.stranger, ONE[0], b"other", port=4000)
         assert ear.recv(100) == b"other"
 
 
-async def test_members_come_and_go(guard: NftGuard, lab: Lab) -> None:
+async def test_members_come_and_go(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(replace(BOTH, peers=(*TWO, STRANGER[0])))
     forge(lab.stranger, ONE[0], frame(b"welcome", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"welcome"]
@@ -332,20 +336,20 @@ MEDDLERS = {
 
 
 @pytest.mark.parametrize("how", MEDDLERS)
-async def test_what_others_did_is_seen_and_mended(guard: NftGuard, lab: Lab, how: str) -> None:
+async def test_what_others_did_is_seen_and_mended(guard: NftFirewall, lab: Lab, how: str) -> None:
     mark = await guard.apply(BOTH)
     assert await guard.observe() == mark
-    inside(lab.one.space, libnftables.run, MEDDLERS[how] + "\n")
+    run_in_netns(lab.one.space, libnftables.run, MEDDLERS[how] + "\n")
     assert await guard.observe() != mark
     assert await guard.apply(BOTH) == mark == await guard.observe()
-    assert await NftGuard(lab.one.space).observe() == mark, "an agent that starts anew knows its own"
+    assert await NftFirewall(lab.one.space).observe() == mark, "an agent that starts anew knows its own"
     forge(lab.stranger, ONE[0], frame(b"forged", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"last") == []
     if how == "flushed":
-        inside(lab.one.space, open_forwarding)
+        run_in_netns(lab.one.space, open_forwarding)
 
 
-async def test_others_tables_stay_as_they_are_and_clear_leaves_nothing(guard: NftGuard, lab: Lab) -> None:
+async def test_others_tables_stay_as_they_are_and_clear_leaves_nothing(guard: NftFirewall, lab: Lab) -> None:
     before = quiet(rules(lab.one.space))
     assert "DOCKER-USER" in before
     assert "table inet admin" in before
@@ -366,12 +370,12 @@ def quiet(text: str) -> str:
     return "\n".join(line.partition("counter packets")[0] for line in text.splitlines())
 
 
-async def test_nothing_but_addresses_gets_into_a_rule(guard: NftGuard, lab: Lab) -> None:
+async def test_nothing_but_addresses_gets_into_a_rule(guard: NftFirewall, lab: Lab) -> None:
     before = quiet(rules(lab.one.space))
     for wrong in (
         replace(BOTH, port=1 << 16), replace(BOTH, local="everybody")
     ):  # fmt: skip
-        with pytest.raises(FabricError):
+        with pytest.raises(NetworkError):
             await guard.apply(wrong)
     assert quiet(rules(lab.one.space)) == before
 
@@ -384,7 +388,7 @@ def test_one_bad_peer_is_left_out(caplog: pytest.LogCaptureFixture) -> None:
         assert f"{wrong!r}" in caplog.text
 
 
-async def test_a_thousand_members_cost_no_second(guard: NftGuard, lab: Lab) -> None:
+async def test_a_thousand_members_cost_no_second(guard: NftFirewall, lab: Lab) -> None:
     crowd = tuple(f"10.98.{number >> 8}.{number & 255}" for number in range(1000))
     mark = await guard.apply(replace(BOTH, peers=(*crowd, *TWO)))
     assert await guard.observe() == mark

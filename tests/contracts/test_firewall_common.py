@@ -14,10 +14,10 @@ from typing import Any, Protocol
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.nftables import NftGuard, libnftables
-from swarmpy.ports import Guard, GuardTable
-from swarmpy.sim.fakes.firewall import SimGuard, arrives, leaves
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.adapters.nftables import NftFirewall, libnftables
+from swarmpy.ports import Firewall, FirewallTable
+from swarmpy.sim.fakes.firewall import SimFirewall, accepts_inbound, outbound_key
 from swarmpy.sim.fakes.load_balancer import Netfilter
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -26,13 +26,13 @@ from tests.contracts.spoofer import send
 
 PORT, SEALED, OTHER = 4789, 4790, 4000
 NODE, MEMBER, STRANGER = "10.99.0.1", "10.99.0.2", "10.99.0.66"
-TABLE = GuardTable(local=NODE, port=PORT, peers=(MEMBER,))
+TABLE = FirewallTable(local=NODE, port=PORT, peers=(MEMBER,))
 
 
 class Site(Protocol):
     """A guarded node, a member and a stranger."""
 
-    def guard(self) -> Guard: ...
+    def guard(self) -> Firewall: ...
     def play(self, scenario: Coroutine[Any, Any, None]) -> None: ...
     def flush(self) -> None: ...
     def admits(self, source: str, port: int) -> bool: ...
@@ -44,20 +44,20 @@ class Simulated:
         self.loop = SimLoop()
         self.kernel = Netfilter(self.loop, "n1", "seed", Trace(self.loop.time))
 
-    def guard(self) -> Guard:
-        return SimGuard(self.kernel)
+    def guard(self) -> Firewall:
+        return SimFirewall(self.kernel)
 
     def play(self, scenario: Coroutine[Any, Any, None]) -> None:
         self.loop.run(scenario)
 
     def flush(self) -> None:
-        self.kernel.flush_guard()
+        self.kernel.flush_firewall()
 
     def admits(self, source: str, port: int) -> bool:
-        return arrives(self.kernel, source, port)
+        return accepts_inbound(self.kernel, source, port)
 
     def lets_process_speak(self, target: str, port: int) -> bool:
-        return leaves(self.kernel, target, port, process=True) is not None
+        return outbound_key(self.kernel, target, port, process=True) is not None
 
     def close(self) -> None:
         self.loop.close()
@@ -71,7 +71,7 @@ class Real:
         for name, address in (("node", NODE), ("member", MEMBER), ("stranger", STRANGER)):
             space = self.spaces[address] = self.lab.space(name)
             self.lab.plug(space, "eth0", "under", f"{address}/24")
-        self.ears = {port: inside(self.spaces[NODE], self._ear, port) for port in (PORT, SEALED, OTHER)}
+        self.ears = {port: run_in_netns(self.spaces[NODE], self._ear, port) for port in (PORT, SEALED, OTHER)}
 
     @staticmethod
     def _ear(port: int) -> socket.socket:
@@ -80,8 +80,8 @@ class Real:
         made.settimeout(10 if port == OTHER else 0)
         return made
 
-    def guard(self) -> Guard:
-        return NftGuard(self.spaces[NODE])
+    def guard(self) -> Firewall:
+        return NftFirewall(self.spaces[NODE])
 
     def play(self, scenario: Coroutine[Any, Any, None]) -> None:
         loop = asyncio.new_event_loop()
@@ -92,12 +92,12 @@ class Real:
             loop.close()
 
     def flush(self) -> None:
-        inside(self.spaces[NODE], libnftables.run, "flush ruleset\n")
+        run_in_netns(self.spaces[NODE], libnftables.run, "flush ruleset\n")
 
     def admits(self, source: str, port: int) -> bool:
         """Whether the word is there when the one that was sent after it, to a port of nobody's, is."""
         for target in (port, OTHER):
-            inside(self.spaces[source], send, NODE, target, b"word")
+            run_in_netns(self.spaces[source], send, NODE, target, b"word")
         assert self.ears[OTHER].recv(100) == b"word"
         try:
             return self.ears[port].recv(100) == b"word"
@@ -105,7 +105,7 @@ class Real:
             return False
 
     def lets_process_speak(self, target: str, port: int) -> bool:
-        return inside(self.spaces[NODE], send, target, port, b"word") == "sent"
+        return run_in_netns(self.spaces[NODE], send, target, port, b"word") == "sent"
 
     def close(self) -> None:
         for ear in self.ears.values():
@@ -122,8 +122,8 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         made.close()
 
 
-def held(site: Site, scenario: Callable[[Guard], Coroutine[Any, Any, None]]) -> None:
-    site.play(scenario(site.guard()))
+def held(context: Site, scenario: Callable[[Firewall], Coroutine[Any, Any, None]]) -> None:
+    context.play(scenario(context.guard()))
 
 
 def test_without_it_everybody_may_speak(site: Site) -> None:
@@ -133,7 +133,7 @@ def test_without_it_everybody_may_speak(site: Site) -> None:
 
 
 def test_members_and_nobody_else(site: Site) -> None:
-    async def scenario(guard: Guard) -> None:
+    async def scenario(guard: Firewall) -> None:
         await guard.apply(TABLE)
         assert (site.admits(MEMBER, PORT), site.admits(STRANGER, PORT)) == (True, False)
         assert site.admits(STRANGER, SEALED), "no port of ours without encrypted networks"
@@ -146,7 +146,7 @@ def test_members_and_nobody_else(site: Site) -> None:
 
 
 def test_processes_speak_to_no_member_and_to_everybody_else(site: Site) -> None:
-    async def scenario(guard: Guard) -> None:
+    async def scenario(guard: Firewall) -> None:
         await guard.apply(replace(TABLE, sealed=SEALED))
         assert not site.lets_process_speak(MEMBER, PORT)
         assert not site.lets_process_speak(MEMBER, SEALED)
@@ -158,7 +158,7 @@ def test_processes_speak_to_no_member_and_to_everybody_else(site: Site) -> None:
 
 
 def test_the_sealed_port_takes_nothing_in_the_clear(site: Site) -> None:
-    async def scenario(guard: Guard) -> None:
+    async def scenario(guard: Firewall) -> None:
         await guard.apply(replace(TABLE, sealed=SEALED))
         assert (site.admits(MEMBER, SEALED), site.admits(STRANGER, SEALED)) == (False, False)
         assert site.admits(MEMBER, PORT)
@@ -167,7 +167,7 @@ def test_the_sealed_port_takes_nothing_in_the_clear(site: Site) -> None:
 
 
 def test_fingerprints(site: Site) -> None:
-    async def scenario(guard: Guard) -> None:
+    async def scenario(guard: Firewall) -> None:
         assert await guard.observe() == ""
         mark = await guard.apply(TABLE)
         assert mark == await guard.observe() == await guard.apply(TABLE) != ""
@@ -185,7 +185,7 @@ def test_fingerprints(site: Site) -> None:
 
 
 def test_clear(site: Site) -> None:
-    async def scenario(guard: Guard) -> None:
+    async def scenario(guard: Firewall) -> None:
         await guard.clear()
         await guard.apply(TABLE)
         await guard.clear()

@@ -12,8 +12,8 @@ from collections.abc import Callable, Coroutine, Iterator
 import pytest
 
 from swarmpy.adapters.linux.netlink import Netlink
-from swarmpy.adapters.nftables import NftBalancer, NftGuard, NftMesh
-from swarmpy.ports import FabricError, GuardTable, MeshTable, SandboxTable
+from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
+from swarmpy.ports import FirewallTable, MeshTable, NetworkError, SandboxTable
 from tests.contracts.netlab import Lab
 
 OUT_OF_FILES = """
@@ -55,9 +55,9 @@ CALLS: dict[str, Callable[[str], Coroutine[None, None, object]]] = {
         MeshTable("n", ("10.0.0.2",)), None
     ),
     "mesh cleared": lambda space: NftMesh(lambda _: space, space, refuse).clear(),
-    "guard observed": lambda space: NftGuard(space, refuse).observe(),
-    "guard applied": lambda space: NftGuard(space, refuse).apply(GuardTable("192.0.2.1")),
-    "guard cleared": lambda space: NftGuard(space, refuse).clear(),
+    "guard observed": lambda space: NftFirewall(space, refuse).observe(),
+    "guard applied": lambda space: NftFirewall(space, refuse).apply(FirewallTable("192.0.2.1")),
+    "guard cleared": lambda space: NftFirewall(space, refuse).clear(),
     "balancer observed": lambda space: NftBalancer(refuse).observe(space),
     "balancer applied": lambda space: NftBalancer(refuse).apply(space, SandboxTable(), None),
     "balancer cleared": lambda space: NftBalancer(refuse).clear(space),
@@ -73,5 +73,5 @@ async def test_what_the_kernel_refuses_is_a_failure_of_the_fabric(
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     monkeypatch.setattr(Netlink, "__init__", short)
-    with pytest.raises(FabricError, match="Too many open files"):
+    with pytest.raises(NetworkError, match="Too many open files"):
         await CALLS[call](space)

@@ -20,10 +20,10 @@ from swarmpy.agent import journal
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned, Assignments
+from swarmpy.model.messages import AssignedTask, Assignments
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.template import NodeFacts
+from swarmpy.plan.template import NodeContext
 from swarmpy.sim.fakes.mounts import SimMounts
 from tests.agent.stubs import NullTaskNetwork
 from tests.contracts.engines import Real, until
@@ -31,10 +31,10 @@ from tests.contracts.engines import Real, until
 pytestmark = pytest.mark.lab
 
 
-def task(key: str, image: str) -> Assigned:
+def task(key: str, image: str) -> AssignedTask:
     script = "trap 'exit 0' TERM; sleep 1000 & wait"
     template = {"ContainerSpec": {"Image": image, "Command": ["sh", "-c", script]}}
-    return Assigned(
+    return AssignedTask(
         id=key, service_id="s1", service_name="web", slot=1, node_id="n1", template=json.dumps(template),
         endpoint="{}", desired=TaskState.RUNNING,
     )  # fmt: skip
@@ -51,11 +51,11 @@ class Node:
         self.worker = Worker(
             cluster_id="c1", engine=self.engine, sockets=ProcSockets(), disk=self.disk, clock=SystemClock(),
             mounts=SimMounts(), state=LocalState(), trigger=Trigger(), network=NullTaskNetwork(self.engine),
-            session=self, facts=lambda: NodeFacts("n1"), on_engine_status=lambda _: None,
+            session=self, facts=lambda: NodeContext("n1"), on_engine_status=lambda _: None,
         )  # fmt: skip
 
     def report(self, task_id: str, status: TaskStatus) -> None:
-        self.said.append((task_id, status.state.word))
+        self.said.append((task_id, status.state.api_name))
 
     async def reaches(self, key: str, state: str) -> None:
         async def there() -> bool:
@@ -65,9 +65,9 @@ class Node:
 
 
 @asynccontextmanager
-async def working(house: Real, folder: Path) -> AsyncIterator[Node]:
-    node = Node(house, folder)
-    node.worker.remember(journal.load(node.disk))
+async def working(house: Real, directory: Path) -> AsyncIterator[Node]:
+    node = Node(house, directory)
+    node.worker.restore(journal.load(node.disk))
     running = asyncio.create_task(node.worker.run())
     try:
         yield node
@@ -83,7 +83,7 @@ async def test_the_engine_is_killed_and_comes_back(house: Real, tmp_path: Path) 
         node.worker.assign(Assignments(seq=1, full=True, tasks=tasks))
         await node.reaches("stays", "running")
         await node.reaches("ends", "running")
-        before = {one.labels["com.docker.swarm.task.id"]: one for one in await node.engine.containers([])}
+        before = {item.labels["com.docker.swarm.task.id"]: item for item in await node.engine.containers([])}
         said = len(node.said)
         house.kill()
         os.kill(before["ends"].pid, signal.SIGKILL)
@@ -129,8 +129,8 @@ async def test_health_checks_go_on_after_a_restart_of_the_engine(
     house: Real, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Engines before 23 forget them: a task that was just starting never got further."""
-    monkeypatch.setattr(healthchecks, "EVERY", 0.2)
-    monkeypatch.setattr(healthchecks, "LATE", 0.5)
+    monkeypatch.setattr(healthchecks, "POLL_INTERVAL", 0.2)
+    monkeypatch.setattr(healthchecks, "OVERDUE_GRACE", 0.5)
     engine = DockerEngine(house.private.url)
     check = {
         "Test": ["CMD-SHELL", "test -e /tmp/ok"],

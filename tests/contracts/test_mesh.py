@@ -16,10 +16,10 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, conflicts, libnftables
 from swarmpy.adapters.nftables.mesh_rules import INNER
-from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable
+from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, raw_sctp, say, sctp_init
 
 pytestmark = pytest.mark.root
@@ -94,7 +94,7 @@ def returns(lab: Lab, address: str) -> SandboxTable:
     )
 
 
-async def mend(lab: Lab) -> None:
+async def repair(lab: Lab) -> None:
     """All as it should be; what a test changed is made good."""
     balancer = NftBalancer()
     for node in lab.nodes:
@@ -105,7 +105,7 @@ async def mend(lab: Lab) -> None:
 
 @pytest.fixture
 async def mesh(lab: Lab) -> Lab:
-    await mend(lab)
+    await repair(lab)
     return lab
 
 
@@ -142,8 +142,8 @@ async def test_sctp_by_its_first_packet(mesh: Lab) -> None:
         sender = opened.enter_context(raw_sctp(mesh.outside))
         for port in (40001, 40002):
             sender.sendto(sctp_init(port, PORT), (mesh.nodes[2].address, 0))
-        for one in heard:
-            packet = one.recv(2000)
+        for item in heard:
+            packet = item.recv(2000)
             assert packet[12:16] == socket.inet_aton(OUTSIDE)
             assert packet[22:24] == (80).to_bytes(2)
 
@@ -160,7 +160,7 @@ async def test_the_nodes_own_resolver_keeps_its_port(mesh: Lab) -> None:
     """systemd-resolved is at 127.0.0.53: a name server with port 53 published would take all its questions,
     those of containers too, and get its own ones back."""
     space = mesh.nodes[0].space
-    with inside(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
+    with run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
         own.bind(("127.0.0.53", PORT))
         own.settimeout(1)
         with datagrams(space, "127.0.0.53", PORT) as made:
@@ -239,7 +239,7 @@ async def test_backends_come_and_go_without_a_failure(mesh: Lab) -> None:
             (BACKENDS[0],),
             (BACKENDS[1],),
             BACKENDS,
-            tuple(one for one in BACKENDS if one != had),
+            tuple(backend for backend in BACKENDS if backend != had),
         ):
             ports = tuple(replace(port, backends=wanted) for port in node.table.ports)
             changed = replace(node.table, ports=ports)
@@ -358,7 +358,7 @@ INNER_DAMAGE = (
 
 @pytest.mark.parametrize(
     ("place", "damage"),
-    [*(("space", one) for one in HOST_DAMAGE), *(("ingress", one) for one in INNER_DAMAGE)],
+    [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
 )
 async def test_damage_by_others_is_seen_and_mended(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
@@ -426,11 +426,11 @@ async def test_a_node_that_is_no_ingress_node_any_more(mesh: Lab) -> None:
     assert ip(f"-n {mesh.name(backend)} rule").count("20000:") == 2
     await balancer.apply(backend, SandboxTable(), less)
     assert "20000:" not in ip(f"-n {mesh.name(backend)} rule")
-    assert "back_zone" not in inside(backend, libnftables.run, "list ruleset\n")
+    assert "back_zone" not in run_in_netns(backend, libnftables.run, "list ruleset\n")
 
 
 async def test_without_its_link_a_sandbox_is_told_to_wait(mesh: Lab) -> None:
-    with pytest.raises(FabricError, match=r"no link has the ingress address 10\.60\.0\.77"):
+    with pytest.raises(NetworkError, match=r"no link has the ingress address 10\.60\.0\.77"):
         await NftBalancer().apply(mesh.backends[0], returns(mesh, "10.60.0.77"), None)
 
 
@@ -486,7 +486,7 @@ async def test_a_drop_policy_without_dockers_chain_lets_the_mesh_pass(mesh: Lab)
         assert await node.mesh.observe() == ""
         fingerprint = await node.mesh.apply(node.table, node.table)
         assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
-        assert inside(node.space, conflicts.find) == []
+        assert run_in_netns(node.space, conflicts.find_blocking_chains) == []
         for rule in ("-N DOCKER-USER", "-I FORWARD -j DOCKER-USER"):
             run_in(mesh, node.space, f"iptables {rule}")
         assert await node.mesh.observe() == fingerprint
@@ -497,7 +497,7 @@ async def test_a_drop_policy_without_dockers_chain_lets_the_mesh_pass(mesh: Lab)
 @pytest.mark.parametrize("drops", ["policy drop;", "counter reject;"])
 async def test_a_firewall_that_blocks_the_mesh_is_found(mesh: Lab, drops: str) -> None:
     node = mesh.nodes[0]
-    inside(
+    run_in_netns(
         node.space,
         libnftables.run,
         f"table inet admin {{ chain fw {{ type filter hook forward priority 0; {drops} }}; }}\n",
@@ -505,11 +505,11 @@ async def test_a_firewall_that_blocks_the_mesh_is_found(mesh: Lab, drops: str) -
     try:
         with pytest.raises((TimeoutError, ConnectionRefusedError)):
             call(mesh.outside, node.address, PORT, timeout=0.3)
-        assert inside(node.space, conflicts.find) == ["inet admin fw"]
+        assert run_in_netns(node.space, conflicts.find_blocking_chains) == ["inet admin fw"]
         for side in "io":
             run_in(mesh, node.space, f"nft insert rule inet admin fw {side}ifname gwi accept")
         assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
-        assert inside(node.space, conflicts.find) == []
+        assert run_in_netns(node.space, conflicts.find_blocking_chains) == []
     finally:
         run_in(mesh, node.space, "nft delete table inet admin")
 
@@ -521,7 +521,7 @@ async def test_at_boot_forwarding_is_left_for_the_engine_to_turn_on(mesh: Lab) -
     assert await early.apply(node.table, None) == await node.mesh.observe()
     await node.mesh.clear()
     run_in(mesh, node.space, "sysctl -qw net.ipv4.ip_forward=0")
-    with pytest.raises(FabricError, match="once the Docker Engine has started"):
+    with pytest.raises(NetworkError, match="once the Docker Engine has started"):
         await early.apply(node.table, None)
     assert run_in(mesh, node.space, "sysctl -n net.ipv4.ip_forward").strip() == "0"
 
@@ -536,12 +536,12 @@ async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
     await node.mesh.clear()
     assert await node.mesh.observe() == ""
     for space in (node.space, node.ingress):
-        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
+        assert "swarmpy" not in run_in_netns(space, libnftables.run, "list ruleset\n")
     assert "gwi" not in ip(f"-n {mesh.name(node.space)} link")
     await node.mesh.clear()
     for space in mesh.backends:
         await NftBalancer().clear(space)
-        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
+        assert "swarmpy" not in run_in_netns(space, libnftables.run, "list ruleset\n")
         assert len(ip(f"-n {mesh.name(space)} rule").splitlines()) == 3
         assert ip(f"-n {mesh.name(space)} route show table all").count("via") == 1
 
@@ -551,7 +551,7 @@ async def test_a_foreign_link_of_that_name_is_left_alone(mesh: Lab) -> None:
     await node.mesh.clear()
     ip(f"-n {mesh.name(node.space)} link add gwi type bridge")
     try:
-        with pytest.raises(FabricError, match="is not ours"):
+        with pytest.raises(NetworkError, match="is not ours"):
             await node.mesh.apply(node.table, None)
         await node.mesh.clear()
         assert "gwi" in ip(f"-n {mesh.name(node.space)} link")

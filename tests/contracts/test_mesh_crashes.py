@@ -14,12 +14,12 @@ from collections.abc import Iterator
 import pytest
 
 from swarmpy.adapters.linux import routes
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.crash_points import die_everywhere
 from tests.contracts.netlab import Lab, call, datagrams, ip
-from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, forwarding, mend, run_in, whole
+from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, forwarding, repair, run_in, whole
 
 pytestmark = pytest.mark.root
 
@@ -31,7 +31,7 @@ FORMER_PORT = 8090
 def lab() -> Iterator[Lab]:
     with whole() as made:
         node = made.nodes[0]
-        asyncio.run(mend(made))
+        asyncio.run(repair(made))
         ip(f"-n {made.name(node.ingress)} address add {FORMER_OWN}/24 dev br0")
         for program in ("iptables", "ip6tables"):
             for rule in ("-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", "-P FORWARD DROP"):
@@ -50,7 +50,9 @@ async def bring(node: Node, table: MeshTable | None, before: MeshTable | None = 
 
 def rules(node: Node) -> Counter[str]:
     """The words of all rules: their order is another after a change, and so are the names of seals."""
-    text = "".join(inside(space, libnftables.run, "list ruleset\n") for space in (node.space, node.ingress))
+    text = "".join(
+        run_in_netns(space, libnftables.run, "list ruleset\n") for space in (node.space, node.ingress)
+    )
     return Counter(re.split(r"[\s,]+", re.sub(r"seal_\w+|packets \d+ bytes \d+", "", text)))
 
 
@@ -99,7 +101,7 @@ async def test_death_at_every_step(lab: Lab, what: str, steps: int, then: str) -
             return
         for space in (node.space, node.ingress):
             for switch in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
-                inside(space, routes.set_switch, switch, "0")
+                run_in_netns(space, routes.write_sysctl, switch, "0")
 
     async def after() -> None:
         next_life = NftMesh(lambda _: node.ingress, node.space)

@@ -16,8 +16,8 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, ip, say
@@ -112,7 +112,7 @@ def returns(lab: Lab, number: int) -> SandboxTable:
     return SandboxTable((), OLD[number], ways, BACKENDS[number])
 
 
-async def mend(lab: Lab) -> None:
+async def repair(lab: Lab) -> None:
     """All as it should be; what a test changed is made good."""
     for node in lab.nodes:
         await node.mesh.apply(node.table, None)
@@ -122,7 +122,7 @@ async def mend(lab: Lab) -> None:
 
 @pytest.fixture
 async def mesh(lab: Lab) -> Lab:
-    await mend(lab)
+    await repair(lab)
     return lab
 
 
@@ -141,9 +141,9 @@ def asked_by_datagram(space: str, address: str) -> tuple[str, ...]:
 async def test_every_node_answers_and_the_client_is_seen(mesh: Lab) -> None:
     for node in mesh.nodes:
         seen = [call(mesh.outside, node.address, PORT) for _ in range(4)]
-        assert Counter(seen) == dict.fromkeys(((one, OUTSIDE) for one in BACKENDS), 2)
+        assert Counter(seen) == dict.fromkeys(((backend, OUTSIDE) for backend in BACKENDS), 2)
         assert {asked_by_datagram(mesh.outside, node.address) for _ in range(4)} == {
-            (one, OUTSIDE) for one in BACKENDS
+            (backend, OUTSIDE) for backend in BACKENDS
         }
         old = [call(mesh.outside, node.address.replace("2001:db8::", "10.99.0."), PORT) for _ in range(2)]
         assert {who for who, _ in old} == set(OLD)
@@ -177,9 +177,11 @@ async def test_from_a_container_of_the_node(mesh: Lab) -> None:
     ip(f"-n {mesh.name(space)} route add default via fd77::1")
     try:
         await node.mesh.apply(node.table, None)
-        assert {call(space, node.address, PORT) for _ in range(2)} == {(one, "fd77::2") for one in BACKENDS}
+        assert {call(space, node.address, PORT) for _ in range(2)} == {
+            (backend, "fd77::2") for backend in BACKENDS
+        }
         # Nobody who comes later is listened to for routes.
-        assert inside(node.space, read, "/proc/sys/net/ipv6/conf/br-c/accept_ra") == "1"
+        assert run_in_netns(node.space, read, "/proc/sys/net/ipv6/conf/br-c/accept_ra") == "1"
         with pytest.raises(TimeoutError):
             call(space, other.address, PORT, timeout=1)  # the node does not forward for it
     finally:
@@ -217,13 +219,13 @@ async def test_where_a_port_is_published(mesh: Lab) -> None:
 async def test_the_marks_of_ipvs_lead_replies_back_too(mesh: Lab) -> None:
     for number, space in enumerate(mesh.backends):
         await NftBalancer().clear(space)
-        marks, table = NftMarks(), returns(mesh, number)
-        inside(space, lambda: marks.write(space, table, {}, marks.read(space)))  # noqa: B023  done at once
+        marks, table = NftMarker(), returns(mesh, number)
+        run_in_netns(space, lambda: marks.write(space, table, {}, marks.read(space)))  # noqa: B023  done at once
     for node in mesh.nodes:
         answers(mesh, mesh.outside, node.address)
         assert asked_by_datagram(mesh.outside, node.address)[1] == OUTSIDE
     for space in mesh.backends:
-        inside(space, NftMarks().clear, space)
+        run_in_netns(space, NftMarker().clear, space)
 
 
 async def test_a_narrow_link_far_away_is_learned_of_through_the_mesh(mesh: Lab) -> None:
@@ -232,7 +234,7 @@ async def test_a_narrow_link_far_away_is_learned_of_through_the_mesh(mesh: Lab) 
     wide = (*node.table.ports[:-1], MeshPort("tcp", NOBODY, 81, BACKENDS))
     await node.mesh.apply(replace(node.table, ports=wide), node.table)
     for _ in BACKENDS:
-        assert inside(mesh.far, read_all, node.address, NOBODY) == len(f"{LONG} {FAR}\n")
+        assert run_in_netns(mesh.far, read_all, node.address, NOBODY) == len(f"{LONG} {FAR}\n")
     with datagrams(mesh.outside, node.address, PORT) as made:
         assert made.getsockopt(socket.IPPROTO_IPV6, 24) == 1500  # IPV6_MTU
         made.setsockopt(socket.IPPROTO_IPV6, 62, 1)  # IPV6_DONTFRAG
@@ -433,10 +435,10 @@ async def test_a_default_route_from_router_advertisements_stays(mesh: Lab) -> No
     ip(f"-n {node.name} link add idle type bridge")
     try:
         await node.mesh.apply(node.table, None)
-        assert inside(node.space, read, setting) == "2"
+        assert run_in_netns(node.space, read, setting) == "2"
         assert "default via" in ip(f"-n {node.name} -6 route")
-        assert inside(node.space, read, setting.replace("eth0", "gwi")) == "0"
-        assert inside(node.space, read, setting.replace("eth0", "idle")) == "1"
+        assert run_in_netns(node.space, read, setting.replace("eth0", "gwi")) == "0"
+        assert run_in_netns(node.space, read, setting.replace("eth0", "idle")) == "1"
         answers(mesh, mesh.far, node.address)
     finally:
         ip(f"-n {node.name} route del default via {ROUTER}")
@@ -445,7 +447,7 @@ async def test_a_default_route_from_router_advertisements_stays(mesh: Lab) -> No
 
 
 def forwarding(lab: Lab, node: Node) -> str:
-    return inside(node.space, read, "/proc/sys/net/ipv6/conf/all/forwarding")
+    return run_in_netns(node.space, read, "/proc/sys/net/ipv6/conf/all/forwarding")
 
 
 def read(path: str) -> str:
@@ -469,7 +471,7 @@ INNER_DAMAGE = (
 
 @pytest.mark.parametrize(
     ("place", "damage"),
-    [*(("space", one) for one in HOST_DAMAGE), *(("ingress", one) for one in INNER_DAMAGE)],
+    [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
 )
 async def test_damage_by_others_is_seen_and_mended(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
@@ -533,12 +535,12 @@ async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     assert await node.mesh.observe() == ""
-    assert "swarmpy" not in inside(node.space, libnftables.run, "list ruleset\n")
+    assert "swarmpy" not in run_in_netns(node.space, libnftables.run, "list ruleset\n")
     assert "gwi" not in ip(f"-n {node.name} -6 route show table all")
     assert forwarding(mesh, node) == "0"
     for space in mesh.backends:
         await NftBalancer().clear(space)
-        assert "swarmpy" not in inside(space, libnftables.run, "list ruleset\n")
+        assert "swarmpy" not in run_in_netns(space, libnftables.run, "list ruleset\n")
         assert len(ip(f"-n {mesh.name(space)} -6 rule").splitlines()) == 2
         assert "fd60::10" not in ip(f"-n {mesh.name(space)} -6 route show table all")
 

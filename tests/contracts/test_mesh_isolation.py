@@ -12,11 +12,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.netlab import Lab, call, ip
-from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, forwarding, mend, run_in, whole
+from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, forwarding, repair, run_in, whole
 
 pytestmark = pytest.mark.root
 
@@ -31,7 +31,7 @@ def lab() -> Iterator[Lab]:
 
 @pytest.fixture
 async def mesh(lab: Lab) -> Lab:
-    await mend(lab)
+    await repair(lab)
     return lab
 
 
@@ -40,7 +40,10 @@ async def mesh(lab: Lab) -> Lab:
 
 async def test_a_port_of_the_loopback_is_for_the_node_itself(mesh: Lab) -> None:
     """A neighbour, or a container, puts 127.0.0.1 on a packet and sends it to the node's MAC."""
-    node, seen = mesh.nodes[0], inside(mesh.backends[0], socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    node, seen = (
+        mesh.nodes[0],
+        run_in_netns(mesh.backends[0], socket.socket, socket.AF_INET, socket.SOCK_DGRAM),
+    )
     with seen:
         seen.bind(("", 85))
         seen.settimeout(1)
@@ -48,14 +51,14 @@ async def test_a_port_of_the_loopback_is_for_the_node_itself(mesh: Lab) -> None:
         for place, reached in (("", HOST), ("127.0.0.1", "127.0.0.1")):
             table = MeshTable("ingress", (node.old,), (port,), (("udp", 8085, place),))
             await node.mesh.apply(table, None)
-            inside(mesh.outside, throw, mac_of(mesh, node), "127.0.0.1", b"forged")
+            run_in_netns(mesh.outside, throw, mac_of(mesh, node), "127.0.0.1", b"forged")
             with pytest.raises(TimeoutError):
                 seen.recv(100)
-            with inside(node.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
+            with run_in_netns(node.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
                 own.sendto(b"own", (reached, 8085))
                 assert seen.recv(100) == b"own"
         await node.mesh.apply(MeshTable("ingress", (node.old,), (port,), (("udp", 8085, ""),)), None)
-        inside(mesh.outside, throw, mac_of(mesh, node), HOST, b"plain")
+        run_in_netns(mesh.outside, throw, mac_of(mesh, node), HOST, b"plain")
         assert seen.recv(100) == b"plain", "such frames are whole"
 
 
@@ -82,7 +85,7 @@ def mac_of(lab: Lab, node: Node) -> bytes:
 
 def docker(lab: Lab, node: Node, *rules: str) -> None:
     """As Docker makes its filter, with rules of the administrator's."""
-    for rule in ("-N DOCKER-USER", *(f"-A DOCKER-USER {one}" for one in rules), "-A FORWARD -j DOCKER-USER",
+    for rule in ("-N DOCKER-USER", *(f"-A DOCKER-USER {rule}" for rule in rules), "-A FORWARD -j DOCKER-USER",
                  "-P FORWARD DROP"):  # fmt: skip
         run_in(lab, node.space, f"iptables {rule}")
 

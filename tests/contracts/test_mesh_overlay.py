@@ -17,7 +17,7 @@ import pytest
 
 from swarmpy.adapters.nftables import NftBalancer, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.ports import Link, MeshPort, MeshTable, Neighbour, Plug, Return, SandboxTable
+from swarmpy.ports import Link, MeshPort, MeshTable, Neighbor, Return, SandboxTable, VethPort
 from tests.contracts.netlab import Lab, call, datagrams, ip
 
 pytestmark = pytest.mark.root
@@ -30,7 +30,7 @@ OUTSIDE6, BACKEND6 = "2001:db8::200", "fd60::11"
 class Node:
     def __init__(self, lab: Lab, number: int, folder: Path) -> None:
         folder.mkdir()
-        self.folder = folder
+        self.directory = folder
         self.address, self.own, self.mac = (
             f"10.99.0.{number}",
             f"10.60.0.10{number}",
@@ -45,25 +45,25 @@ class Node:
         self.link = Link(NETWORK, 5000, MTU, self.address, 4789, gateways, self.mac)
         self.table = MeshTable(
             network_id=NETWORK, addresses=(self.own, self.own6),
-            ports=tuple(MeshPort(one, 8080, 80, (BACKEND, BACKEND6)) for one in ("tcp", "udp")),
+            ports=tuple(MeshPort(item, 8080, 80, (BACKEND, BACKEND6)) for item in ("tcp", "udp")),
             hosts=(("tcp", 8080, ""), ("udp", 8080, "")),
         )  # fmt: skip
 
     @property
-    def station(self) -> Neighbour:
-        return Neighbour(self.mac, self.address, (self.own, self.own6))
+    def station(self) -> Neighbor:
+        return Neighbor(self.mac, self.address, (self.own, self.own6))
 
 
 @pytest.fixture
 async def lab() -> AsyncIterator[Lab]:
     made = Lab()
     made.nodes = []
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         try:
             made.bridge("under")
             made.outside = made.space("outside")
             made.plug(made.outside, "eth0", "under", f"{OUTSIDE}/24", f"{OUTSIDE6}/64")
-            made.nodes = [Node(made, number, Path(folder) / str(number)) for number in (1, 2)]
+            made.nodes = [Node(made, number, Path(directory) / str(number)) for number in (1, 2)]
             yield made
         finally:
             for node in made.nodes:
@@ -71,7 +71,7 @@ async def lab() -> AsyncIterator[Lab]:
                 await node.overlay.clear()
                 node.overlay.close()
                 # the overlay binds its folder onto itself with its first namespace
-                subprocess.run(["umount", str(node.folder)], capture_output=True, check=False)
+                subprocess.run(["umount", str(node.directory)], capture_output=True, check=False)
             made.close()
 
 
@@ -80,10 +80,10 @@ async def begin(lab: Lab) -> str:
     first, second = lab.nodes
     for node in lab.nodes:
         await node.overlay.ensure(node.link)
-    backend = Neighbour(MAC, second.address, (BACKEND, BACKEND6))
-    await first.overlay.forward(NETWORK, [second.station, backend], [])
-    await second.overlay.forward(NETWORK, [first.station], [])
-    end = await second.overlay.plug(Plug("endpoint", NETWORK, MAC, MTU))
+    backend = Neighbor(MAC, second.address, (BACKEND, BACKEND6))
+    await first.overlay.update_neighbors(NETWORK, [second.station, backend], [])
+    await second.overlay.update_neighbors(NETWORK, [first.station], [])
+    end = await second.overlay.add_veth(VethPort("endpoint", NETWORK, MAC, MTU))
     space = lab.space("backend")
     lab.bridge("out")
     lab.plug(space, "eth1", "out", "172.18.0.2/16")
@@ -132,7 +132,7 @@ async def test_the_network_made_anew_gets_its_mesh_again(lab: Lab) -> None:
     await first.overlay.remove(NETWORK)
     assert await first.mesh.observe() == ""
     await first.overlay.ensure(first.link)
-    await first.overlay.forward(NETWORK, list(seen.neighbours.values()), [])
+    await first.overlay.update_neighbors(NETWORK, list(seen.neighbours.values()), [])
     print_of = await first.mesh.apply(first.table, first.table)
     assert await first.mesh.observe() == print_of
     assert call(lab.outside, first.address, 8080) == ("backend", OUTSIDE)

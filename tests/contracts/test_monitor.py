@@ -13,9 +13,9 @@ import pytest
 
 from swarmpy.adapters.linux import netlink, routes
 from swarmpy.adapters.linux.netlink import Message, Netlink, attribute
-from swarmpy.adapters.linux.netns import OWN, inside
+from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables, monitor
-from swarmpy.adapters.nftables.monitor import News
+from swarmpy.adapters.nftables.monitor import ChangeMonitor
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, ip
 
@@ -31,8 +31,8 @@ CHANGES = {
     "an IPv6 route": lambda name: ip(f"-n {name} route add fd09::/64 dev lo"),
     "a routing rule": lambda name: ip(f"-n {name} rule add fwmark 5 lookup 5"),
     "an IPv6 routing rule": lambda name: ip(f"-n {name} -6 rule add fwmark 5 lookup 5"),
-    "rp_filter": lambda _: routes.set_switch("ipv4/conf/lo/rp_filter", "2"),
-    "forwarding": lambda _: routes.set_switch("ipv4/ip_forward", "1"),
+    "rp_filter": lambda _: routes.write_sysctl("ipv4/conf/lo/rp_filter", "2"),
+    "forwarding": lambda _: routes.write_sysctl("ipv4/ip_forward", "1"),
 }
 
 
@@ -44,26 +44,26 @@ def lab() -> Iterator[Lab]:
 
 
 @pytest.fixture
-def heard() -> Iterator[News]:
-    made = News()
+def heard() -> Iterator[ChangeMonitor]:
+    made = ChangeMonitor()
     yield made
     made.close()
 
 
 @pytest.mark.parametrize("what", CHANGES)
-def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: News, what: str) -> None:
+def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: ChangeMonitor, what: str) -> None:
     one, other = lab.space("one"), lab.space("other")
-    before, elsewhere, home = heard.since(one), heard.since(other), heard.since(OWN)
+    before, elsewhere, home = heard.checkpoint(one), heard.checkpoint(other), heard.checkpoint(PROCESS_NETNS)
     assert before is not None
     assert elsewhere is not None
     assert home is not None
-    assert heard.quiet(before)
-    inside(one, CHANGES[what], lab.name(one))
-    assert not heard.quiet(before)
-    assert heard.quiet(elsewhere)
-    now = heard.since(one)
+    assert heard.is_unchanged(before)
+    run_in_netns(one, CHANGES[what], lab.name(one))
+    assert not heard.is_unchanged(before)
+    assert heard.is_unchanged(elsewhere)
+    now = heard.checkpoint(one)
     assert now is not None
-    assert heard.quiet(now)
+    assert heard.is_unchanged(now)
 
 
 def test_changes_of_the_own_namespace_are_heard_too() -> None:
@@ -83,21 +83,25 @@ news.close()
     subprocess.run(["unshare", "--net", sys.executable, "-c", work], check=True)
 
 
-def test_another_namespace_at_the_same_path_is_not_the_one_that_was_quiet(lab: Lab, heard: News) -> None:
+def test_another_namespace_at_the_same_path_is_not_the_one_that_was_quiet(
+    lab: Lab, heard: ChangeMonitor
+) -> None:
     one = lab.space("one")
-    before = heard.since(one)
+    before = heard.checkpoint(one)
     assert before is not None
     ip(f"netns del {lab.name(one)}")
-    assert not heard.quiet(before)
+    assert not heard.is_unchanged(before)
     ip(f"netns add {lab.name(one)}")
-    assert not heard.quiet(before)
+    assert not heard.is_unchanged(before)
 
 
-def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(lab: Lab, heard: News) -> None:
+def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(
+    lab: Lab, heard: ChangeMonitor
+) -> None:
     one, other = lab.space("one"), lab.space("other")
-    before = heard.since(other)
+    before = heard.checkpoint(other)
     assert before is not None
-    assert heard.since(one) is not None  # of others nothing is told
+    assert heard.checkpoint(one) is not None  # of others nothing is told
 
     def many() -> None:
         head = struct.pack("=BBBBI", 2, 32, 0, 0, 1)
@@ -106,27 +110,27 @@ def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(lab: 
         with Netlink(netlink.ROUTE) as kernel:
             kernel.execute(added, "addresses")
 
-    inside(one, many)
-    assert not heard.quiet(before)
-    now = heard.since(other)
+    run_in_netns(one, many)
+    assert not heard.is_unchanged(before)
+    now = heard.checkpoint(other)
     assert now is not None
-    assert heard.quiet(now)
+    assert heard.is_unchanged(now)
 
 
-def test_news_that_cannot_be_read_leave_nothing_quiet(lab: Lab, heard: News) -> None:
+def test_news_that_cannot_be_read_leave_nothing_quiet(lab: Lab, heard: ChangeMonitor) -> None:
     """And raise nothing: who asks looks for himself, and the next is told again."""
-    before = heard.since(lab.space("one"))
+    before = heard.checkpoint(lab.space("one"))
     assert before is not None
-    assert heard._ears
-    for ear in heard._ears:
+    assert heard._sockets
+    for ear in heard._sockets:
         os.dup2(os.open("/proc/self/mem", os.O_RDONLY), ear.fileno())  # fails with ENOTSOCK from now on
-    assert not heard.quiet(before)
-    now = heard.since(before.path)
+    assert not heard.is_unchanged(before)
+    now = heard.checkpoint(before.path)
     assert now is not None
-    assert heard.quiet(now)
-    assert not heard.quiet(before)
-    inside(before.path, CHANGES["a link"], lab.name(before.path))
-    assert not heard.quiet(now)
+    assert heard.is_unchanged(now)
+    assert not heard.is_unchanged(before)
+    run_in_netns(before.path, CHANGES["a link"], lab.name(before.path))
+    assert not heard.is_unchanged(now)
 
 
 @pytest.mark.parametrize("lasts", [False, True])
@@ -136,11 +140,11 @@ def test_what_is_short_for_a_moment_makes_nobody_deaf(
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOPROTOOPT if lasts else errno.EMFILE, "refused")
 
-    one, made = lab.space("one"), News()
+    one, made = lab.space("one"), ChangeMonitor()
     with monkeypatch.context() as patched:
-        patched.setattr(monitor, "_ear", refuse)
-        assert made.since(one) is None
-    now = made.since(one)
+        patched.setattr(monitor, "_subscribe", refuse)
+        assert made.checkpoint(one) is None
+    now = made.checkpoint(one)
     assert (now is None) == lasts
     made.close()
 
@@ -151,9 +155,9 @@ async def test_a_sandbox_in_which_nothing_changed_is_not_entered(
     one, balancer = lab.space("one"), NftBalancer()
     held = await balancer.apply(one, TABLE, None)
     assert await balancer.observe(one) == held
-    monkeypatch.setattr(balancer, "_seen", lambda _: "entered")
+    monkeypatch.setattr(balancer, "_observe", lambda _: "entered")
     assert await balancer.observe(one) == held
-    inside(one, libnftables.run, "flush table inet swarmpy\n")
+    run_in_netns(one, libnftables.run, "flush table inet swarmpy\n")
     assert await balancer.observe(one) == "entered"
 
 
@@ -163,13 +167,13 @@ async def test_where_nothing_is_told_everything_is_looked_at(
     def refuse(*_: object) -> None:
         raise OSError("no such option")
 
-    monkeypatch.setattr(monitor, "_ear", refuse)
-    deaf = News()
-    monkeypatch.setattr(monitor, "shared", lambda: deaf)
+    monkeypatch.setattr(monitor, "_subscribe", refuse)
+    deaf = ChangeMonitor()
+    monkeypatch.setattr(monitor, "shared_monitor", lambda: deaf)
     one, balancer = lab.space("one"), NftBalancer()
     held = await balancer.apply(one, TABLE, None)
     for _ in range(2):
         assert await balancer.observe(one) == held
-    assert deaf.since(one) is None
-    inside(one, libnftables.run, "flush table inet swarmpy\n")
+    assert deaf.checkpoint(one) is None
+    run_in_netns(one, libnftables.run, "flush table inet swarmpy\n")
     assert await balancer.observe(one) == ""

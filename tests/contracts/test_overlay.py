@@ -24,9 +24,14 @@ import pytest
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.overlay.naming import Identity, read_network, read_plug, write_plug
-from swarmpy.model.network_tables import mac_of
-from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug
+from swarmpy.adapters.overlay.naming import (
+    NamespaceIdentity,
+    format_endpoint_alias,
+    parse_endpoint_alias,
+    parse_network_alias,
+)
+from swarmpy.model.network_tables import derive_mac
+from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
 from tests.contracts.overlay_sites import (
     ADDRESSES,
     PATIENCE,
@@ -43,8 +48,8 @@ from tests.contracts.overlay_sites import (
 
 NET, OTHER = "net1" + "a" * 21, "net2" + "b" * 21
 LINK = Link(NET, 4096, 1450, ADDRESSES[0], 4789, ("10.20.0.1/24", "fd20::1/64"))
-PLUG = Plug("e1" * 32, NET, mac_of("task1"), 1450, "t1" + "a" * 23)
-PEER = Neighbour(mac_of("peer"), ADDRESSES[1], ("10.20.0.9", "fd20::9"))
+PLUG = VethPort("e1" * 32, NET, derive_mac("task1"), 1450, "t1" + "a" * 23)
+PEER = Neighbor(derive_mac("peer"), ADDRESSES[1], ("10.20.0.9", "fd20::9"))
 
 
 @pytest.fixture(scope="module")
@@ -67,18 +72,18 @@ def site(request: pytest.FixtureRequest) -> Site:
     return SimSite() if request.param == "simulated" else request.getfixturevalue("real")
 
 
-async def look(node: Any, network_id: str = NET) -> LinkSeen | None:
+async def look(node: Any, network_id: str = NET) -> ObservedLink | None:
     return (await node.overlay.observe()).get(network_id)
 
 
 async def settle(node: Any, link: Link = LINK) -> None:
     """Links, a peer, and a plug whose free end is in a sandbox."""
     await node.overlay.ensure(link)
-    await node.overlay.forward(NET, [PEER], [])
-    await node.overlay.plug(PLUG)
+    await node.overlay.update_neighbors(NET, [PEER], [])
+    await node.overlay.add_veth(PLUG)
 
 
-WHOLE = LinkSeen(NET, LINK, {PEER.mac: PEER}, {PLUG.endpoint_id: PLUG})
+WHOLE = ObservedLink(NET, LINK, {PEER.mac: PEER}, {PLUG.endpoint_id: PLUG})
 
 
 # ---------------------------------------------------------------- links
@@ -110,9 +115,9 @@ def test_what_is_ensured_is_observed_also_after_a_restart(site: Site, link: Link
         node = site.nodes[0]
         assert await node.overlay.observe() == {}
         await node.overlay.ensure(link)
-        assert await node.overlay.observe() == {NET: LinkSeen(NET, link)}
+        assert await node.overlay.observe() == {NET: ObservedLink(NET, link)}
         node.renew()
-        assert await node.overlay.observe() == {NET: LinkSeen(NET, link)}
+        assert await node.overlay.observe() == {NET: ObservedLink(NET, link)}
         await node.overlay.ensure(link)
         assert node.steps == []
 
@@ -126,7 +131,7 @@ def test_addresses_written_in_another_way_are_no_drift(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(odd)
-        assert await look(node) == LinkSeen(NET, link)
+        assert await look(node) == ObservedLink(NET, link)
         node.steps.clear()
         await node.overlay.ensure(odd)
         assert node.steps == []
@@ -140,9 +145,9 @@ def test_networks_do_not_touch_each_other(site: Site) -> None:
         other = Link(OTHER, 4097, 1450, ADDRESSES[0], 4789, ("10.20.0.1/24",))
         await settle(node)
         await node.overlay.ensure(other)
-        assert await node.overlay.observe() == {NET: WHOLE, OTHER: LinkSeen(OTHER, other)}
+        assert await node.overlay.observe() == {NET: WHOLE, OTHER: ObservedLink(OTHER, other)}
         await node.overlay.remove(NET)
-        assert await node.overlay.observe() == {OTHER: LinkSeen(OTHER, other)}
+        assert await node.overlay.observe() == {OTHER: ObservedLink(OTHER, other)}
         await node.overlay.remove(NET)
         await node.overlay.remove(OTHER)
         assert node.leftovers() == []
@@ -189,7 +194,7 @@ def test_a_port_that_somebody_removed_is_missed_and_does_not_come_back_by_itself
         assert await look(node) == replace(WHOLE, plugs={})
         await node.overlay.ensure(LINK)
         assert await look(node) == replace(WHOLE, plugs={})
-        await node.overlay.plug(PLUG)
+        await node.overlay.add_veth(PLUG)
         assert await look(node) == WHOLE
 
     site.run(scenario())
@@ -221,7 +226,7 @@ def test_an_address_does_not_take_others_with_it(site: Site) -> None:
         both = replace(LINK, gateways=("10.20.0.1/24", "10.20.0.2/24"))
         for link in (both, replace(both, gateways=both.gateways[1:])):
             await node.overlay.ensure(link)
-            assert await look(node) == LinkSeen(NET, link)
+            assert await look(node) == ObservedLink(NET, link)
 
     site.run(scenario())
 
@@ -230,23 +235,23 @@ def test_a_vni_or_port_in_use_is_refused_with_a_sentence(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         node.strange_tunnel(LINK.vni, LINK.port)
-        with pytest.raises(FabricError) as refused:
+        with pytest.raises(NetworkError) as refused:
             await node.overlay.ensure(LINK)
         assert str(refused.value).startswith(
             f"cannot make the VXLAN device (VNI 4096, UDP port 4789) of network {NET}: File exists"
         )
         assert "give the network another VNI" in str(refused.value)
-        assert (await look(node)) == LinkSeen(NET, None)
+        assert (await look(node)) == ObservedLink(NET, None)
         node.remove_strange_tunnel()
         await node.overlay.ensure(LINK)
-        assert (await look(node)) == LinkSeen(NET, LINK)
+        assert (await look(node)) == ObservedLink(NET, LINK)
 
     site.run(scenario())
 
 
 def test_gateways_that_are_no_addresses_are_refused(site: Site) -> None:
     async def scenario() -> None:
-        with pytest.raises(FabricError, match=f"cannot read the addresses of network {NET}"):
+        with pytest.raises(NetworkError, match=f"cannot read the addresses of network {NET}"):
             await site.nodes[0].overlay.ensure(replace(LINK, gateways=("nonsense",)))
         assert await look(site.nodes[0]) is None
 
@@ -258,13 +263,13 @@ def test_what_others_have_is_left_alone(site: Site) -> None:
         node = site.nodes[0]
         node.foreign(NET)
         assert await node.overlay.observe() == {}
-        for call in (node.overlay.ensure(LINK), node.overlay.remove(NET), node.overlay.plug(PLUG),
-                     node.overlay.forward(NET, [PEER], [])):  # fmt: skip
-            with pytest.raises(FabricError, match="belongs to nobody we know"):
+        for call in (node.overlay.ensure(LINK), node.overlay.remove(NET), node.overlay.add_veth(PLUG),
+                     node.overlay.update_neighbors(NET, [PEER], [])):  # fmt: skip
+            with pytest.raises(NetworkError, match="belongs to nobody we know"):
                 await call
         await node.overlay.clear()
         assert Path(node.overlay.namespace(NET)).name in (
-            os.listdir(node.folder) if site.kind == "kernel" else node.stack.rooms
+            os.listdir(node.directory) if site.kind == "kernel" else node.stack.namespaces
         )
 
     site.run(scenario())
@@ -275,19 +280,19 @@ def test_what_others_have_is_left_alone(site: Site) -> None:
 def test_without_links_there_is_a_sentence(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
-        for call in (node.overlay.plug(PLUG), node.overlay.forward(NET, [PEER], [])):
+        for call in (node.overlay.add_veth(PLUG), node.overlay.update_neighbors(NET, [PEER], [])):
             with pytest.raises(
-                FabricError, match=f"of network {NET}: its namespace is not there on this node"
+                NetworkError, match=f"of network {NET}: its namespace is not there on this node"
             ):
                 await call
-        await node.overlay.unplug(NET, PLUG.endpoint_id)
+        await node.overlay.remove_veth(NET, PLUG.endpoint_id)
         await settle(node)
         node.drift(NET, "tunnel gone")
-        with pytest.raises(FabricError, match="its VXLAN device is not there"):
-            await node.overlay.forward(NET, [PEER], [])
+        with pytest.raises(NetworkError, match="its VXLAN device is not there"):
+            await node.overlay.update_neighbors(NET, [PEER], [])
         node.drift(NET, "bridge gone")
-        with pytest.raises(FabricError, match="its bridge is not there"):
-            await node.overlay.plug(PLUG)
+        with pytest.raises(NetworkError, match="its bridge is not there"):
+            await node.overlay.add_veth(PLUG)
 
     site.run(scenario())
 
@@ -296,18 +301,18 @@ def test_without_links_there_is_a_sentence(site: Site) -> None:
 
 
 def test_forwarding_entries_come_and_go(site: Site) -> None:
-    other = Neighbour(mac_of("other"), "10.231.0.3", ("10.20.0.10",))
+    other = Neighbor(derive_mac("other"), "10.231.0.3", ("10.20.0.10",))
     moved = replace(PEER, vtep="10.231.0.3")
 
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
 
-        async def then(add: list[Neighbour], remove: list[Neighbour], *wanted: Neighbour) -> None:
-            await node.overlay.forward(NET, add, remove)
+        async def then(add: list[Neighbor], remove: list[Neighbor], *wanted: Neighbor) -> None:
+            await node.overlay.update_neighbors(NET, add, remove)
             seen = await look(node)
             assert seen is not None
-            assert seen.neighbours == {one.mac: one for one in wanted}
+            assert seen.neighbours == {item.mac: item for item in wanted}
             assert seen.link == LINK
 
         await then([PEER, other], [], PEER, other)
@@ -315,7 +320,7 @@ def test_forwarding_entries_come_and_go(site: Site) -> None:
         await then([moved], [PEER], moved, other)
         await then([PEER], [], PEER, other)
         # An address that goes to another station: removals come first.
-        heir = replace(other, mac=mac_of("heir"))
+        heir = replace(other, mac=derive_mac("heir"))
         await then([heir], [other], PEER, heir)
         await then([], [other, heir], PEER)
         await then([], [PEER, other])
@@ -330,9 +335,9 @@ def test_forwarding_entries_over_ipv6(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(replace(LINK, local="fd99::1"))
-        await node.overlay.forward(NET, [peer], [])
+        await node.overlay.update_neighbors(NET, [peer], [])
         assert (await node.overlay.observe())[NET].neighbours == {peer.mac: peer}
-        await node.overlay.forward(NET, [], [peer])
+        await node.overlay.update_neighbors(NET, [], [peer])
         assert (await node.overlay.observe())[NET].neighbours == {}
 
     site.run(scenario())
@@ -346,7 +351,7 @@ def test_an_entry_that_others_doubled_is_seen_and_mended(site: Site) -> None:
         seen = await look(node)
         assert seen is not None
         assert seen.neighbours != WHOLE.neighbours
-        await node.overlay.forward(NET, [PEER], list(seen.neighbours.values()))
+        await node.overlay.update_neighbors(NET, [PEER], list(seen.neighbours.values()))
         assert await look(node) == WHOLE
 
     site.run(scenario())
@@ -355,21 +360,21 @@ def test_an_entry_that_others_doubled_is_seen_and_mended(site: Site) -> None:
 def test_thousands_of_entries(site: Site) -> None:
     """More than the 1,024 that the kernel's neighbour tables hold of entries it may throw away. The bound on
     time is far above what is needed, and far below what one message at a time through objects takes."""
-    peers = [Neighbour(mac_of("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
+    peers = [Neighbor(derive_mac("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
                        (f"10.20.{number >> 8}.{number & 255}", f"fd20::{number:x}"))
              for number in range(1, 3001)]  # fmt: skip
-    wanted = {one.mac: one for one in peers}
+    wanted = {peer.mac: peer for peer in peers}
 
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
         begin = time.process_time()
-        await node.overlay.forward(NET, peers, [])
+        await node.overlay.update_neighbors(NET, peers, [])
         assert time.process_time() - begin < 2
         seen = await look(node)
         assert seen is not None
         assert seen.neighbours == wanted
-        await node.overlay.forward(NET, [], peers[:2999])
+        await node.overlay.update_neighbors(NET, [], peers[:2999])
         seen = await look(node)
         assert seen is not None
         assert seen.neighbours == {peers[2999].mac: peers[2999]}
@@ -384,20 +389,20 @@ def test_plugs_come_and_go(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
-        name = await node.overlay.plug(PLUG)
+        name = await node.overlay.add_veth(PLUG)
         assert len(name) <= 15
         assert node.free_end(PLUG.endpoint_id) == (PLUG.mac, 1450)
-        nobodys = Plug("e2" * 32, NET, mac_of("task2"), 1300)
-        await node.overlay.plug(nobodys)
+        nobodys = VethPort("e2" * 32, NET, derive_mac("task2"), 1300)
+        await node.overlay.add_veth(nobodys)
         seen = await look(node)
-        assert seen == LinkSeen(NET, LINK, {}, {PLUG.endpoint_id: PLUG, nobodys.endpoint_id: nobodys})
+        assert seen == ObservedLink(NET, LINK, {}, {PLUG.endpoint_id: PLUG, nobodys.endpoint_id: nobodys})
         # Made anew: another task, the same name.
-        again = replace(PLUG, task_id="t9", mac=mac_of("task9"))
-        assert await node.overlay.plug(again) == name
+        again = replace(PLUG, task_id="t9", mac=derive_mac("task9"))
+        assert await node.overlay.add_veth(again) == name
         assert node.free_end(PLUG.endpoint_id) == (again.mac, 1450)
         for _ in range(2):
-            await node.overlay.unplug(NET, nobodys.endpoint_id)
-            assert await look(node) == LinkSeen(NET, LINK, {}, {PLUG.endpoint_id: again})
+            await node.overlay.remove_veth(NET, nobodys.endpoint_id)
+            assert await look(node) == ObservedLink(NET, LINK, {}, {PLUG.endpoint_id: again})
         assert node.free_end(nobodys.endpoint_id) is None
 
     site.run(scenario())
@@ -409,9 +414,9 @@ def test_a_pair_goes_wherever_its_free_end_is(site: Site) -> None:
         await node.overlay.ensure(LINK)
         second, third = replace(PLUG, endpoint_id="e2" * 32), replace(PLUG, endpoint_id="e3" * 32)
         for plug, sandbox in ((PLUG, "a"), (second, "b"), (third, "c")):
-            await node.overlay.plug(plug)
+            await node.overlay.add_veth(plug)
             node.enter(NET, plug.endpoint_id, sandbox, ())
-        await node.overlay.unplug(NET, PLUG.endpoint_id)
+        await node.overlay.remove_veth(NET, PLUG.endpoint_id)
         node.end("b")
         seen = await look(node)
         assert seen is not None
@@ -428,7 +433,7 @@ def test_an_endpoint_has_one_plug_though_networks_be_mixed_up(site: Site) -> Non
         await settle(node)
         await node.overlay.ensure(replace(LINK, network_id=OTHER, vni=4097))
         moved = replace(PLUG, network_id=OTHER)
-        await node.overlay.plug(moved)
+        await node.overlay.add_veth(moved)
         seen = await node.overlay.observe()
         assert seen[NET].plugs == {}
         assert seen[OTHER].plugs == {PLUG.endpoint_id: moved}
@@ -441,9 +446,9 @@ def test_ids_that_cannot_be_written_down_are_refused(site: Site) -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
         for bad in ("with a space", "x" * 250):
-            with pytest.raises(FabricError, match="spaces or is longer"):
-                await node.overlay.plug(replace(PLUG, endpoint_id=bad))
-        assert await look(node) == LinkSeen(NET, LINK)
+            with pytest.raises(NetworkError, match="spaces or is longer"):
+                await node.overlay.add_veth(replace(PLUG, endpoint_id=bad))
+        assert await look(node) == ObservedLink(NET, LINK)
 
     site.run(scenario())
 
@@ -478,11 +483,11 @@ def test_a_namespace_that_refuses_keeps_no_others(real: RealSite) -> None:
                 refused.append(step)
                 raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
 
-        overlay = KernelOverlay(node.folder, node.home, refuse)
+        overlay = KernelOverlay(node.directory, node.home, refuse)
         try:
-            with pytest.raises(FabricError, match=r"remove the links of network swp-net0.*busy"):
+            with pytest.raises(NetworkError, match=r"remove the links of network swp-net0.*busy"):
                 await overlay.clear()
-            assert [one[:4] for one in await overlay.observe()] == ["net0"]
+            assert [item[:4] for item in await overlay.observe()] == ["net0"]
             await overlay.clear()
             assert node.leftovers() == []
         finally:
@@ -519,7 +524,7 @@ def test_death_while_links_are_made(site: Site, way: str) -> None:
                 assert node.leftovers() == []
             if way == "ensure":
                 await node.overlay.ensure(LINK)
-                assert await look(node) == LinkSeen(NET, LINK)
+                assert await look(node) == ObservedLink(NET, LINK)
             if way == "remove":
                 await node.overlay.remove(NET)
             else:
@@ -549,7 +554,7 @@ def test_death_while_links_are_mended(site: Site) -> None:
             seen = await look(node)
             assert seen is not None
             assert (seen.link, seen.plugs) == (wanted, WHOLE.plugs)
-            await node.overlay.forward(NET, [PEER], [])
+            await node.overlay.update_neighbors(NET, [PEER], [])
             assert await look(node) == replace(WHOLE, link=wanted)
 
         assert await die_everywhere(node, before, ("ensure", wanted), after) >= 5
@@ -565,18 +570,18 @@ def test_death_while_plugging(site: Site, first: bool) -> None:
         async def before() -> None:
             await node.overlay.ensure(LINK)
             if not first:
-                await node.overlay.plug(replace(PLUG, task_id="before"))
+                await node.overlay.add_veth(replace(PLUG, task_id="before"))
 
         async def after() -> None:
             seen = await look(node)
             assert seen is not None
             assert seen.link == LINK
             assert set(seen.plugs) <= {PLUG.endpoint_id}
-            await node.overlay.plug(PLUG)
+            await node.overlay.add_veth(PLUG)
             assert await look(node) == replace(WHOLE, neighbours={})
             assert node.free_end(PLUG.endpoint_id) == (PLUG.mac, 1450)
             if first:
-                await node.overlay.unplug(NET, PLUG.endpoint_id)
+                await node.overlay.remove_veth(NET, PLUG.endpoint_id)
 
         assert await die_everywhere(node, before, ("plug", PLUG), after) >= 1
 
@@ -612,17 +617,21 @@ def test_death_while_things_are_taken_away(site: Site, call: tuple[Any, ...]) ->
 # ---------------------------------------------------------------- frames
 
 
-async def joined(site: Site) -> None:
+async def joined(context: Site) -> None:
     """A network on two nodes with one station on each, by IPv4 and IPv6."""
-    for number, node in enumerate(site.nodes):
+    for number, node in enumerate(context.nodes):
         await node.overlay.ensure(replace(LINK, local=node.address))
-        plug = Plug(f"e{number}", NET, mac_of(f"task{number}"), 1450)
-        await node.overlay.plug(plug)
+        plug = VethPort(f"e{number}", NET, derive_mac(f"task{number}"), 1450)
+        await node.overlay.add_veth(plug)
         node.enter(NET, plug.endpoint_id, f"s{number}", (f"10.20.0.1{number}/24", f"fd20::1{number}/64"))
         other = 1 - number
-        await node.overlay.forward(
+        await node.overlay.update_neighbors(
             NET,
-            [Neighbour(mac_of(f"task{other}"), ADDRESSES[other], (f"10.20.0.1{other}", f"fd20::1{other}"))],
+            [
+                Neighbor(
+                    derive_mac(f"task{other}"), ADDRESSES[other], (f"10.20.0.1{other}", f"fd20::1{other}")
+                )
+            ],
             [],
         )
 
@@ -633,18 +642,18 @@ def test_frames_arrive_where_entries_say_so(site: Site) -> None:
         here, there = site.nodes
         assert site.delivered("s0", NET, "10.20.0.11") == "s1"
         assert site.delivered("s0", NET, "fd20::11") == "s1"
-        assert site.delivered("s0", NET, "10.20.0.12", patience=0.3) == ""
+        assert site.delivered("s0", NET, "10.20.0.12", timeout=0.3) == ""
         there.drift(NET, "port loose")
-        assert site.delivered("s0", NET, "10.20.0.11", patience=0.3) == ""
+        assert site.delivered("s0", NET, "10.20.0.11", timeout=0.3) == ""
         await there.overlay.ensure(replace(LINK, local=there.address))
         assert site.delivered("s0", NET, "10.20.0.11") == "s1"
         await here.overlay.ensure(replace(LINK, local=here.address, vni=4098))
-        assert site.delivered("s0", NET, "10.20.0.11", patience=0.3) == ""
+        assert site.delivered("s0", NET, "10.20.0.11", timeout=0.3) == ""
         await there.overlay.ensure(replace(LINK, local=there.address, vni=4098))
         assert site.delivered("s0", NET, "10.20.0.11") == "s1"
-        station = Neighbour(mac_of("task1"), ADDRESSES[1], ("10.20.0.11", "fd20::11"))
-        await here.overlay.forward(NET, [], [station])
-        assert site.delivered("s0", NET, "fd20::11", patience=0.3) == ""
+        station = Neighbor(derive_mac("task1"), ADDRESSES[1], ("10.20.0.11", "fd20::11"))
+        await here.overlay.update_neighbors(NET, [], [station])
+        assert site.delivered("s0", NET, "fd20::11", timeout=0.3) == ""
 
     site.run(scenario())
 
@@ -725,7 +734,7 @@ def test_names_are_those_of_ip_netns(real: RealSite) -> None:
     network = f"{os.getpid():012d}" + "z" * 13
 
     async def scenario() -> None:
-        overlay = KernelOverlay(home=real.nodes[0].home)
+        overlay = KernelOverlay(host_ns=real.nodes[0].home)
         try:
             assert overlay.namespace(network) == f"/run/netns/swp-{os.getpid():012d}"
             await overlay.ensure(replace(LINK, network_id=network))
@@ -748,7 +757,7 @@ def test_removal_is_over_when_it_returns(real: RealSite) -> None:
         overlay = real.nodes[0].overlay
         for _ in range(5):
             await overlay.ensure(LINK)
-            await overlay.plug(PLUG)
+            await overlay.add_veth(PLUG)
             await overlay.remove(NET)
 
     real.run(scenario())
@@ -762,7 +771,7 @@ def test_a_port_of_another_program_is_refused_with_a_sentence(real: RealSite) ->
         with inside(node.home, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other:
             other.bind(("0.0.0.0", LINK.port))
             with pytest.raises(
-                FabricError, match=r"Address already in use; UDP port 4789 is taken by another program"
+                NetworkError, match=r"Address already in use; UDP port 4789 is taken by another program"
             ):
                 await node.overlay.ensure(LINK)
         await node.overlay.ensure(LINK)
@@ -802,7 +811,7 @@ def test_threads_come_home(real: RealSite) -> None:
                 if next(taken) == at:
                     raise ZeroDivisionError
 
-            overlay = KernelOverlay(node.folder, node.home, step)
+            overlay = KernelOverlay(node.directory, node.home, step)
             assert await overlay._worker.run(lambda: os.stat(here).st_ino) == home
             try:
                 await overlay.ensure(LINK)
@@ -811,7 +820,7 @@ def test_threads_come_home(real: RealSite) -> None:
                 broken = True
             assert await overlay._worker.run(lambda: os.stat(here).st_ino) == home
             # Even a job that leaves the thread elsewhere does no harm to the next one.
-            await overlay._worker.run(lambda: netns._call("unshare", netns._NEWNET))
+            await overlay._worker.run(lambda: netns._libc_call("unshare", netns._CLONE_NEWNET))
             assert await overlay._worker.run(lambda: os.stat(here).st_ino) == home
             overlay.close()
             await node.overlay.clear()
@@ -847,7 +856,7 @@ def test_nothing_speaks_for_itself(real: RealSite) -> None:
 
     real.run(scenario())
     found = json.loads(run(f"nsenter --net={real.nodes[0].overlay.namespace(NET)} ip -j addr"))
-    held = {one["local"]: one for link in found for one in link["addr_info"] if link["ifname"] != "lo"}
+    held = {item["local"]: item for link in found for item in link["addr_info"] if link["ifname"] != "lo"}
     assert set(held) == {"10.20.0.1", "fd20::1"}
     assert not held["fd20::1"].get("tentative")
 
@@ -856,32 +865,32 @@ def test_nothing_speaks_for_itself(real: RealSite) -> None:
 
 
 def test_a_simulated_kernel_can_lack_and_refuse() -> None:
-    site = SimSite()
-    node = site.nodes[0]
+    context = SimSite()
+    node = context.nodes[0]
     assert isinstance(node, SimNode)
 
     async def scenario() -> None:
-        node.stack.lacks.add("ipv6")
+        node.stack.missing_features.add("ipv6")
         assert await node.overlay.probe() == {"overlay"}
-        with pytest.raises(FabricError, match="IPv6 is off on this node"):
+        with pytest.raises(NetworkError, match="IPv6 is off on this node"):
             await node.overlay.ensure(LINK)
-        node.stack.lacks.add("overlay")
-        with pytest.raises(FabricError, match="modprobe vxlan"):
+        node.stack.missing_features.add("overlay")
+        with pytest.raises(NetworkError, match="modprobe vxlan"):
             await node.overlay.ensure(replace(LINK, gateways=()))
-        node.stack.lacks.clear()
-        node.stack.refuse = 0.5
+        node.stack.missing_features.clear()
+        node.stack.failure_rate = 0.5
         refused: list[str] = []
         seen = None
-        while seen != LinkSeen(NET, LINK):
+        while seen != ObservedLink(NET, LINK):
             try:
                 await node.overlay.ensure(LINK)
                 seen = await look(node)
-            except FabricError as error:
+            except NetworkError as error:
                 refused.append(str(error))
         assert refused
         assert all("No buffer space" in text for text in refused)
         node.stack.hang()
-        waiting = asyncio.create_task(node.overlay.plug(PLUG))
+        waiting = asyncio.create_task(node.overlay.add_veth(PLUG))
         await asyncio.sleep(5)
         assert not waiting.done()
         node.stack.heal()
@@ -889,7 +898,7 @@ def test_a_simulated_kernel_can_lack_and_refuse() -> None:
         node.stack.reboot()
         assert await node.overlay.observe() == {}
 
-    site.run(scenario())
+    context.run(scenario())
 
 
 # ---------------------------------------------------------------- identities
@@ -897,13 +906,13 @@ def test_a_simulated_kernel_can_lack_and_refuse() -> None:
 
 def test_identities_survive_being_written_down() -> None:
     gateways = ("10.0.0.1/8", "fd00::1/64", "10.0.0.2/8", "9.0.0.1/8")
-    own = Identity.of("n1", "02:00:00:00:00:01", gateways)
-    assert read_network(own.alias) == own
+    own = NamespaceIdentity.of("n1", "02:00:00:00:00:01", gateways)
+    assert parse_network_alias(own.alias) == own
     assert own.gateways(sorted(gateways)) == gateways
     assert own.gateways(gateways[1:]) == ("9.0.0.1/8", "10.0.0.2/8", "fd00::1/64")
-    assert read_plug(write_plug(PLUG)) == PLUG
-    assert read_plug(write_plug(replace(PLUG, task_id=""))) == replace(PLUG, task_id="")
+    assert parse_endpoint_alias(format_endpoint_alias(PLUG)) == PLUG
+    assert parse_endpoint_alias(format_endpoint_alias(replace(PLUG, task_id=""))) == replace(PLUG, task_id="")
     for text in ("", "lo", "swarmpy-network", "swarmpy-plug endpoint=x", own.alias):
-        assert read_plug(text) is None
-    for text in ("", "lo", "swarmpy-network", write_plug(PLUG)):
-        assert read_network(text) is None
+        assert parse_endpoint_alias(text) is None
+    for text in ("", "lo", "swarmpy-network", format_endpoint_alias(PLUG)):
+        assert parse_network_alias(text) is None

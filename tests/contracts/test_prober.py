@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
-from swarmpy.adapters.prober import LEAST, UdpProber
-from swarmpy.ports import FabricError, Prober
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.adapters.prober import MIN_FRAME_SIZE, UdpProber
+from swarmpy.ports import NetworkError, Prober
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.loop import SimLoop
 from tests.contracts.netlab import Lab, ip
@@ -30,30 +30,30 @@ class Site:
     def __init__(self, a: Prober, b: Prober, narrow: Callable[[], None]) -> None:
         self.a, self.b, self.narrow = a, b, narrow
         self.heard: list[tuple[str, int, int]] = []
-        a.begin(lambda *what: self.heard.append(what))
-        b.begin(lambda *_what: None)
+        a.set_reply_callback(lambda *what: self.heard.append(what))
+        b.set_reply_callback(lambda *_what: None)
 
-    async def numbers(self, *wanted: int, patience: float = 5.0) -> None:
+    async def numbers(self, *wanted: int, timeout: float = 5.0) -> None:
         """Wait until these questions are answered."""
-        async with asyncio.timeout(patience):
+        async with asyncio.timeout(timeout):
             while {number for _, number, _ in self.heard} < set(wanted):
                 await asyncio.sleep(0.01)
 
     async def nothing_but(self, *, number: int, size: int = 0) -> None:
         """What was asked before is surely not answered once this later question is."""
-        self.a.ask(B, number, size)
+        self.a.send_probe(B, number, size)
         await self.numbers(number)
-        assert [one[1] for one in self.heard] == [number]
+        assert [item[1] for item in self.heard] == [number]
 
 
 def virtual(work: Work) -> None:
     underlay = Underlay()
 
     async def run() -> None:
-        site = Site(SimProber(underlay), SimProber(underlay), lambda: setattr(underlay, "mtu", 1400))
-        await work(site)
-        await site.a.stop()
-        await site.b.stop()
+        context = Site(SimProber(underlay), SimProber(underlay), lambda: setattr(underlay, "mtu", 1400))
+        await work(context)
+        await context.a.stop()
+        await context.b.stop()
 
     loop = SimLoop()
     try:
@@ -79,7 +79,8 @@ def play(request: pytest.FixtureRequest) -> Callable[[Work], None]:
         return virtual
     found: Lab = request.getfixturevalue("lab")
     spaces = {
-        name: next(f"/run/netns/{one}" for one in found.spaces if one.endswith("m" + name)) for name in "ab"
+        name: next(f"/run/netns/{space}" for space in found.spaces if space.endswith("m" + name))
+        for name in "ab"
     }
 
     def narrow() -> None:
@@ -102,51 +103,51 @@ def play(request: pytest.FixtureRequest) -> Callable[[Work], None]:
 
 
 def test_questions_small_and_wide_are_answered(play: Callable[[Work], None]) -> None:
-    async def work(site: Site) -> None:
-        await site.a.serve(A, PORT, KEY)
-        await site.b.serve(B, PORT, KEY)
-        site.a.ask(B, 7)
-        site.a.ask(B, 2**64 - 1, 1472)
-        await site.numbers(7, 2**64 - 1)
-        assert sorted(site.heard) == [(B, 7, LEAST), (B, 2**64 - 1, 1472)]
+    async def work(context: Site) -> None:
+        await context.a.serve(A, PORT, KEY)
+        await context.b.serve(B, PORT, KEY)
+        context.a.send_probe(B, 7)
+        context.a.send_probe(B, 2**64 - 1, 1472)
+        await context.numbers(7, 2**64 - 1)
+        assert sorted(context.heard) == [(B, 7, MIN_FRAME_SIZE), (B, 2**64 - 1, 1472)]
 
     play(work)
 
 
 def test_what_is_too_wide_for_the_way_is_lost_and_nothing_else(play: Callable[[Work], None]) -> None:
-    async def work(site: Site) -> None:
-        await site.a.serve(A, PORT, KEY)
-        await site.b.serve(B, PORT, KEY)
-        site.narrow()
-        site.a.ask(B, 1, 1472)
-        await site.nothing_but(number=2, size=1372)
+    async def work(context: Site) -> None:
+        await context.a.serve(A, PORT, KEY)
+        await context.b.serve(B, PORT, KEY)
+        context.narrow()
+        context.a.send_probe(B, 1, 1472)
+        await context.nothing_but(number=2, size=1372)
 
     play(work)
 
 
 def test_only_who_has_the_key_is_answered(play: Callable[[Work], None]) -> None:
-    async def work(site: Site) -> None:
-        await site.a.serve(A, PORT, OTHER)
-        await site.b.serve(B, PORT, KEY)
-        site.a.ask(B, 1)
+    async def work(context: Site) -> None:
+        await context.a.serve(A, PORT, OTHER)
+        await context.b.serve(B, PORT, KEY)
+        context.a.send_probe(B, 1)
         await asyncio.sleep(0.05)
-        await site.b.serve(B, PORT, OTHER)
-        await site.nothing_but(number=2)
+        await context.b.serve(B, PORT, OTHER)
+        await context.nothing_but(number=2)
 
     play(work)
 
 
 def test_who_stopped_neither_asks_nor_answers_and_may_begin_again(play: Callable[[Work], None]) -> None:
-    async def work(site: Site) -> None:
-        site.a.ask(B, 0)
-        await site.a.serve(A, PORT, KEY)
-        await site.b.serve(B, PORT, KEY)
-        await site.b.stop()
-        await site.b.stop()
-        site.a.ask(B, 1)
+    async def work(context: Site) -> None:
+        context.a.send_probe(B, 0)
+        await context.a.serve(A, PORT, KEY)
+        await context.b.serve(B, PORT, KEY)
+        await context.b.stop()
+        await context.b.stop()
+        context.a.send_probe(B, 1)
         await asyncio.sleep(0.05)
-        await site.b.serve(B, PORT, KEY)
-        await site.nothing_but(number=2)
+        await context.b.serve(B, PORT, KEY)
+        await context.nothing_but(number=2)
 
     play(work)
 
@@ -154,26 +155,26 @@ def test_who_stopped_neither_asks_nor_answers_and_may_begin_again(play: Callable
 async def greeted(prober: Prober) -> list[tuple[str, int]]:
     """What came with greetings, as soon as there is any."""
     async with asyncio.timeout(5):
-        while not (found := prober.greeted()):
+        while not (found := prober.take_keepalive_replies()):
             await asyncio.sleep(0.01)
     assert all(0 <= ago < 5 for _, _, ago in found)
     return [(peer, number) for peer, number, _ in found]
 
 
 def test_who_greets_is_answered_by_greetings_and_anybody_else_at_once(play: Callable[[Work], None]) -> None:
-    async def work(site: Site) -> None:
-        await site.a.serve(A, PORT, KEY)
-        await site.b.serve(B, PORT, KEY)
-        site.a.greet(B, 1)  # who has not asked yet, and might not greet
-        await site.numbers(1)
-        site.b.greet(A, 50)
-        assert await greeted(site.a) == [(B, 1)]
-        site.a.greet(B, 2)
-        assert await greeted(site.b) == [(A, 50)]
-        site.b.greet(A, 51)
-        assert await greeted(site.a) == [(B, 2)]
-        assert list(site.a.greeted()) == []
-        assert [one[1] for one in site.heard] == [1]
+    async def work(context: Site) -> None:
+        await context.a.serve(A, PORT, KEY)
+        await context.b.serve(B, PORT, KEY)
+        context.a.send_keepalive(B, 1)  # who has not asked yet, and might not greet
+        await context.numbers(1)
+        context.b.send_keepalive(A, 50)
+        assert await greeted(context.a) == [(B, 1)]
+        context.a.send_keepalive(B, 2)
+        assert await greeted(context.b) == [(A, 50)]
+        context.b.send_keepalive(A, 51)
+        assert await greeted(context.a) == [(B, 2)]
+        assert list(context.a.take_keepalive_replies()) == []
+        assert [item[1] for item in context.heard] == [1]
 
     play(work)
 
@@ -181,7 +182,7 @@ def test_who_greets_is_answered_by_greetings_and_anybody_else_at_once(play: Call
 @pytest.mark.root
 def test_an_address_that_the_machine_does_not_have_is_refused_with_a_sentence(lab: Lab) -> None:
     async def work() -> None:
-        with pytest.raises(FabricError, match=r"at 10\.66\.0\.9, UDP port 7946: .*what else uses that port"):
+        with pytest.raises(NetworkError, match=r"at 10\.66\.0\.9, UDP port 7946: .*what else uses that port"):
             await UdpProber(lab.hub).serve("10.66.0.9", PORT, KEY)
 
     asyncio.run(work())
@@ -198,7 +199,7 @@ async def ready(key: bytes = KEY) -> tuple[UdpProber, list[tuple[str, int, int]]
         free.bind((LOCAL, 0))
         port = free.getsockname()[1]
     prober, heard = UdpProber(), []
-    prober.begin(lambda *what: heard.append(what))
+    prober.set_reply_callback(lambda *what: heard.append(what))
     await prober.serve(LOCAL, port, key)
     return prober, heard, port
 
@@ -206,11 +207,11 @@ async def ready(key: bytes = KEY) -> tuple[UdpProber, list[tuple[str, int, int]]
 @pytest.mark.root
 async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
     prober, heard, port = await ready()
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-        stranger.bind(("127.0.0.2", port))
-        stranger.settimeout(5)
-        prober.ask("127.0.0.2", 5, 100)
-        frame = stranger.recv(2000)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unauthenticated:
+        unauthenticated.bind(("127.0.0.2", port))
+        unauthenticated.settimeout(5)
+        prober.send_probe("127.0.0.2", 5, 100)
+        frame = unauthenticated.recv(2000)
         assert len(frame) == 100
         # Sent back as it is (a question to somebody else), shortened, bent, as garbage, as nothing.
         for bad in (
@@ -221,23 +222,23 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
             b"swp1" + bytes(96),
             frame[:30] + b"\xff" + frame[31:],
         ):
-            stranger.sendto(bad, (LOCAL, port))
+            unauthenticated.sendto(bad, (LOCAL, port))
         bent = bytearray(frame)
         bent[4] = 2  # the question made an answer, with the question's seal
-        stranger.sendto(bytes(bent), (LOCAL, port))
+        unauthenticated.sendto(bytes(bent), (LOCAL, port))
         # A question sealed for us by somebody who knows the key is answered, and only that.
         friend = UdpProber()
         await friend.serve("127.0.0.3", port, KEY)
         seen: list[tuple[str, int, int]] = []
-        friend.begin(lambda *what: seen.append(what))
-        friend.ask(LOCAL, 9)
+        friend.set_reply_callback(lambda *what: seen.append(what))
+        friend.send_probe(LOCAL, 9)
         async with asyncio.timeout(5):
             while not seen:
                 await asyncio.sleep(0.01)
         await friend.stop()
-        stranger.setblocking(False)
+        unauthenticated.setblocking(False)
         with pytest.raises(BlockingIOError):
-            stranger.recv(2000)
+            unauthenticated.recv(2000)
     assert heard == []
     await prober.stop()
 
@@ -246,19 +247,19 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
 async def test_forged_greetings_vouch_for_nobody() -> None:
     prober, _, port = await ready()
     friend = UdpProber()
-    friend.begin(lambda *_: None)
+    friend.set_reply_callback(lambda *_: None)
     await friend.serve("127.0.0.3", port, KEY)
-    friend.greet(LOCAL, 7)
-    prober.greet("127.0.0.3", 8)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
-        for size in (0, 1, 11, LEAST - 5, LEAST + 3, 1400):
-            stranger.sendto(b"swp1\3" + bytes(size), (LOCAL, port))
+    friend.send_keepalive(LOCAL, 7)
+    prober.send_keepalive("127.0.0.3", 8)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as unauthenticated:
+        for size in (0, 1, 11, MIN_FRAME_SIZE - 5, MIN_FRAME_SIZE + 3, 1400):
+            unauthenticated.sendto(b"swp1\3" + bytes(size), (LOCAL, port))
     async with asyncio.timeout(5):
-        while not (found := prober.greeted()):
-            friend.greeted()  # as every node does before it greets
-            friend.greet(LOCAL, 9)
+        while not (found := prober.take_keepalive_replies()):
+            friend.take_keepalive_replies()  # as every node does before it greets
+            friend.send_keepalive(LOCAL, 9)
             await asyncio.sleep(0.01)
-    assert {one[:2] for one in found} == {("127.0.0.3", 8)}
+    assert {item[:2] for item in found} == {("127.0.0.3", 8)}
     await friend.stop()
     await prober.stop()
 
@@ -272,7 +273,9 @@ class Flooded:
     def recvmsg(self, *_: int) -> tuple[Any, ...]:
         self.reads += 1
         assert self.reads < 100_000, "the loop would never do anything else"
-        return self._genuine if self.reads == self._at else (b"swp1\3" + bytes(LEAST + 3), [], 0, None)
+        return (
+            self._genuine if self.reads == self._at else (b"swp1\3" + bytes(MIN_FRAME_SIZE + 3), [], 0, None)
+        )
 
     def close(self) -> None:
         """Nothing is held."""
@@ -283,28 +286,28 @@ async def test_a_flood_of_forged_greetings_leaves_the_loop_to_others() -> None:
     """The loop read until nothing was left: for as long as somebody sent faster than that, it did nothing else."""
     prober, _, port = await ready()
     friend = UdpProber()
-    friend.begin(lambda *_: None)
+    friend.set_reply_callback(lambda *_: None)
     await friend.serve("127.0.0.3", port, KEY)
-    reader: Any = prober._reader
+    reader: Any = prober._endpoint
     async with asyncio.timeout(5):
         while True:
-            friend.greet(LOCAL, 7)
-            prober.greet("127.0.0.3", 8)
-            friend.greeted()
+            friend.send_keepalive(LOCAL, 7)
+            prober.send_keepalive("127.0.0.3", 8)
+            friend.take_keepalive_replies()
             await asyncio.sleep(0.01)
             with suppress(BlockingIOError):
-                genuine = reader._greetings.recvmsg(2000, 64)
+                genuine = reader._hello_socket.recvmsg(2000, 64)
                 break
-    reader._greetings.close()
-    flood = reader._greetings = Flooded(genuine, at=600)
-    assert not prober.greeted()
+    reader._hello_socket.close()
+    flood = reader._hello_socket = Flooded(genuine, at=600)
+    assert not prober.take_keepalive_replies()
     assert flood.reads < 600
     async with asyncio.timeout(5):
         while flood.reads < 2000:  # what is there is read on, a little at a time
             before = flood.reads
             await asyncio.sleep(0.001)
             assert flood.reads - before < 600
-    assert [one[:1] for one in prober.greeted()] == [("127.0.0.3",)]
+    assert [reply[:1] for reply in prober.take_keepalive_replies()] == [("127.0.0.3",)]
     await prober.stop()
     await friend.stop()
     reads = flood.reads
@@ -319,11 +322,11 @@ async def test_a_node_answers_while_its_loop_is_busy() -> None:
 
     async def ask() -> None:
         friend = UdpProber()
-        friend.begin(lambda *_what: answered.set())
+        friend.set_reply_callback(lambda *_what: answered.set())
         await friend.serve("127.0.0.3", port, KEY)
         async with asyncio.timeout(20):
             while not answered.is_set():
-                friend.ask(LOCAL, 1)
+                friend.send_probe(LOCAL, 1)
                 await asyncio.sleep(0.01)
         await friend.stop()
 
@@ -344,10 +347,10 @@ def test_sockets_are_opened_in_the_namespace_of_the_underlay(lab: Lab) -> None:
         await prober.serve(A, PORT, KEY)
         try:
             with pytest.raises(OSError, match="in use"):
-                inside(space, _bind, A)
+                run_in_netns(space, _bind, A)
         finally:
             await prober.stop()
-        inside(space, _bind, A)
+        run_in_netns(space, _bind, A)
 
     asyncio.run(work())
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.linux.sandboxes import MOUNTS, MountWatch, mounted
+from swarmpy.adapters.linux.sandboxes import MOUNTINFO, MountWatcher, is_mounted
 
 pytestmark = pytest.mark.root
 
@@ -32,30 +32,30 @@ def watching() -> bool:
 
 
 async def test_a_namespace_that_appears_wakes_all_who_wait_and_the_thread_ends(name: str) -> None:
-    watch, path = MountWatch(), f"/run/netns/{name}"
-    waiting = [asyncio.ensure_future(watch.appeared(path, patience=30)) for _ in range(3)]
-    other = asyncio.ensure_future(watch.appeared(path + "x", patience=30))
+    watch, path = MountWatcher(), f"/run/netns/{name}"
+    waiting = [asyncio.ensure_future(watch.wait_for(path, timeout=30)) for _ in range(3)]
+    other = asyncio.ensure_future(watch.wait_for(path + "x", timeout=30))
     await asyncio.sleep(0)
     assert watching()
     await asyncio.to_thread(make, name)
     assert await asyncio.gather(*waiting) == [True, True, True]
-    assert mounted(path)
+    assert is_mounted(path)
     assert not other.done()
     other.cancel()
     await asyncio.gather(other, return_exceptions=True)
     async with asyncio.timeout(10):
         while watching():
             await asyncio.sleep(0.01)
-    assert await watch.appeared(path, patience=0)
+    assert await watch.wait_for(path, timeout=0)
 
 
 async def test_one_that_never_appears_is_not_waited_for_for_ever(name: str) -> None:
-    assert not await MountWatch().appeared(f"/run/netns/{name}", patience=0.05)
+    assert not await MountWatcher().wait_for(f"/run/netns/{name}", timeout=0.05)
 
 
 async def test_a_file_is_no_namespace(tmp_path) -> None:
     (tmp_path / "file").write_text("")
-    assert not await MountWatch().appeared(str(tmp_path / "file"), patience=0.05)
+    assert not await MountWatcher().wait_for(str(tmp_path / "file"), timeout=0.05)
 
 
 async def test_a_machine_without_a_thread_for_a_moment_has_one_later(
@@ -66,14 +66,14 @@ async def test_a_machine_without_a_thread_for_a_moment_has_one_later(
     def none(_thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    watch, path = MountWatch(), f"/run/netns/{name}"
+    watch, path = MountWatcher(), f"/run/netns/{name}"
     files = len(os.listdir("/proc/self/fd"))
     with monkeypatch.context() as poor:
         poor.setattr(threading.Thread, "start", none)
-        assert not await watch.appeared(path, patience=30)
+        assert not await watch.wait_for(path, timeout=30)
     assert "no thread left" in caplog.text
     assert len(os.listdir("/proc/self/fd")) == files
-    waiting = asyncio.ensure_future(watch.appeared(path, patience=30))
+    waiting = asyncio.ensure_future(watch.wait_for(path, timeout=30))
     await asyncio.sleep(0)
     assert watching()
     await asyncio.to_thread(make, name)
@@ -84,10 +84,10 @@ async def test_who_cannot_look_at_mounts_for_a_moment_looks_again(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No free descriptor, say: all later containers began without their balancers."""
-    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTS", str(tmp_path / "none"))
-    watch, path = MountWatch(), f"/run/netns/{name}"
-    waiting = asyncio.ensure_future(watch.appeared(path, patience=30))
+    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTINFO", str(tmp_path / "none"))
+    watch, path = MountWatcher(), f"/run/netns/{name}"
+    waiting = asyncio.ensure_future(watch.wait_for(path, timeout=30))
     await asyncio.to_thread(make, name)
-    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTS", MOUNTS)
+    monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTINFO", MOUNTINFO)
     async with asyncio.timeout(10):
         assert await waiting

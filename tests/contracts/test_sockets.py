@@ -85,12 +85,12 @@ class Simulated:
     def __init__(self, daemon: Dockerd, name: str) -> None:
         self._daemon = daemon
         self._key = daemon.create(name, {"Image": "deaf:1"})
-        daemon.begin(self._key)
+        daemon.start(self._key)
         self._container = daemon.find(self._key)
         self.pid = self._container.pid
 
     def opens(self, port: int) -> None:
-        self._container.late = {**self._container.late, port: self._daemon.loop.instant}
+        self._container.port_listens_at = {**self._container.port_listens_at, port: self._daemon.loop.now}
 
     def end(self) -> None:
         self._daemon.delete(self._key)
@@ -100,8 +100,8 @@ Any_ = Program | Simulated
 Scenario = Callable[[Sockets, Any_, Any_], Coroutine[Any, Any, None]]
 
 
-def play(world: str, scenario: Scenario) -> None:
-    if world == "simulated":
+def play(state: str, scenario: Scenario) -> None:
+    if state == "simulated":
         loop = SimLoop()
         daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
         daemon.images.add("deaf:1")
@@ -119,14 +119,14 @@ def play(world: str, scenario: Scenario) -> None:
 def test_what_listens_is_seen_in_its_own_namespace(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         asked = {one.pid: ASKED, other.pid: ASKED}
-        assert await seen.listening(asked) == {one.pid: frozenset(), other.pid: frozenset()}
+        assert await seen.listening_ports(asked) == {one.pid: frozenset(), other.pid: frozenset()}
         one.opens(80)
         one.opens(9999)
-        assert await seen.listening(asked) == {one.pid: frozenset({80}), other.pid: frozenset()}
+        assert await seen.listening_ports(asked) == {one.pid: frozenset({80}), other.pid: frozenset()}
         other.opens(81)
         one.opens(81)
-        assert await seen.listening(asked) == {one.pid: ASKED, other.pid: frozenset({81})}
-        assert await seen.listening({}) == {}
+        assert await seen.listening_ports(asked) == {one.pid: ASKED, other.pid: frozenset({81})}
+        assert await seen.listening_ports({}) == {}
 
     play(world, scenario)
 
@@ -136,7 +136,7 @@ def test_who_is_gone_is_not_in_the_answer(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         one.opens(80)
         other.end()
-        assert await seen.listening({one.pid: ASKED, other.pid: ASKED, 0: ASKED}) == {
+        assert await seen.listening_ports({one.pid: ASKED, other.pid: ASKED, 0: ASKED}) == {
             one.pid: frozenset({80})
         }
 
@@ -164,7 +164,7 @@ def program() -> Iterator[Program]:
 
 
 async def _open(pid: int, *ports: int) -> frozenset[int]:
-    return (await ProcSockets().listening({pid: frozenset(ports or ASKED)}))[pid]
+    return (await ProcSockets().listening_ports({pid: frozenset(ports or ASKED)}))[pid]
 
 
 @pytest.mark.root
@@ -191,7 +191,7 @@ async def test_connections_are_not_read_through(program: Program, monkeypatch: p
     program.does("listen :: 65535")
     assert await _open(program.pid, 80, 81, 65535) == frozenset({80, 81, 65535})
     read = 0
-    right = sockets._listeners
+    right = sockets._parse_listeners
 
     def counting(lines: Iterator[bytes]) -> Iterator[int]:
         def counted() -> Iterator[bytes]:
@@ -202,7 +202,7 @@ async def test_connections_are_not_read_through(program: Program, monkeypatch: p
 
         return right(counted())
 
-    monkeypatch.setattr(sockets, "_listeners", counting)
+    monkeypatch.setattr(sockets, "_parse_listeners", counting)
     assert await _open(program.pid, 80, 81, 65535) == frozenset({80, 81, 65535})
     assert read <= 4, "three that listen, and the first of 600 connections"
 
@@ -211,14 +211,14 @@ async def test_connections_are_not_read_through(program: Program, monkeypatch: p
 async def test_a_process_in_the_namespace_of_another_sees_what_listens_there(program: Program) -> None:
     """As a container on the host network does."""
     program.opens(80)
-    guest = subprocess.Popen(["nsenter", "-t", str(program.pid), "-n", "sleep", "1000"])
+    standalone = subprocess.Popen(["nsenter", "-t", str(program.pid), "-n", "sleep", "1000"])
     try:
         async with asyncio.timeout(10):
-            while await _open(guest.pid) != frozenset({80}):  # nsenter is on its way there
+            while await _open(standalone.pid) != frozenset({80}):  # nsenter is on its way there
                 await asyncio.sleep(0.01)
     finally:
-        guest.kill()
-        guest.wait()
+        standalone.kill()
+        standalone.wait()
 
 
 @pytest.mark.root
@@ -235,7 +235,7 @@ def test_without_free_descriptors_nobody_is_taken_to_have_ended() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
     try:
-        found = sockets._look({os.getpid(): ASKED})
+        found = sockets._scan({os.getpid(): ASKED})
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     assert found == {os.getpid(): frozenset()}
@@ -247,7 +247,7 @@ def test_a_simulated_container_that_is_deaf_never_listens() -> None:
         daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
         daemon.images.add("deaf:1")
         made = Simulated(daemon, "a")
-        assert daemon.find(made._key).opens == math.inf
+        assert daemon.find(made._key).listens_at == math.inf
     finally:
         loop.dispose()
 
@@ -255,14 +255,18 @@ def test_a_simulated_container_that_is_deaf_never_listens() -> None:
 @pytest.mark.root
 def test_no_table_is_read_without_need(monkeypatch: pytest.MonkeyPatch) -> None:
     """To see that a new container's process is there took almost half of what its start cost the agent."""
-    read, listeners = [], sockets._listeners
-    monkeypatch.setattr(sockets, "_listeners", lambda lines: read.append(lines.name) or listeners(lines))
+    read, listeners = [], sockets._parse_listeners
+    monkeypatch.setattr(
+        sockets, "_parse_listeners", lambda lines: read.append(lines.name) or listeners(lines)
+    )
 
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         one.opens(80)
         other.end()
-        assert await seen.listening({one.pid: frozenset(), other.pid: frozenset()}) == {one.pid: frozenset()}
-        assert await seen.listening({one.pid: frozenset({80})}) == {one.pid: frozenset({80})}
+        assert await seen.listening_ports({one.pid: frozenset(), other.pid: frozenset()}) == {
+            one.pid: frozenset()
+        }
+        assert await seen.listening_ports({one.pid: frozenset({80})}) == {one.pid: frozenset({80})}
         assert read == [f"/proc/{one.pid}/net/tcp"]
 
     play("real", scenario)

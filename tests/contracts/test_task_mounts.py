@@ -29,8 +29,8 @@ def daemon(tmp_path_factory):
         return made[-1]
 
     yield start
-    for one in made:
-        one.close()
+    for item in made:
+        item.close()
     subprocess.run(["umount", "--lazy", "--quiet", root], check=False)
 
 

@@ -27,7 +27,7 @@ class ReusableCluster:
 
     def get(self) -> Cluster:
         if self.current is None:
-            self.current = Cluster(labs.up(f"e2e-{os.getpid()}", print, managers=3, workers=2, ours=True))
+            self.current = Cluster(labs.up(f"e2e-{os.getpid()}", print, managers=3, workers=2, owned=True))
         return self.current
 
     def discard(self) -> None:
@@ -53,7 +53,7 @@ def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -
         reusable_cluster.discard()
         return
     try:
-        made.tidy()
+        made.reset()
         made.remove_networks()
     except BaseException:
         reusable_cluster.discard()
@@ -63,7 +63,7 @@ def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -
 @pytest.fixture
 def patience_with_nodes(cluster: Cluster) -> Iterator[None]:
     """A daemon that takes long to start, on a machine with much else to do, costs its node no container."""
-    with cluster.patient_with_nodes():
+    with cluster.long_heartbeat_period():
         yield
 
 
@@ -75,6 +75,6 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
         item.stash[_FAILED] = True
         lab = item.funcargs["cluster"].lab
         for node in lab.members:
-            lines = nodes.log_of(lab, node, "daemon").read_text(errors="replace").splitlines()
+            lines = nodes.log_path(lab, node, "daemon").read_text(errors="replace").splitlines()
             report.sections.append((f"daemon log of {node.name}", "\n".join(lines[-LOG_LINES:])))
     return report

@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.cluster import WEB_1, Cluster, until
-from tests.e2e.traffic import balanced
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.traffic import wait_until_balanced
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 SLEEPER = "registry:5000/sleeper"
@@ -45,23 +45,23 @@ def reaches(cluster: Cluster, node: str, name: str, other: str, address: str) ->
 @pytest.mark.destructive
 def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "2", WEB_1)
-    cluster.await_running("web", 2)
+    cluster.wait_running("web", 2)
     far = run(cluster, "w1", "far", "--network", front)
     near = run(cluster, "m1", "near", "--network", front)
     key = cluster.docker("network", "inspect", "-f", "{{.Id}}", front).stdout.strip()
     [shown] = json.loads(cluster.docker("inspect", "far", node="w1").stdout)
     assert shown["NetworkSettings"]["Networks"][front]["NetworkID"] == key
-    until(lambda: reaches(cluster, "w1", "far", "near", near), 15, "the worker's finds the manager's")
-    until(lambda: reaches(cluster, "m1", "near", "far", far), 15, "the manager's finds the worker's")
+    wait_until(lambda: reaches(cluster, "w1", "far", "near", near), 15, "the worker's finds the manager's")
+    wait_until(lambda: reaches(cluster, "m1", "near", "far", far), 15, "the manager's finds the worker's")
     for node, name, own in (("w1", "far", far), ("m1", "near", near)):
         script = "for i in 1 2 3 4; do timeout 5 wget -qO- http://web/; done"
-        answers = balanced(partial(inside, cluster, node, name, "sh", "-c", script), 4, 2)
+        answers = wait_until_balanced(partial(inside, cluster, node, name, "sh", "-c", script), 4, 2)
         assert set(re.findall(r"client=(\S+)", answers)) == {own}
 
     # The daemon's restart takes nothing from them.
     cluster.kill("w1", "daemon")
     cluster.start("w1", "daemon")
-    until(
+    wait_until(
         lambda: "host=" in inside(cluster, "w1", "far", "timeout", "5", "wget", "-qO-", "http://web/"),
         30,
         "names",
@@ -72,12 +72,12 @@ def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -
     cluster.swarmpy("service", "rm", "web")
     cluster.docker("rm", "-f", "near")
 
-    def refusal() -> str:
+    def error() -> str:
         return cluster.docker("network", "rm", front, check=False).stderr
 
-    until(lambda: "is in use by container far on node w1" in refusal(), 30, "only far uses it")
+    wait_until(lambda: "is in use by container far on node w1" in error(), 30, "only far uses it")
     cluster.engine("rm", "-f", "far", node="w1")
-    until(lambda: not refusal(), 15, "the address is free, and the network can go")
+    wait_until(lambda: not error(), 15, "the address is free, and the network can go")
     cluster.docker("network", "create", "-d", "overlay", "--attachable", "front")
 
 
@@ -87,10 +87,10 @@ def test_connect_and_disconnect(cluster: Cluster, front: str) -> None:
     cluster.docker("network", "connect", "--alias", "friend", front, "late", node="w1")
     [shown] = json.loads(cluster.docker("inspect", "late", node="w1").stdout)
     late = shown["NetworkSettings"]["Networks"][front]["IPAddress"]
-    until(lambda: reaches(cluster, "m1", "peer", "friend", late), 15, "it is found by its alias")
+    wait_until(lambda: reaches(cluster, "m1", "peer", "friend", late), 15, "it is found by its alias")
     assert " 0% packet loss" in inside(cluster, "w1", "late", "ping", "-c1", "-W2", peer)
     cluster.docker("network", "disconnect", front, "late", node="w1")
-    until(lambda: not reaches(cluster, "m1", "peer", "friend", late), 15, "it is gone")
+    wait_until(lambda: not reaches(cluster, "m1", "peer", "friend", late), 15, "it is gone")
     assert late not in inside(cluster, "w1", "late", "ip", "-4", "addr")
 
 

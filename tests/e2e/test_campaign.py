@@ -56,9 +56,9 @@ def test_nothing_acknowledged_is_lost_and_no_read_is_stale(field: Field, name: s
 
 
 def test_damage_is_damage() -> None:
-    whole, chance = bytes(range(256)) * 8, random.Random(SEED)
+    whole, rng = bytes(range(256)) * 8, random.Random(SEED)
     for _ in range(200):
-        spoilt = damage(whole, chance)
+        spoilt = damage(whole, rng)
         assert len(spoilt) == len(whole)
         assert spoilt != whole
         assert spoilt[len(whole) // 2 + 1 :] == whole[len(whole) // 2 + 1 :]

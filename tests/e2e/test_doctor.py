@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.overlay.naming import room_name
+from swarmpy.adapters.overlay.naming import namespace_name
 from swarmpy.cli.client import Client
-from tests.e2e.cluster import Cluster, until
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 
@@ -24,7 +24,7 @@ def ward(cluster: Cluster) -> Cluster:
     cluster.docker("network", "create", "-d", "overlay", NETWORK)
     words = ["--mode", "global", "--network", NETWORK, "-p", "18081:80"]
     cluster.docker("service", "create", "-d", "-q", "--name", "patients", *words, "registry:5000/web:1")
-    cluster.await_running("patients", 5)
+    cluster.wait_running("patients", 5)
     healthy(cluster)
     return cluster
 
@@ -53,10 +53,10 @@ def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
 
     def well() -> bool:
         last.update(examine(cluster))
-        return all(one["kind"] == "mended" for one in last["findings"])
+        return all(item["kind"] == "mended" for item in last["findings"])
 
     try:
-        until(well, seconds, "the doctor finds nothing")
+        wait_until(well, seconds, "the doctor finds nothing")
     except AssertionError as error:
         raise AssertionError(f"{error}: {json.dumps(last['findings'], indent=1)}") from None
     return last
@@ -64,9 +64,9 @@ def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
 
 def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward: Cluster) -> None:
     found = examine(ward, NETWORK)
-    assert [one["name"] for one in found["networks"]] == [NETWORK]
+    assert [item["name"] for item in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
-    assert [one for one in examine(ward)["findings"] if "routing mesh" in one["what"]] == [], (
+    assert [item for item in examine(ward)["findings"] if "routing mesh" in item["what"]] == [], (
         "nobody touched it"
     )
     assert found["tried"] == 5 * 4 * 2  # each node to each other one: underneath and through the network
@@ -75,7 +75,7 @@ def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward
     shown = json.loads(ward.docker("network", "inspect", "-v", NETWORK).stdout)[0]
     assert sorted(shown["Services"]) == ["patients"]
     raw = Client(ward.socket("m2", "SWARMPY_HOST")).get(f"/networks/{NETWORK}", verbose="1")
-    assert {(one["Name"], one["Current"]) for one in raw["Nodes"]} == {
+    assert {(item["Name"], item["Current"]) for item in raw["Nodes"]} == {
         (name, True) for name in (*ward.managers, *ward.workers)
     }
 
@@ -85,7 +85,7 @@ def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward
 def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
     """But for the Engine's own rules, which only the Engine makes anew."""
     key = ward.docker("network", "inspect", "-f", "{{.Id}}", NETWORK).stdout.strip()
-    space = f"/run/netns/{room_name(key)}"
+    space = f"/run/netns/{namespace_name(key)}"
     entry = inside(
         ward, "w1", "sh", "-c", f"nsenter --net={space} bridge fdb show dev vx0 | grep -m1 dst"
     ).split()
@@ -94,24 +94,28 @@ def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
     inside(ward, "w1", "nft", "flush", "ruleset")
 
     def only_engines_rules_are_gone() -> bool:
-        left = [(one["node"], one["what"]) for one in examine(ward)["findings"] if one["kind"] == "problem"]
+        left = [
+            (item["node"], item["what"]) for item in examine(ward)["findings"] if item["kind"] == "problem"
+        ]
         return (
             len(left) == 1 and left[0][0] == "w1" and "the Engine's own firewall rules are gone" in left[0][1]
         )
 
-    until(only_engines_rules_are_gone, 30, "all else is mended")
+    wait_until(only_engines_rules_are_gone, 30, "all else is mended")
     ward.kill("w1", "engine")
     ward.start("w1", "engine")
     found = healthy(ward)
     since = time.monotonic() - flushed
 
-    def mended(network: str) -> str:
+    def repaired(network: str) -> str:
         """Since the flush: what other tests broke is told, too, for ten minutes."""
-        notes = [one["what"] for one in found["findings"] if (one["node"], one["network"]) == ("w1", network)]
-        return "\n".join(one for one in notes if int(re.findall(r"(\d+) s ago", one)[0]) <= round(since))
+        notes = [
+            item["what"] for item in found["findings"] if (item["node"], item["network"]) == ("w1", network)
+        ]
+        return "\n".join(note for note in notes if int(re.findall(r"(\d+) s ago", note)[0]) <= round(since))
 
-    assert "forwarding entries were missing or wrong" in mended(NETWORK), found
-    assert "the routing mesh was changed by others" in mended(""), found
+    assert "forwarding entries were missing or wrong" in repaired(NETWORK), found
+    assert "the routing mesh was changed by others" in repaired(""), found
     entries = inside(ward, "w1", "nsenter", f"--net={space}", "bridge", "fdb", "show", "dev", "vx0")
     assert f"{entry[0]} dst" in entries
 
@@ -125,7 +129,7 @@ def test_a_blocked_vxlan_port_is_named_with_its_node(ward: Cluster) -> None:
     inside(ward, "w2", "nft", BLOCK.replace("{}", "4789"))
     try:
         found = examine(ward, NETWORK)
-        [finding] = [one for one in found["findings"] if one["kind"] == "problem"]
+        [finding] = [item for item in found["findings"] if item["kind"] == "problem"]
         assert (finding["node"], finding["network"]) == ("w2", NETWORK)
         assert "nothing passes between it and any other node" in finding["what"]
         assert "UDP port 4789" in finding["help"]
@@ -141,20 +145,20 @@ def test_a_killed_machine_is_missed_by_its_peers_and_named_by_the_doctor(ward: C
 
     def missed() -> bool:
         done = ward.swarmpy("net", "doctor", NETWORK, "--format", "json", check=False)
-        problems = [one["what"] for one in json.loads(done.stdout)["findings"] if one["node"] == "m1"]
-        return any("does not hear w2" in one for one in problems)
+        problems = [item["what"] for item in json.loads(done.stdout)["findings"] if item["node"] == "m1"]
+        return any("does not hear w2" in problem for problem in problems)
 
     # Who misses a node is not told once it is down. The end of the block starts the machine again.
-    with ward.patient_with_nodes():
+    with ward.long_heartbeat_period():
         ward.kill("w2", "node")
         killed = time.monotonic()
-        until(missed, 30, "m1 misses w2")
+        wait_until(missed, 30, "m1 misses w2")
         print(f"w2 missed by m1, as the doctor says it, {time.monotonic() - killed:.1f} s after its end")
         found = examine(ward)
-        assert [one["name"] for one in found["silent"]] == ["w2"]
-        assert any(one["node"] == "w2" and "did not answer" in one["what"] for one in found["findings"])
+        assert [item["name"] for item in found["silent"]] == ["w2"]
+        assert any(item["node"] == "w2" and "did not answer" in item["what"] for item in found["findings"])
     # Where the machine is back before it was taken for down, its dead task counts as running until it reports.
-    until(lambda: patient(ward, "w2") not in (None, dead), 45, "another task runs on w2")
+    wait_until(lambda: patient(ward, "w2") not in (None, dead), 45, "another task runs on w2")
     healthy(ward)
 
 
@@ -164,15 +168,15 @@ def test_a_node_whose_task_waits_for_its_restart_is_said_to_be_untried(ward: Clu
     words = ["--mode", "global", "--constraint", "node.role==worker", "--restart-delay", "1h"]
     ward.create("sleepers", "--network", "waiting", *words)
     try:
-        ward.await_running("sleepers", 2)
+        ward.wait_running("sleepers", 2)
         ward.engine("kill", *ward.container_ids("sleepers", "w2"), node="w2")
-        ward.await_running("sleepers", 1)
+        ward.wait_running("sleepers", 1)
 
         def told() -> bool:
             said = ward.swarmpy("net", "doctor", "waiting", check=False).stdout
             return "NOTE w2 (waiting): the ways to and from it" in said and "see the notes" in said
 
-        until(told, 30, "the doctor says that w2 was not tried")
+        wait_until(told, 30, "the doctor says that w2 was not tried")
     finally:
         ward.swarmpy("service", "rm", "sleepers")
         ward.remove_network("waiting")

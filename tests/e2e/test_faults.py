@@ -12,14 +12,14 @@ import time
 import pytest
 
 from swarmpy.lab import nodes
-from tests.e2e.cluster import Cluster, until
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 
 
 def test_a_killed_container_is_replaced(cluster: Cluster) -> None:
     cluster.create("phoenix")
-    [task] = cluster.await_running("phoenix", 1)
+    [task] = cluster.wait_running("phoenix", 1)
     [container] = cluster.containers("phoenix", task["Node"])
     cluster.engine("kill", container, node=task["Node"])
 
@@ -27,7 +27,7 @@ def test_a_killed_container_is_replaced(cluster: Cluster) -> None:
         running = cluster.tasks("phoenix")
         return len(running) == 1 and running[0]["ID"] != task["ID"]
 
-    took = until(replaced, 30, "another task runs")
+    took = wait_until(replaced, 30, "another task runs")
     print(f"killed container replaced after {took:.1f} s (restart delay 1 s)")
     words = ["--filter", "desired-state=shutdown", "--format", "{{.CurrentState}} {{.Error}}", "--no-trunc"]
     assert "Failed" in cluster.swarmpy("service", "ps", "phoenix", *words).stdout
@@ -38,33 +38,33 @@ def test_the_leaders_daemon_is_killed_and_writes_go_on(cluster: Cluster) -> None
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
     cluster.kill(leader, "daemon")
-    began = time.monotonic()
+    started = time.monotonic()
 
     def written() -> bool:
         words = ["service", "create", "-d", "--name", "after", "registry:5000/web:1"]
         return cluster.swarmpy(*words, node=other, check=False).returncode == 0
 
-    until(written, 30, "a write succeeds")
-    took = time.monotonic() - began
+    wait_until(written, 30, "a write succeeds")
+    took = time.monotonic() - started
     print(f"first write {took:.2f} s after the leader was killed")
     assert cluster.leader(other) != leader
-    cluster.await_running("after", 1, asked=other)
+    cluster.wait_running("after", 1, via=other)
     cluster.start(leader, "daemon")
-    until(lambda: cluster.nodes(other)[leader]["ManagerStatus"] == "Reachable", 30, f"{leader} is back")
+    wait_until(lambda: cluster.nodes(other)[leader]["ManagerStatus"] == "Reachable", 30, f"{leader} is back")
 
 
 @pytest.mark.parametrize("node", [pytest.param("m2", marks=pytest.mark.full), "w1"])
 @pytest.mark.destructive
 def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -> None:
     cluster.create("steady", "--replicas", "2", "--constraint", f"node.hostname=={node}")
-    cluster.await_running("steady", 2)
+    cluster.wait_running("steady", 2)
     before = cluster.containers("steady", node)
     cluster.kill(node, "daemon")
     cluster.start(node, "daemon")
-    until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
+    wait_until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
     # A change that the new daemon carries out proves that it has taken up its tasks.
     cluster.swarmpy("service", "scale", "-d", "steady=3")
-    cluster.await_running("steady", 3)
+    cluster.wait_running("steady", 3)
     after = cluster.containers("steady", node)
     assert len(before) == 2
     assert before.items() <= after.items()
@@ -75,19 +75,19 @@ def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -
 def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) -> None:
     """Longer than one that just disappears; see tests/sim/scenarios/test_membership.py for how long in all."""
     cluster.create("steady", "--replicas", "5")
-    spread = {task["Node"] for task in cluster.await_running("steady", 5)}
+    spread = {task["Node"] for task in cluster.wait_running("steady", 5)}
     before = cluster.containers("steady", "w1")
     node = cluster.lab.node("w1")
     nodes.signal_program(cluster.lab, node, "daemon", signal.SIGTERM)
-    until(lambda: nodes.program(cluster.lab, node, "daemon") is None, 20, "the daemon has ended")
+    wait_until(lambda: nodes.find_program(cluster.lab, node, "daemon") is None, 20, "the daemon has ended")
     gone = time.monotonic()
-    until(lambda: cluster.nodes()["w1"]["Status"] != "Ready", 10, "w1 is missed")
+    wait_until(lambda: cluster.nodes()["w1"]["Status"] != "Ready", 10, "w1 is missed")
     while time.monotonic() < gone + 14:
         assert cluster.nodes()["w1"]["Status"] != "Down"
         assert len(cluster.tasks("steady")) == 5
     cluster.start("w1", "daemon")
-    until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
-    assert {task["Node"] for task in cluster.await_running("steady", 5)} == spread
+    wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
+    assert {task["Node"] for task in cluster.wait_running("steady", 5)} == spread
     assert len(before) == 1
     assert cluster.containers("steady", "w1") == before
 
@@ -96,13 +96,13 @@ def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) 
 @pytest.mark.full
 def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
     cluster.create("outlive", "--constraint", "node.hostname==w1")
-    cluster.await_running("outlive", 1)
+    cluster.wait_running("outlive", 1)
     before = cluster.containers("outlive", "w1")
     cluster.kill("w1", "engine")
     cluster.start("w1", "engine")
-    until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
+    wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 30, "w1 is Ready")
     cluster.swarmpy("service", "scale", "-d", "outlive=2")
-    cluster.await_running("outlive", 2)
+    cluster.wait_running("outlive", 2)
     assert len(before) == 1
     assert before.items() <= cluster.containers("outlive", "w1").items()
 
@@ -110,24 +110,24 @@ def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
 @pytest.mark.destructive
 def test_a_dead_workers_replicas_run_elsewhere_and_it_may_come_back(cluster: Cluster) -> None:
     cluster.create("exodus", "--replicas", "5")
-    assert "w2" in {task["Node"] for task in cluster.await_running("exodus", 5)}
+    assert "w2" in {task["Node"] for task in cluster.wait_running("exodus", 5)}
     cluster.kill("w2", "node")
-    down = until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 45, "w2 is Down")
+    down = wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 45, "w2 is Down")
 
     def moved() -> bool:
         running = cluster.tasks("exodus")
         return len(running) == 5 and "w2" not in {task["Node"] for task in running}
 
-    took = down + until(moved, 30, "five replicas run elsewhere")
+    took = down + wait_until(moved, 30, "five replicas run elsewhere")
     print(f"dead worker: Down after {down:.1f} s, all replicas elsewhere after {took:.1f} s")
     cluster.start("w2", "node")
-    until(lambda: cluster.nodes()["w2"]["Status"] == "Ready", 30, "w2 is Ready")
-    until(lambda: not cluster.container_ids("exodus", "w2"), 30, "w2 runs nothing it should not")
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Ready", 30, "w2 is Ready")
+    wait_until(lambda: not cluster.container_ids("exodus", "w2"), 30, "w2 runs nothing it should not")
 
 
 def test_the_daemon_goes_before_the_containers_of_its_node(cluster: Cluster) -> None:
     cluster.create("busy", "--constraint", "node.hostname==w1")
-    cluster.await_running("busy", 1)
-    rows = [line.split(None, 1) for line in cluster.inside("w1", "ps", "-eo", "ni,args").stdout.splitlines()]
+    cluster.wait_running("busy", 1)
+    rows = [line.split(None, 1) for line in cluster.exec_on("w1", "ps", "-eo", "ni,args").stdout.splitlines()]
     assert {nice for nice, what in rows if "swarmpy daemon" in what} == {"-10"}
     assert {nice for nice, what in rows if "/bin/serve" in what} == {"0"}

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.cluster import WEB_1, Cluster, until
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 USAGE = 125
@@ -23,19 +23,19 @@ def address(cluster: Cluster, node: str) -> str:
 
 def stand_ins(cluster: Cluster, node: str) -> list[str]:
     """Processes that answer names for a daemon that is away."""
-    return cluster.inside(node, "pgrep", "-f", "swarmpy[.]standin", check=False).stdout.split()
+    return cluster.exec_on(node, "pgrep", "-f", "swarmpy[.]standin", check=False).stdout.split()
 
 
 def rejoin(cluster: Cluster, node: str) -> None:
     cluster.swarmpy("join", "--token", token(cluster, "worker"), address(cluster, "m1"), node=node)
-    until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
+    wait_until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
 
 
 @pytest.fixture
 def outsider(cluster: Cluster) -> Iterator[str]:
     """A node whose daemon runs but belongs to no cluster."""
     cluster.swarmpy("leave", node="w2")
-    until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
     cluster.swarmpy("node", "rm", "w2")
     yield "w2"
     rejoin(cluster, "w2")
@@ -43,15 +43,19 @@ def outsider(cluster: Cluster) -> Iterator[str]:
 
 @pytest.mark.destructive
 def test_a_worker_becomes_a_manager_and_a_worker_again(cluster: Cluster) -> None:
-    cluster.change_node("promote", "w1")
-    until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "Reachable", 45, "w1 is a manager")
-    until(lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 0, 30, "w1 answers")
+    cluster.run_node_command("promote", "w1")
+    wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "Reachable", 45, "w1 is a manager")
+    wait_until(
+        lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 0, 30, "w1 answers"
+    )
     assert sorted(cluster.nodes("w1")) == ["m1", "m2", "m3", "w1", "w2"]
-    cluster.change_node("demote", "w1")
-    until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "", 45, "w1 is a worker")
-    until(lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 1, 30, "w1 says so")
+    cluster.run_node_command("demote", "w1")
+    wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "", 45, "w1 is a worker")
+    wait_until(
+        lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 1, 30, "w1 says so"
+    )
     cluster.create("onw1", "--constraint", "node.hostname==w1")
-    assert len(cluster.await_running("onw1", 1)) == 1
+    assert len(cluster.wait_running("onw1", 1)) == 1
 
 
 def move(cluster: Cluster, node: str, old: str, new: str) -> None:
@@ -59,10 +63,10 @@ def move(cluster: Cluster, node: str, old: str, new: str) -> None:
     # In one go: a machine that is without an address for some seconds is down, and rightly.
     script = f"ip address del {old}/24 dev eth0; ip address replace {new}/24 dev eth0"
     script += f" && ip route replace default via {old.rpartition('.')[0]}.254"
-    cluster.inside(node, "sh", "-c", script)
+    cluster.exec_on(node, "sh", "-c", script)
     form = "{{.Status.Addr}} {{.ManagerStatus.Addr}} {{.ManagerStatus.Reachability}} {{.Status.State}}"
     shown = f"{new} {new}:2377 reachable ready"
-    until(
+    wait_until(
         lambda: cluster.swarmpy("node", "inspect", node, "--format", form).stdout.strip() == shown, 45, shown
     )
     assert cluster.swarmpy("node", "ls", node=node).stdout
@@ -73,7 +77,7 @@ def move(cluster: Cluster, node: str, old: str, new: str) -> None:
 def test_a_manager_that_gets_another_address_stays_one(cluster: Cluster) -> None:
     """While it runs: a new lease, say. Its containers are not touched, and it moves back the same way."""
     cluster.create("stays", "--constraint", "node.hostname==m3")
-    cluster.await_running("stays", 1)
+    cluster.wait_running("stays", 1)
     before = cluster.containers("stays", "m3")
     old = cluster.lab.node("m3").address
     new = f"{old.rpartition('.')[0]}.33"
@@ -91,15 +95,15 @@ def test_a_node_that_left_is_removed_and_may_join_again(cluster: Cluster, outsid
     rejoin(cluster, outsider)
     cluster.swarmpy("network", "create", "-d", "overlay", "named")
     cluster.create("back", "--constraint", "node.hostname==w2", "--network", "named")
-    assert len(cluster.await_running("back", 1)) == 1
-    until(lambda: len(stand_ins(cluster, outsider)) == 1, 10, "one stands in for the daemon")
+    assert len(cluster.wait_running("back", 1)) == 1
+    wait_until(lambda: len(stand_ins(cluster, outsider)) == 1, 10, "one stands in for the daemon")
     cluster.swarmpy("service", "rm", "back")
     cluster.swarmpy("leave", node=outsider)
-    until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
-    until(lambda: not stand_ins(cluster, outsider), 10, "nobody answers names there any more")
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
+    wait_until(lambda: not stand_ins(cluster, outsider), 10, "nobody answers names there any more")
     cluster.swarmpy("node", "rm", "w2")
     removed = ("network", "rm", "named")
-    until(lambda: cluster.swarmpy(*removed, check=False).returncode == 0, 30, "the network is removed")
+    wait_until(lambda: cluster.swarmpy(*removed, check=False).returncode == 0, 30, "the network is removed")
 
 
 @pytest.mark.destructive
@@ -113,10 +117,10 @@ def test_joins_that_are_refused(cluster: Cluster, outsider: str) -> None:
         (["--token", good, "192.0.2.1:2377"], "cannot be reached"),
         ([at], "a join token is required"),
     ]
-    for words, sentence in table:
+    for words, message in table:
         done = cluster.swarmpy("join", *words, node=outsider, check=False)
         assert done.returncode == 1, words
-        assert sentence in done.stderr
+        assert message in done.stderr
         assert (done.stdout, done.stderr.count("\n")) == ("", 1)
         assert sorted(cluster.nodes()) == ["m1", "m2", "m3", "w1"]
     refused = cluster.swarmpy("node", "ls", node=outsider, check=False)
@@ -148,10 +152,10 @@ REFUSED: list[tuple[list[str], int, str]] = [
 def test_words_that_are_refused(cluster: Cluster) -> None:
     cluster.create("taken", "--replicas", "0")
     before = picture(cluster)
-    for words, status, sentence in REFUSED:
+    for words, status, message in REFUSED:
         done = cluster.swarmpy(*words, check=False)
         assert (done.returncode, words) == (status, words)
-        assert sentence in done.stderr.splitlines()[0], words
+        assert message in done.stderr.splitlines()[0], words
         assert "Traceback" not in done.stderr
     assert picture(cluster) == before
 

@@ -8,9 +8,9 @@ from functools import partial
 
 import pytest
 
-from swarmpy.adapters.overlay.naming import room_name
-from tests.e2e.cluster import WEB_1, WEB_2, Cluster, until
-from tests.e2e.traffic import answered, balanced, get, traffic
+from swarmpy.adapters.overlay.naming import namespace_name
+from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.traffic import http_get, traffic, wait_for_response, wait_until_balanced
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 PORT = 8080
@@ -45,16 +45,16 @@ def front(cluster: Cluster) -> str:
 def test_services_find_each_other_by_name_and_are_balanced(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "3", WEB_1)
     cluster.docker("service", "create", "-d", "--name", "client", "--network", front, "registry:5000/sleeper")
-    cluster.await_running("web", 3)
-    cluster.await_running("client", 1)
-    answers = balanced(lambda: inside(cluster, "client", *asks(6)), 6, 3)
+    cluster.wait_running("web", 3)
+    cluster.wait_running("client", 1)
+    answers = wait_until_balanced(lambda: inside(cluster, "client", *asks(6)), 6, 3)
     own = inside(cluster, "client", "hostname", "-i").split()
     assert set(re.findall(r"client=(\S+)", answers)) <= set(own), "the client's own address is seen"
     tasks = inside(cluster, "client", "nslookup", "tasks.web")
     assert len(set(re.findall(r"10\.\d+\.\d+\.\d+", tasks))) == 3, tasks
     assert re.search(r"10\.\d", inside(cluster, "client", "nslookup", "1.web"))
     # A task may reach its own service, itself included.
-    balanced(lambda: inside(cluster, "web", *asks(3)), 3, 3)
+    wait_until_balanced(lambda: inside(cluster, "web", *asks(3)), 3, 3)
 
 
 @pytest.mark.full
@@ -70,15 +70,17 @@ def test_what_a_network_and_a_service_say_of_ways_names_and_ports(cluster: Clust
     for name, network in (("open", front), ("shut", "closed")):
         cluster.create(name, "--network", network)
     for name, count in (("web", 2), ("host", 1), ("open", 1), ("shut", 1)):
-        cluster.await_running(name, count)
+        cluster.wait_running(name, count)
     assert "{}" in inside(cluster, "open", "timeout", "9", "wget", "-qO-", outside)
     assert not inside(cluster, "shut", "timeout", "3", "wget", "-qO-", outside)
     assert "default" not in inside(cluster, "shut", "ip", "route")
     assert len(set(re.findall(r"10\.\d+\.\d+\.\d+", inside(cluster, "open", "nslookup", "www")))) == 2
-    assert field(answered(cluster, "c1", f"{address(cluster, 'w1')}:8088"), "version") == "1"
-    assert not get(cluster, "c1", f"{address(cluster, 'w2')}:8088", seconds=2)
+    assert field(wait_for_response(cluster, "c1", f"{address(cluster, 'w1')}:8088"), "version") == "1"
+    assert not http_get(cluster, "c1", f"{address(cluster, 'w2')}:8088", seconds=2)
     cluster.swarmpy("service", "rm", "shut")
-    until(lambda: cluster.docker("network", "rm", "closed", check=False).returncode == 0, 30, "it is removed")
+    wait_until(
+        lambda: cluster.docker("network", "rm", "closed", check=False).returncode == 0, 30, "it is removed"
+    )
 
 
 def test_services_of_a_dual_stack_network_are_found_and_balanced_over_both(cluster: Cluster) -> None:
@@ -86,15 +88,15 @@ def test_services_of_a_dual_stack_network_are_found_and_balanced_over_both(clust
     for name, replicas in (("web", 3), ("client", 1)):
         words = ["--name", name, "--network", "both", "--replicas", str(replicas)]
         cluster.docker("service", "create", "-d", *words, WEB_1)
-        cluster.await_running(name, replicas)
+        cluster.wait_running(name, replicas)
     shown = cluster.docker("service", "inspect", "--format", "{{json .Endpoint.VirtualIPs}}", "web").stdout
-    vips = [one["Addr"].partition("/")[0] for one in json.loads(shown)]
-    assert [":" in one for one in vips] == [False, True]
+    vips = [load["Addr"].partition("/")[0] for load in json.loads(shown)]
+    assert [":" in vip for vip in vips] == [False, True]
     answers = inside(cluster, "client", "nslookup", "web")
-    assert all(one in answers for one in vips), answers
+    assert all(vip in answers for vip in vips), answers
     for vip in vips:
         words = asks(6, f"[{vip}]" if ":" in vip else vip)
-        balanced(partial(inside, cluster, "client", *words), 6, 3)
+        wait_until_balanced(partial(inside, cluster, "client", *words), 6, 3)
 
 
 @pytest.mark.full
@@ -103,25 +105,25 @@ def test_tasks_in_different_subnets_of_a_network_reach_each_other(cluster: Clust
     subnets = ("--subnet", "10.211.0.0/29", "--subnet", "10.211.1.0/29")
     cluster.swarmpy("network", "create", "-d", "overlay", *subnets, "split")
     cluster.create("web", "--network", "split", "--replicas", "6")
-    cluster.await_running("web", 6)
+    cluster.wait_running("web", 6)
     for node in {task["Node"] for task in cluster.tasks("web")}:
         for container in cluster.containers("web", node):
             run = partial(cluster.engine, "exec", container, *asks(6), node=node, check=False)
-            answers = balanced(lambda run=run: run().stdout, 6, 6)
+            answers = wait_until_balanced(lambda run=run: run().stdout, 6, 6)
             assert len(set(re.findall(r"client=(10\.211\.\S+)", answers))) == 1, answers
 
 
 def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", WEB_1)
-    cluster.await_running("web", 2)
+    cluster.wait_running("web", 2)
     client = cluster.lab.node("c1").address
     for node in ("m1", "m2", "m3", "w1", "w2"):
         target = f"{address(cluster, node)}:{PORT}"
-        answered(cluster, "c1", target)
-        four = partial(map, partial(get, cluster, "c1"), [target] * 4)
-        answers = balanced(lambda four=four: "".join(four()), 4, 2)
+        wait_for_response(cluster, "c1", target)
+        four = partial(map, partial(http_get, cluster, "c1"), [target] * 4)
+        answers = wait_until_balanced(lambda four=four: "".join(four()), 4, 2)
         assert set(re.findall(r"client=(\S+)", answers)) == {client}, answers
-        assert field(get(cluster, node, f"127.0.0.1:{PORT}"), "version") == "1"
+        assert field(http_get(cluster, node, f"127.0.0.1:{PORT}"), "version") == "1"
         fetched = inside(cluster, "web", "timeout", "5", "wget", "-qO-", f"http://{target}/")
         assert field(fetched, "version") == "1", f"a container asks {node}: {fetched}"
     listed = cluster.docker("service", "ls", "--format", "{{.Ports}}").stdout.strip()
@@ -134,14 +136,14 @@ def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(clu
 def test_a_port_may_be_for_the_nodes_own_tasks_or_on_one_interface(cluster: Cluster) -> None:
     words = ["-p", f"published={PORT},target=80,source=local", "-p", f"eth0:{PORT + 1}:80"]
     cluster.create("web", *words, "--constraint", "node.hostname==w1")
-    cluster.await_running("web", 1)
+    cluster.wait_running("web", 1)
     client = cluster.lab.node("c1").address
     for node in ("w1", "w2"):
         target = address(cluster, node)
-        answered(cluster, "c1", f"{target}:{PORT + 1}")
-        local = get(cluster, "c1", f"{target}:{PORT}", seconds=2)
+        wait_for_response(cluster, "c1", f"{target}:{PORT + 1}")
+        local = http_get(cluster, "c1", f"{target}:{PORT}", seconds=2)
         assert field(local, "client") == (client if node == "w1" else ""), local
-        assert not get(cluster, node, f"127.0.0.1:{PORT + 1}", seconds=2), "not by another interface"
+        assert not http_get(cluster, node, f"127.0.0.1:{PORT + 1}", seconds=2), "not by another interface"
 
 
 @pytest.mark.full
@@ -150,16 +152,16 @@ def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster
     alone = cluster.lab.node("w2").address6
     words = ["-p", f"{PORT}:80", "-p", f"[{alone}]:{PORT + 1}:80", "--replicas", "2"]
     cluster.swarmpy("service", "create", "-d", "--name", "web", *words, WEB_1)
-    cluster.await_running("web", 2)
+    cluster.wait_running("web", 2)
     client = cluster.lab.node("c1").address6
     for name in ("m1", "w1", "w2"):
         node = cluster.lab.node(name).address6
-        answered(cluster, "c1", f"[{node}]:{PORT}")
-        three = partial(map, partial(get, cluster, "c1"), [f"[{node}]:{PORT}"] * 3)
-        answers = balanced(lambda three=three: "".join(three()), 3, 2)
+        wait_for_response(cluster, "c1", f"[{node}]:{PORT}")
+        three = partial(map, partial(http_get, cluster, "c1"), [f"[{node}]:{PORT}"] * 3)
+        answers = wait_until_balanced(lambda three=three: "".join(three()), 3, 2)
         assert set(re.findall(r"client=(\S+)", answers)) == {client}, answers
-        assert field(get(cluster, name, f"[::1]:{PORT}"), "version") == "1"
-        there = get(cluster, "c1", f"[{node}]:{PORT + 1}", seconds=2)
+        assert field(http_get(cluster, name, f"[::1]:{PORT}"), "version") == "1"
+        there = http_get(cluster, "c1", f"[{node}]:{PORT + 1}", seconds=2)
         assert field(there, "client") == (client if node == alone else ""), there
 
 
@@ -168,11 +170,11 @@ def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster
 def test_no_request_fails_while_a_service_is_updated(cluster: Cluster, order: str) -> None:
     words = ["-p", f"{PORT}:80", "--replicas", "3", "--update-order", order, "--update-parallelism", "1"]
     cluster.docker("service", "create", "-d", "--name", "web", *words, WEB_1)
-    cluster.await_running("web", 3)
+    cluster.wait_running("web", 3)
     targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1", "w2")]
     targets += [f"[{cluster.lab.node(node).address6}]:{PORT}" for node in ("m1", "w2")]
     for target in targets:
-        answered(cluster, "c1", target)
+        wait_for_response(cluster, "c1", target)
     with traffic(cluster, *targets) as load:
         cluster.docker("service", "update", "-d", "--image", WEB_2, "web")
 
@@ -180,37 +182,39 @@ def test_no_request_fails_while_a_service_is_updated(cluster: Cluster, order: st
             running = cluster.tasks("web")
             return len(running) == 3 and all(task["Image"].startswith(WEB_2) for task in running)
 
-        until(updated, 90, "all tasks run the new image")
-        until(lambda: cluster.leaving("web") == 0, 60, "and all old ones have ended")
-    load.none_failed(least=40)
+        wait_until(updated, 90, "all tasks run the new image")
+        wait_until(lambda: cluster.stopping_count("web") == 0, 60, "and all old ones have ended")
+    load.assert_no_failures(min_requests=40)
     assert set(load.result["seen"]["version"]) == {"1", "2"}
 
 
 def test_no_request_fails_while_a_service_is_scaled_and_a_node_drained(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "4", WEB_1)
-    cluster.await_running("web", 4)
+    cluster.wait_running("web", 4)
     targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1")]
     for target in targets:
-        answered(cluster, "c1", target)
+        wait_for_response(cluster, "c1", target)
     with traffic(cluster, *targets) as load:
         cluster.swarmpy("service", "scale", "-d", "web=6")
-        cluster.await_running("web", 6)
+        cluster.wait_running("web", 6)
         cluster.swarmpy("service", "scale", "-d", "web=2")
-        cluster.await_running("web", 2)
+        cluster.wait_running("web", 2)
         gone = cluster.tasks("web")[0]["Node"]
         cluster.swarmpy("node", "update", "--availability", "drain", gone)
-        until(lambda: gone not in {task["Node"] for task in cluster.await_running("web", 2)}, 60, "drained")
-    load.none_failed(least=40)
+        wait_until(
+            lambda: gone not in {task["Node"] for task in cluster.wait_running("web", 2)}, 60, "drained"
+        )
+    load.assert_no_failures(min_requests=40)
 
 
 @pytest.mark.destructive
 @pytest.mark.full
 def test_no_request_fails_while_daemons_and_the_leader_are_killed(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "4", WEB_1)
-    cluster.await_running("web", 4)
+    cluster.wait_running("web", 4)
     targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1", "w2")]
     for target in targets:
-        answered(cluster, "c1", target)
+        wait_for_response(cluster, "c1", target)
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
     with traffic(cluster, *targets) as load:
@@ -219,13 +223,15 @@ def test_no_request_fails_while_daemons_and_the_leader_are_killed(cluster: Clust
             cluster.start(node, "daemon")
         # A new leader takes all nodes for unknown before it writes anything else: until then Ready is old news.
         write = ["service", "update", "-d", "--label-add", "leader=new", "web"]
-        until(lambda: cluster.swarmpy(*write, node=other, check=False).returncode == 0, 30, "a write works")
-        until(
+        wait_until(
+            lambda: cluster.swarmpy(*write, node=other, check=False).returncode == 0, 30, "a write works"
+        )
+        wait_until(
             lambda: all(row["Status"] == "Ready" for row in cluster.nodes(other).values()),
             60,
             "all are Ready",
         )
-    load.none_failed(least=40)
+    load.assert_no_failures(min_requests=40)
 
 
 ASKING = """
@@ -243,8 +249,8 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
     cluster.create(
         "client", "--network", front, "--constraint", "node.hostname==w1", image="registry:5000/sleeper"
     )
-    cluster.await_running("web", 2)
-    cluster.await_running("client", 1)
+    cluster.wait_running("web", 2)
+    cluster.wait_running("client", 1)
     shown = cluster.docker("service", "inspect", "--format", "{{json .Endpoint.VirtualIPs}}", "web").stdout
     vip = json.loads(shown)[0]["Addr"].partition("/")[0]
     container = next(iter(cluster.containers("client", "w1")))
@@ -258,20 +264,20 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
 
     def goes_on(what: str) -> None:
         before = asked()
-        until(lambda: asked() > before + 5, 20, f"names are answered {what}")
+        wait_until(lambda: asked() > before + 5, 20, f"names are answered {what}")
 
     run("sh", "-c", ASKING.replace("VIP", vip.replace(".", "[.]")), detach=True)
     goes_on("at first")
     for _ in range(3):
         cluster.kill("w1", "daemon")
         goes_on("while the daemon is away")
-        assert cluster.inside("w1", "pgrep", "-fc", "swarmpy[.]standin").stdout.strip() == "1"
+        assert cluster.exec_on("w1", "pgrep", "-fc", "swarmpy[.]standin").stdout.strip() == "1"
         cluster.start("w1", "daemon")
         goes_on("after it came back")
-        until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 60, "w1 is Ready")
+        wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 60, "w1 is Ready")
     # By the daemon, not by what was written down before:
     cluster.create("late", "--network", front)
-    until(lambda: "Name:" in run("nslookup", "late"), 30, "the daemon answers")
+    wait_until(lambda: "Name:" in run("nslookup", "late"), 30, "the daemon answers")
     run("touch", "/tmp/enough")
     told = run("cat", "/tmp/asked")
     print(f"{asked()} questions were answered")
@@ -282,35 +288,37 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
 @pytest.mark.full
 def test_flushed_rules_are_mended(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", WEB_1)
-    cluster.await_running("web", 1)
+    cluster.wait_running("web", 1)
     target = f"{address(cluster, 'w1')}:{PORT}"
-    answered(cluster, "c1", target)
+    wait_for_response(cluster, "c1", target)
 
     def handle() -> str:
-        shown = cluster.inside("w1", "nft", "-a", "list", "table", "inet", "swarmpy_mesh", check=False).stdout
+        shown = cluster.exec_on(
+            "w1", "nft", "-a", "list", "table", "inet", "swarmpy_mesh", check=False
+        ).stdout
         return "".join(re.findall(r"^table inet swarmpy_mesh \{ # handle (\d+)", shown))
 
     before = handle()
     assert before
     # Ours only: Docker does not mend its own.
-    cluster.inside("w1", "nft", "delete", "table", "inet", "swarmpy_mesh")
-    until(lambda: handle() not in ("", before), 20, "another table is there")
-    answered(cluster, "c1", target)
+    cluster.exec_on("w1", "nft", "delete", "table", "inet", "swarmpy_mesh")
+    wait_until(lambda: handle() not in ("", before), 20, "another table is there")
+    wait_for_response(cluster, "c1", target)
 
 
 @pytest.mark.destructive
 @pytest.mark.full
 def test_a_container_whose_link_somebody_removes_is_replaced(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front)
-    [before] = cluster.await_running("web", 1)
+    [before] = cluster.wait_running("web", 1)
     node = before["Node"]
     key = cluster.docker("network", "inspect", "-f", "{{.Id}}", front).stdout.strip()
-    space = f"--net=/run/netns/{room_name(key)}"
-    listed = cluster.inside(node, "nsenter", space, "ip", "-o", "link").stdout
+    space = f"--net=/run/netns/{namespace_name(key)}"
+    listed = cluster.exec_on(node, "nsenter", space, "ip", "-o", "link").stdout
     [port] = re.findall(r"(sp\w+)@", listed)
-    cluster.inside(node, "nsenter", space, "ip", "link", "del", port)
-    until(
-        lambda: [one["ID"] for one in cluster.tasks("web")] not in ([], [before["ID"]]),
+    cluster.exec_on(node, "nsenter", space, "ip", "link", "del", port)
+    wait_until(
+        lambda: [task["ID"] for task in cluster.tasks("web")] not in ([], [before["ID"]]),
         60,
         "another one runs",
     )
@@ -322,10 +330,10 @@ def test_a_container_whose_link_somebody_removes_is_replaced(cluster: Cluster, f
 
 def test_a_network_in_use_stays_and_shows_who_uses_it(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, WEB_1)
-    [task] = cluster.await_running("web", 1)
+    [task] = cluster.wait_running("web", 1)
     refused = cluster.docker("network", "rm", front, check=False)
     assert "is in use by service" in refused.stderr
     [shown] = json.loads(cluster.docker("network", "inspect", "-v", front).stdout)
     assert (shown["Driver"], shown["Scope"], shown["Attachable"]) == ("overlay", "swarm", True)
-    assert [one["Name"].split(".")[0] for one in shown["Services"]["web"]["Tasks"]] == ["web"]
-    assert [one["IP"] for one in shown["Peers"]] == [address(cluster, task["Node"])]
+    assert [item["Name"].split(".")[0] for item in shown["Services"]["web"]["Tasks"]] == ["web"]
+    assert [item["IP"] for item in shown["Peers"]] == [address(cluster, task["Node"])]

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from tests.e2e.cluster import WEB_1, WEB_2, Cluster, until
-from tests.e2e.traffic import answered, get, traffic
+from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.traffic import http_get, traffic, wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 PORT = 8080
@@ -22,10 +22,10 @@ def deploy(cluster: Cluster, *words: str, program: tuple[str, ...] = SLOW) -> li
     """The service web, two tasks of it in traffic; returns where it answers."""
     command = ["service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", *words]
     cluster.docker(*command, WEB_1, *program)
-    cluster.await_running("web", 2)
+    cluster.wait_running("web", 2)
     targets = [f"{cluster.lab.node(name).address}:{PORT}" for name in NODES]
     for target in targets:
-        answered(cluster, "c1", target)
+        wait_for_response(cluster, "c1", target)
     return targets
 
 
@@ -34,15 +34,15 @@ def test_no_request_fails_while_a_slow_program_is_scaled_and_updated(cluster: Cl
     targets = deploy(cluster, "--update-order", order, "--update-parallelism", "1")
     with traffic(cluster, *targets) as load:
         cluster.docker("service", "scale", "-d", "web=4")
-        cluster.await_running("web", 4)
+        cluster.wait_running("web", 4)
         cluster.docker("service", "update", "-d", "--image", WEB_2, "web")
 
         def updated() -> bool:
             running = cluster.tasks("web")
             return len(running) == 4 and all(task["Image"].startswith(WEB_2) for task in running)
 
-        until(updated, 120, "all tasks run the new image")
-    load.none_failed(least=200)
+        wait_until(updated, 120, "all tasks run the new image")
+    load.assert_no_failures(min_requests=200)
     assert set(load.result["seen"]["version"]) == {"1", "2"}
     assert len(load.result["seen"]["host"]) >= 6, "old and new tasks had their share"
 
@@ -54,12 +54,12 @@ def test_without_waiting_requests_are_refused(cluster: Cluster) -> None:
     hosts: set[str] = set()
 
     def all_listen() -> bool:
-        hosts.update(re.findall(r"host=(\S+)", get(cluster, "c1", targets[0])))
+        hosts.update(re.findall(r"host=(\S+)", http_get(cluster, "c1", targets[0])))
         return len(hosts) == 4
 
     with traffic(cluster, *targets) as load:
         cluster.docker("service", "scale", "-d", "web=4")
-        cluster.await_running("web", 4)
-        until(all_listen, 45, "all four answer")
+        cluster.wait_running("web", 4)
+        wait_until(all_listen, 45, "all four answer")
     assert load.result["failed"] > 0, load.result
-    assert all("refused" in one["error"] for one in load.result["failures"]), load.result
+    assert all("refused" in item["error"] for item in load.result["failures"]), load.result

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from swarmpy.lab import nodes
-from tests.e2e.cluster import Cluster, until
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
@@ -18,7 +18,7 @@ def test_one_manager_begins_anew_with_all_that_the_cluster_was(cluster: Cluster)
     cluster.create(
         "kept", "--replicas", "2", "--constraint", "node.hostname!=m2", "--constraint", "node.hostname!=m3"
     )
-    cluster.await_running("kept", 2)
+    cluster.wait_running("kept", 2)
     before = {name: cluster.containers("kept", name) for name in ("m1", "w1", "w2")}
     for lost in ("m2", "m3"):
         cluster.kill(lost, "node")
@@ -28,30 +28,30 @@ def test_one_manager_begins_anew_with_all_that_the_cluster_was(cluster: Cluster)
     assert cluster.leader() == "m1"
     assert {name: cluster.containers("kept", name) for name in before} == before
     cluster.create("new", "--constraint", "node.role==worker")
-    cluster.await_running("new", 1)
+    cluster.wait_running("new", 1)
 
     # They come back with the old log, in which they are a majority, and learn that their seats are spent.
     for back in ("m2", "m3"):
         cluster.start(back, "node")
-    until(
+    wait_until(
         lambda: "has lost its seat" in cluster.swarmpy("node", "ls", node="m3", check=False).stderr,
         30,
         "m3 knows",
     )
-    daemon = nodes.log_of(cluster.lab, cluster.lab.node("m3"), "daemon")
-    until(lambda: "lost its seat" in daemon.read_text(), 30, "m3 asked for its seat and was refused")
-    kept = json.loads(cluster.inside("m3", "cat", "/var/lib/swarmpy/node.json").stdout)["record"]
+    daemon = nodes.log_path(cluster.lab, cluster.lab.node("m3"), "daemon")
+    wait_until(lambda: "lost its seat" in daemon.read_text(), 30, "m3 asked for its seat and was refused")
+    kept = json.loads(cluster.exec_on("m3", "cat", "/var/lib/swarmpy/node.json").stdout)["record"]
     assert (kept["seat"], kept["logged"], kept["spent"]) == (0, True, False), (
         "it may know more: its log stays"
     )
-    assert ".log" in cluster.inside("m3", "ls", "/var/lib/swarmpy/raft/journal").stdout
+    assert ".log" in cluster.exec_on("m3", "ls", "/var/lib/swarmpy/raft/journal").stdout
     for back in ("m2", "m3"):
-        cluster.change_node("demote", back)
-        until(lambda: cluster.nodes()[back]["ManagerStatus"] == "", 30, f"{back} is a worker")  # noqa: B023 - at once
-        cluster.change_node("promote", back)
-        until(lambda: cluster.nodes()[back]["ManagerStatus"] == "Reachable", 45, f"{back} has a seat")  # noqa: B023
+        cluster.run_node_command("demote", back)
+        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "", 30, f"{back} is a worker")  # noqa: B023 - at once
+        cluster.run_node_command("promote", back)
+        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "Reachable", 45, f"{back} has a seat")  # noqa: B023
     cluster.kill("m1", "daemon")
-    until(
+    wait_until(
         lambda: cluster.swarmpy("service", "ls", node="m2", check=False).returncode == 0,
         20,
         "the others go on",

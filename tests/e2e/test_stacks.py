@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.lab import nodes
-from tests.e2e.cluster import WEB_1, until
+from tests.e2e.cluster import WEB_1, wait_until
 from tests.plugins.prerequisites import TRAEFIK
 
 pytestmark = pytest.mark.lab
@@ -49,7 +49,7 @@ def get(cluster, port, path="/", host="whoami.localhost"):
     """The body of a reply from the routing mesh, "" for an error."""
     url = f"http://{cluster.lab.node('w2').address}:{port}{path}"
     words = ["timeout", "5", "busybox", "wget", "-q", "-O", "-", "--header", f"Host: {host}", url]
-    return cluster.inside("c1", *words, check=False).stdout
+    return cluster.exec_on("c1", *words, check=False).stdout
 
 
 def inside_task(cluster, service, *words):
@@ -103,7 +103,7 @@ def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, t
     services = ("s_traefik", "s_whoami", "s_db")
 
     assert "s_migrate: 1/1 completed" in cluster.swarmpy(*deploy, seconds=120).stdout
-    until(lambda: "version=1" in get(cluster, 8090), 30, "Traefik routes to the web service")
+    wait_until(lambda: "version=1" in get(cluster, 8090), 30, "Traefik routes to the web service")
     assert inside_task(cluster, "s_whoami", "stat", "-c", "%u %a", "/www/motd") == "7 440\n"
     assert inside_task(cluster, "s_whoami", "cat", "/www/motd") == f's_whoami "{CANARY}"'
     assert inside_task(cluster, "s_db", "stat", "-f", "-c", "%T", "/run/secrets/password") == "tmpfs\n"
@@ -120,8 +120,10 @@ def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, t
         cluster.start("m1", "daemon")
         label = f"traefik.http.routers.whoami.rule=Host(`{number}.localhost`)"
         update = ["service", "update", "-d", "--label-add", label, "s_whoami"]
-        until(lambda words=update: cluster.swarmpy(*words, check=False).returncode == 0, 30, "a leader")
-        until(lambda n=number: "version=1" in get(cluster, 8090, host=f"{n}.localhost"), 30, "the new route")
+        wait_until(lambda words=update: cluster.swarmpy(*words, check=False).returncode == 0, 30, "a leader")
+        wait_until(
+            lambda n=number: "version=1" in get(cluster, 8090, host=f"{n}.localhost"), 30, "the new route"
+        )
     assert task_ids(cluster, *services) == before
 
     said = [cluster.docker("events", "--since", "1h", "--until", "0s", node="m2").stdout,
@@ -135,7 +137,7 @@ def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, t
     cluster.swarmpy("stack", "rm", "s")
     assert not [node for node in cluster.managers + cluster.workers if cluster.container_ids("s_db", node)]
     assert cluster.swarmpy("secret", "ls", "-q").stdout == cluster.swarmpy("config", "ls", "-q").stdout == ""
-    until(lambda: not cluster.inside("m1", "ls", "/run/swarmpy-tasks").stdout, 15, "the tmpfs is empty")
+    wait_until(lambda: not cluster.exec_on("m1", "ls", "/run/swarmpy-tasks").stdout, 15, "the tmpfs is empty")
 
 
 def test_a_changed_secret_rolls_its_services_and_a_rollback_restores_it(cluster, tmp_path):
@@ -208,12 +210,12 @@ def test_a_task_gets_the_cluster_api_on_the_docker_socket_unless_it_opts_out(clu
         cluster.create(access, *mount, *labels, "-e", "TOKEN=hidden-value", image=SLEEPER)
 
     def ask(service, request):
-        cluster.await_running(service, 1)
+        cluster.wait_running(service, 1)
         [container] = cluster.container_ids(service, "m1")
         pid = cluster.engine("inspect", "-f", "{{.State.Pid}}", container, node="m1").stdout.strip()
         client = "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); "
         client += "s.sendall(sys.argv[2].encode() + b' HTTP/1.0\\r\\n\\r\\n'); print(s.makefile().read())"
-        return cluster.inside(
+        return cluster.exec_on(
             "m1", sys.executable, "-c", client, f"/proc/{pid}/root/run/docker.sock", request
         ).stdout
 
@@ -234,14 +236,14 @@ def test_a_swarm_scoped_network_of_another_driver_exists_on_each_node(cluster):
     cluster.swarmpy("network", "create", "-d", "overlay", "back")
     networks = ["--network", "back", "--network", "name=lan,alias=near"]
     cluster.create("web", *networks, "--constraint", "node.hostname==w1")
-    cluster.await_running("web", 1)
+    cluster.wait_running("web", 1)
     assert "client=172.29.7." in inside_task(cluster, "web", "wget", "-q", "-O", "-", "near")
     assert "version=1" in inside_task(cluster, "web", "wget", "-q", "-O", "-", "web")
     assert cluster.swarmpy("net", "doctor").returncode == 0
     cluster.swarmpy("service", "rm", "web")
     cluster.docker("network", "rm", "lan", "back")
     left = ["network", "ls", "-q", "--filter", "name=^lan$"]
-    until(lambda: not cluster.engine(*left, node="w1").stdout, 30, "the node's instance is removed")
+    wait_until(lambda: not cluster.engine(*left, node="w1").stdout, 30, "the node's instance is removed")
     cluster.engine("network", "rm", "lan-config", node="w1")
 
 
@@ -254,13 +256,13 @@ def test_a_task_keeps_its_secret_over_a_restart_and_gets_it_again_after_a_reboot
     cluster.create(
         "user", "--secret", "src=s,target=/key", "--constraint", "node.hostname==w1", image=SLEEPER
     )
-    [task] = cluster.await_running("user", 1)
-    assert cluster.inside("w2", "grep", "-rs", CANARY, "/run/swarmpy-tasks", check=False).stdout == ""
+    [task] = cluster.wait_running("user", 1)
+    assert cluster.exec_on("w2", "grep", "-rs", CANARY, "/run/swarmpy-tasks", check=False).stdout == ""
     cluster.kill("w1", "daemon")
     cluster.start("w1", "daemon")
     assert inside_task(cluster, "user", "cat", "/key") == CANARY
     cluster.kill("w1", "node")
     cluster.start("w1", "node")
-    until(lambda: task_ids(cluster, "user") - {task["ID"]}, 60, "a new task runs")
+    wait_until(lambda: task_ids(cluster, "user") - {task["ID"]}, 60, "a new task runs")
     assert inside_task(cluster, "user", "cat", "/key") == CANARY
-    assert CANARY not in nodes.log_of(cluster.lab, cluster.lab.node("w1"), "daemon").read_text()
+    assert CANARY not in nodes.log_path(cluster.lab, cluster.lab.node("w1"), "daemon").read_text()

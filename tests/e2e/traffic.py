@@ -11,10 +11,10 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from swarmpy.lab.layout import CLIENT
-from swarmpy.lab.processes import patience
-from tests.e2e.cluster import Cluster, until
+from swarmpy.lab.processes import timeout_scale
+from tests.e2e.cluster import Cluster, wait_until
 
-ASK = "import sys, urllib.request as r; a = sys.argv; print(r.urlopen(a[1], timeout=float(a[2])).read().decode())"
+HTTP_GET_SCRIPT = "import sys, urllib.request as r; a = sys.argv; print(r.urlopen(a[1], timeout=float(a[2])).read().decode())"
 
 
 class Traffic:
@@ -24,22 +24,22 @@ class Traffic:
         self._process = process
         self.result: dict[str, Any] = {}
 
-    def end(self) -> None:
-        out, err = self._process.communicate(timeout=60 * patience())  # the end of its input ends it
+    def stop(self) -> None:
+        out, err = self._process.communicate(timeout=60 * timeout_scale())  # the end of its input ends it
         assert out, err
         self.result = json.loads(out.splitlines()[-1])
 
-    def none_failed(self, *, least: int) -> None:
+    def assert_no_failures(self, *, min_requests: int) -> None:
         """That enough was asked to mean something, and that all was answered."""
-        assert self.result["sent"] >= least, self.result
+        assert self.result["sent"] >= min_requests, self.result
         assert self.result["failed"] == 0, self.result
 
 
 @contextmanager
-def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep: bool = False) -> Iterator[Traffic]:
+def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool = False) -> Iterator[Traffic]:
     """Requests in turn to the targets (HOST:PORT) for the length of the block; `keep`: over kept connections.
     On an emulated machine (`patience`) fewer, which may take longer."""
-    rate, seconds = rate / patience(), 5 * patience()
+    rate, seconds = rate / timeout_scale(), 5 * timeout_scale()
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, CLIENT, "--"]
     command += [
         sys.executable,
@@ -52,51 +52,51 @@ def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep: bool = Fals
         str(seconds),
         *targets,
     ]
-    command += ["--keep-alive"] if keep else []
+    command += ["--keep-alive"] if keep_alive else []
     pipe = subprocess.PIPE
     process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
     assert process.stdout is not None
     assert process.stdout.readline() == "sending\n"
-    made = Traffic(process)
+    generator = Traffic(process)
     try:
-        yield made
+        yield generator
     except BaseException:
         with suppress(Exception):  # what is told already is worse
-            made.end()
+            generator.stop()
         raise
-    made.end()
+    generator.stop()
 
 
-def get(cluster: Cluster, node: str, target: str, seconds: float = 5) -> str:
+def http_get(cluster: Cluster, node: str, target: str, seconds: float = 5) -> str:
     """One request from a node; "" where it failed."""
-    words = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, node, "--"]
-    words += [sys.executable, "-c", ASK, f"http://{target}/", str(seconds * patience())]
-    return subprocess.run(words, capture_output=True, text=True, check=False).stdout
+    command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, node, "--"]
+    command += [sys.executable, "-c", HTTP_GET_SCRIPT, f"http://{target}/", str(seconds * timeout_scale())]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
-def answered(cluster: Cluster, node: str, target: str, seconds: float = 20) -> str:
+def wait_for_response(cluster: Cluster, node: str, target: str, seconds: float = 20) -> str:
     """The first answer of a port that was published just now."""
-    found: list[str] = []
+    responses: list[str] = []
 
-    def asks() -> bool:
-        found.append(get(cluster, node, target))
-        return bool(found[-1])
+    def responds() -> bool:
+        responses.append(http_get(cluster, node, target))
+        return bool(responses[-1])
 
-    until(asks, seconds, f"{target} answers {node}")
-    return found[-1]
+    wait_until(responds, seconds, f"{target} answers {node}")
+    return responses[-1]
 
 
-def balanced(ask: Callable[[], str], requests: int, replicas: int) -> str:
+def wait_until_balanced(send_requests: Callable[[], str], requests: int, replicas: int) -> str:
     """Send requests until every replica answers some of them; returns the last answers. None may fail meanwhile,
     but who reaches a service already is told of its further replicas some seconds later (agent/network/reconciler.py)."""
-    answers = ""
+    responses = ""
 
-    def all_answer() -> bool:
-        nonlocal answers
-        answers = ask()
-        hosts = re.findall(r"host=(\S+)", answers)
-        assert len(hosts) == requests, answers
+    def all_replicas_respond() -> bool:
+        nonlocal responses
+        responses = send_requests()
+        hosts = re.findall(r"host=(\S+)", responses)
+        assert len(hosts) == requests, responses
         return len(set(hosts)) == replicas
 
-    until(all_answer, 15, f"{replicas} replicas answer")
-    return answers
+    wait_until(all_replicas_respond, 15, f"{replicas} replicas answer")
+    return responses

@@ -43,9 +43,9 @@ def main() -> int:
         for case in CASES.values():
             print(f"{case.name:28} {case.family}{'; keeps all containers' if case.keeps else ''}")
         return 0
-    chance = random.Random(asked.seed)
+    rng = random.Random(asked.seed)
     try:
-        chosen = killing(chance, asked.only, asked.kills) if asked.kills else deck(chance, asked.only)
+        chosen = killing(rng, asked.only, asked.kills) if asked.kills else deck(rng, asked.only)
         earlier = report.load(asked.results) if asked.results else []
     except ValueError as error:
         print(error, file=sys.stderr)
@@ -59,7 +59,7 @@ def main() -> int:
             print(f"NOTHING WAS SHOWN: {name}: {lack}", file=sys.stderr)
         return 2
     with Report("tests.faults", write=asked.write, page=RELIABILITY) as found:
-        outcomes = _run(asked, chance, chosen)
+        outcomes = _run(asked, rng, chosen)
         kept = earlier + outcomes
         title = "Recovery time after a leader or a machine is killed"
         found.chart(
@@ -108,26 +108,27 @@ def _asked() -> argparse.Namespace:
     return asked
 
 
-def _run(asked: argparse.Namespace, chance: random.Random, chosen: Sequence[Case]) -> list[Outcome]:
-    began = time.monotonic()
-    cases = chosen if asked.kills else chain(chosen, rounds(chance, asked.only))
+def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) -> list[Outcome]:
+    started = time.monotonic()
+    cases = chosen if asked.kills else chain(chosen, rounds(rng, asked.only))
     if asked.rounds:
         cases = islice(cases, asked.rounds * len(chosen))
     budget = math.inf if asked.kills or asked.rounds else asked.budget
 
     def tell(line: str) -> None:
-        print(f"[{time.monotonic() - began:6.1f}s] {line}", flush=True)
+        print(f"[{time.monotonic() - started:6.1f}s] {line}", flush=True)
 
     outcomes: list[Outcome] = []
     with own_lab(f"faults-{os.getpid()}") as lab:
         cluster = Cluster(lab)
         sockets = [
-            Path(cluster.socket(one, "SWARMPY_HOST").removeprefix("unix://")) for one in cluster.managers
+            Path(cluster.socket(manager, "SWARMPY_HOST").removeprefix("unix://"))
+            for manager in cluster.managers
         ]
         recorder = Recorder(sockets, asked.seed)
         recorder.begin()
         try:
-            field = Field(cluster, recorder, chance)
+            field = Field(cluster, recorder, rng)
             for outcome in campaign(field, cases, budget=budget, logs=asked.logs, tell=tell):
                 outcomes.append(outcome)
                 if asked.results:

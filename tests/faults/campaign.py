@@ -24,8 +24,8 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
-from tests.e2e.cluster import until
-from tests.e2e.traffic import answered, traffic
+from tests.e2e.cluster import wait_until
+from tests.e2e.traffic import traffic, wait_for_response
 from tests.faults import disks, upgrades  # noqa: F401 - their cases register themselves
 from tests.faults.cases import CASES, Case
 from tests.faults.harness import LONGEST, PATIENCE, PORT, Containers, Field
@@ -64,34 +64,34 @@ class Outcome(msgspec.Struct, kw_only=True):
     """The cluster did not come back, or a client is dead: no case can follow."""
 
 
-def deck(chance: random.Random, only: Sequence[str]) -> list[Case]:
+def deck(rng: random.Random, only: Sequence[str]) -> list[Case]:
     """One round: the chosen cases as often as they weigh, shuffled. A word that names a case means that one only."""
     chosen = [
-        one for one in CASES.values()
-        if any(word == one.name if word in CASES else word in one.name or word in one.family for word in only)
+        case for case in CASES.values()
+        if any(word == case.name if word in CASES else word in case.name or word in case.family for word in only)
     ]  # fmt: skip
-    cards = [one for one in chosen for _ in range(one.weight)]
-    chance.shuffle(cards)
+    cards = [item for item in chosen for _ in range(item.weight)]
+    rng.shuffle(cards)
     return cards
 
 
-def rounds(chance: random.Random, only: Sequence[str]) -> Iterator[Case]:
+def rounds(rng: random.Random, only: Sequence[str]) -> Iterator[Case]:
     """One deck after the other, for ever."""
     while True:
-        yield from deck(chance, only)
+        yield from deck(rng, only)
 
 
-def killing(chance: random.Random, only: Sequence[str], kills: int) -> list[Case]:
+def killing(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
     """Of the chosen cases as many as make exactly so many kills. Raises ValueError where that cannot be."""
     cards: list[Case] = []
     while kills:
-        fitting = [one for one in deck(chance, only) if 0 < one.kills <= kills]
+        fitting = [entry for entry in deck(rng, only) if 0 < entry.kills <= kills]
         if not fitting:
             raise ValueError(f"{kills} more kills cannot be made of these cases")
-        for one in fitting:
-            if one.kills <= kills:
-                cards.append(one)
-                kills -= one.kills
+        for item in fitting:
+            if item.kills <= kills:
+                cards.append(item)
+                kills -= item.kills
     return cards
 
 
@@ -105,7 +105,7 @@ def play(case: Case, field: Field) -> Outcome:
     """Play one case on a whole cluster, and judge."""
     field.begin()
     field.recorder.forget()
-    began, reads = time.monotonic(), field.recorder.reads()
+    started, reads = time.monotonic(), field.recorder.reads()
     problems: list[str] = []
     before = field.containers() if case.keeps else {}
     restarts, load, hopeless = None, None, False
@@ -130,7 +130,7 @@ def play(case: Case, field: Field) -> Outcome:
         problems += unanswered(result)
     return Outcome(
         case=case.name, family=case.family, date=f"{datetime.now(UTC):%Y-%m-%d}", commit=commit(),
-        load=os.getloadavg()[0], patience=field.recorder.patience, seconds=time.monotonic() - began,
+        load=os.getloadavg()[0], patience=field.recorder.timeout, seconds=time.monotonic() - started,
         problems=problems, figures=dict(field.figures), counts=dict(field.counts), acked=field.recorder.acked(),
         reads=field.recorder.reads() - reads, keeps=case.keeps, restarts=restarts, requests=result.get("sent"),
         failed=result.get("failed"), slowest=result.get("slowest", 0.0), hopeless=hopeless or bool(dead),
@@ -170,8 +170,8 @@ def rescue(field: Field) -> bool:
                 with suppress(LabError):  # it does not run
                     labs.thaw(field.lab, field.lab.node(name), what)
         field.heal()
-        field.cluster.power()
-        until(field.whole, 2 * LONGEST, "the cluster is whole again")
+        field.cluster.start_all()
+        wait_until(field.whole, 2 * LONGEST, "the cluster is whole again")
     except Exception:
         traceback.print_exc()
         return False
@@ -201,7 +201,7 @@ def begin(field: Field) -> None:
     """Make the services that cases watch, and see them served."""
     field.prepare()
     for target in targets(field):
-        answered(field.cluster, "c1", target)
+        wait_for_response(field.cluster, "c1", target)
 
 
 def describe(outcome: Outcome) -> str:
@@ -214,16 +214,16 @@ def describe(outcome: Outcome) -> str:
     return line + "".join(f"\n    PROBLEM {text}" for text in outcome.problems)
 
 
-def keep_logs(lab: Lab, folder: Path) -> None:
+def keep_logs(lab: Lab, directory: Path) -> None:
     """The daemons' logs, for whoever looks for the cause."""
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     for node in lab.members:
-        log = nodes.log_of(lab, node, "daemon")
+        log = nodes.log_path(lab, node, "daemon")
         if log.exists():
-            shutil.copy(log, folder / f"{node.name}.log")
-    print(f"    the daemons' logs are in {folder}", file=sys.stderr, flush=True)
+            shutil.copy(log, directory / f"{node.name}.log")
+    print(f"    the daemons' logs are in {directory}", file=sys.stderr, flush=True)
 
 
 def named(outcomes: Sequence[Outcome]) -> list[str]:
     """All problems, each with its case."""
-    return [f"{one.case}: {text}" for one in outcomes for text in one.problems]
+    return [f"{outcome.case}: {text}" for outcome in outcomes for text in outcome.problems]

@@ -92,7 +92,7 @@ def daemon_all(field: Field) -> None:
 @case("daemon-slow", "kill -9 of daemons", keeps=True, kills=1)
 def daemon_slow(field: Field) -> None:
     """It stays away for longer than a machine may be silent."""
-    name = field.chance.choice(field.members)
+    name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     field.nap(4.6, 5)
     down = field.rows()[name]["Status"]["State"] == "down"
@@ -105,7 +105,7 @@ def daemon_slow(field: Field) -> None:
 @case("daemon-restarts", "restarts, one node after the other", keeps=True)
 def daemon_restarts(field: Field) -> None:
     """Told to end, then started, on every node. With another version: upgrades.py."""
-    for name in field.chance.sample(field.members, len(field.members)):
+    for name in field.rng.sample(field.members, len(field.members)):
         field.strike(name)
         field.restart(name)
         field.count("daemons restarted")
@@ -114,7 +114,7 @@ def daemon_restarts(field: Field) -> None:
 
 @case("engine", "kill -9 of Engines", keeps=True, weight=2, kills=1)
 def engine(field: Field) -> None:
-    name = field.chance.choice(field.members)
+    name = field.rng.choice(field.members)
     field.kill([name], "engine")
     field.nap(0, 2)
     field.start([name], "engine")
@@ -180,13 +180,13 @@ def stop_worker(field: Field) -> None:
 @case("stop-long", "daemons stopped and continued")
 def stop_long(field: Field) -> None:
     """For so long that its node is lost, though the machine answers."""
-    _frozen(field, field.chance.choice(field.members), 11, 15)
+    _frozen(field, field.rng.choice(field.members), 11, 15)
 
 
 @case("stop-engine", "Engines stopped and continued", keeps=True)
 def stop_engine(field: Field) -> None:
     """It answers nothing, and nothing of it is gone."""
-    name = field.chance.choice(field.members)
+    name = field.rng.choice(field.members)
     node = field.lab.node(name)
     field.strike(name)
     labs.freeze(field.lab, node, "engine")
@@ -194,7 +194,7 @@ def stop_engine(field: Field) -> None:
         field.nap(2, 10)
         field.await_write()
     finally:
-        field.mend()
+        field.repair()
         labs.thaw(field.lab, node, "engine")
     field.count("Engines stopped and continued")
 
@@ -282,10 +282,10 @@ def cut_one_way_bridge(field: Field) -> None:
 
 
 def _lossy(field: Field, percent: float, seconds: float) -> None:
-    field.strike(field.chance.choice(field.members))
+    field.strike(field.rng.choice(field.members))
     try:
         with frames_lost(field):
-            labs.lose(field.lab, field.members, percent)
+            labs.set_packet_loss(field.lab, field.members, percent)
             if percent <= 5:
                 field.watch(seconds, lambda: _all_ready(field), "every node is ready")
             else:
@@ -339,14 +339,14 @@ def _move(source, target) -> None:
         shutil.move(str(entry), str(target / entry.name))
 
 
-def _empty(folder) -> None:
-    for entry in list(folder.iterdir()):
+def _empty(directory) -> None:
+    for entry in list(directory.iterdir()):
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 
 
 @case("stolen-worker", "stolen identities")
 def stolen_worker(field: Field) -> None:
-    thief, owner = field.chance.sample(field.cluster.workers, 2)
+    thief, owner = field.rng.sample(field.cluster.workers, 2)
     _steal(field, thief, owner)
 
 

@@ -18,7 +18,7 @@ import docker
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.pki.encryption import KEY_FILE
-from tests.e2e.cluster import until
+from tests.e2e.cluster import wait_until
 from tests.faults.cases import case
 from tests.faults.evidence import ahead, syncs_hit
 from tests.faults.harness import LONGEST, Field, undone
@@ -32,7 +32,7 @@ FAKETIME = "*/faketime/libfaketimeMT.so.1"
 
 
 def _in(field: Field, name: str, script: str) -> str:
-    done = labs.run_in(field.lab, name, ["sh", "-ec", script])
+    done = labs.run_on_node(field.lab, name, ["sh", "-ec", script])
     assert done.returncode == 0, f"{name}: {script}: {done.stderr}"
     return done.stdout
 
@@ -46,7 +46,7 @@ def small_disk(field: Field, name: str) -> Iterator[None]:
         f" && cp -a {STATE}/. {OWN}/ && mount --bind {OWN} {STATE}")  # fmt: skip
 
     def leave() -> None:
-        if nodes.program(field.lab, field.lab.node(name), "daemon") is not None:
+        if nodes.find_program(field.lab, field.lab.node(name), "daemon") is not None:
             field.end(name)
         _in(field, name, f"rm -f {OWN}/ballast && umount -l {STATE} && find {STATE} -mindepth 1 -delete"
             f" && cp -a {OWN}/. {STATE}/ && umount -l {OWN} && rmdir {OWN}")  # fmt: skip
@@ -54,7 +54,7 @@ def small_disk(field: Field, name: str) -> Iterator[None]:
 
     with undone(leave):
         field.start([name], "daemon")
-        until(field.whole, LONGEST, f"{name} runs on a small disk")
+        wait_until(field.whole, LONGEST, f"{name} runs on a small disk")
         yield
 
 
@@ -74,16 +74,18 @@ def _full(field: Field, name: str, *, leads: bool) -> None:
             field.lead(name)
         field.strike(name)
         _fill(field, name)
-        until(lambda: _says(field, name, "disk is full"), LONGEST, f"{name} says that its disk is full")
+        wait_until(lambda: _says(field, name, "disk is full"), LONGEST, f"{name} says that its disk is full")
         field.await_write(since=time.monotonic())
         # The journal's last page may have room for some writes more: what counts is how long there was none.
         field.figures["next write"] = field.recorder.longest_pause(field.struck_at)
         field.nap(0, 3)
-        field.mend()
+        field.repair()
         _in(field, name, f"rm {OWN}/ballast")
-        until(lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on with room")
+        wait_until(
+            lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on with room"
+        )
         field.figures["room to recovery"] = time.monotonic() - field.mended_at
-        until(field.whole, LONGEST, "the cluster is whole")
+        wait_until(field.whole, LONGEST, "the cluster is whole")
         field.count("disks filled")
 
 
@@ -101,16 +103,16 @@ def disk_full_follower(field: Field) -> None:
 def traced(field: Field, name: str, injection: str) -> Iterator[None]:
     """What the kernel answers the daemon's syncs is tampered with."""
     notes = field.lab.folder / "strace"
-    process = nodes.program(field.lab, field.lab.node(name), "daemon")
+    process = nodes.find_program(field.lab, field.lab.node(name), "daemon")
     assert process is not None
     command = ["strace", "-f", "-qq", "-p", str(process.pid), "-o", str(notes)]
     command += ["-e", "trace=fdatasync,fsync", "-e", f"inject=fdatasync,fsync:{injection}"]
     tracer = subprocess.Popen(command, stdin=subprocess.DEVNULL)
     try:
-        until(lambda: _traced(process.pid), 10, "the daemon is traced")
+        wait_until(lambda: _traced(process.pid), 10, "the daemon is traced")
         yield
     finally:
-        field.mend()
+        field.repair()
         tracer.send_signal(signal.SIGINT)
         tracer.wait(20)
     syncs_hit(field, notes)
@@ -121,7 +123,7 @@ def _traced(pid: int) -> bool:
 
 
 def _slow(field: Field, name: str) -> None:
-    milliseconds = field.chance.choice([100, 500, 2000])
+    milliseconds = field.rng.choice([100, 500, 2000])
     with traced(field, name, f"delay_enter={1000 * milliseconds}"):
         field.strike(name)
         field.nap(4, 8)
@@ -146,9 +148,9 @@ def disk_fails(field: Field) -> None:
     name = field.leader()
     with traced(field, name, "error=EIO"):
         field.strike(name)
-        until(lambda: _says(field, name, "disk failed"), LONGEST, f"{name} says that its disk failed")
+        wait_until(lambda: _says(field, name, "disk failed"), LONGEST, f"{name} says that its disk failed")
         field.await_write()
-    until(lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on")
+    wait_until(lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on")
     field.figures["mended to recovery"] = time.monotonic() - field.mended_at
     field.count("disks failed")
 
@@ -156,13 +158,13 @@ def disk_fails(field: Field) -> None:
 # ---------------------------------------------------------------- damage
 
 
-def damage(data: bytes, chance: random.Random) -> bytes:
+def damage(data: bytes, rng: random.Random) -> bytes:
     """Some bits flipped, or a part zeroed. In the first half, so that a journal's last write, of which nobody
     can tell a damaged one from one that was never finished, is left alone."""
     spoilt = bytearray(data)
-    place = chance.randrange(len(data) // 2)
-    if chance.random() < 0.5 or not any(data[place : place + 512]):
-        spoilt[place] ^= 1 << chance.randrange(8)
+    place = rng.randrange(len(data) // 2)
+    if rng.random() < 0.5 or not any(data[place : place + 512]):
+        spoilt[place] ^= 1 << rng.randrange(8)
     else:
         spoilt[place : min(place + 512, len(data) // 2 + 1)] = bytes(
             min(place + 512, len(data) // 2 + 1) - place
@@ -174,7 +176,7 @@ def _spoil(field: Field, name: str, pattern: str) -> tuple[Path, bytes]:
     """Damage the newest file of the pattern; (which, what was in it)."""
     path = max(field.home(name).glob(pattern))
     whole = path.read_bytes()
-    path.write_bytes(damage(whole, field.chance))
+    path.write_bytes(damage(whole, field.rng))
     return path, whole
 
 
@@ -185,7 +187,9 @@ def _corrupt(field: Field, pattern: str, *, works: bool = True) -> None:
     field.kill([name], "daemon")
     path, whole = _spoil(field, name, pattern)
     field.start([name], "daemon", joins=works)
-    until(lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in {path.name}")
+    wait_until(
+        lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in {path.name}"
+    )
     field.await_write()
     field.nap(0, 2)
     field.end(name)
@@ -232,7 +236,7 @@ def damaged_snapshot(field: Field) -> None:
     nothing = docker.types.TaskTemplate(docker.types.ContainerSpec("registry:5000/web:1"))
     mode = docker.types.ServiceMode("replicated", replicas=0)
     with closing(client):
-        until(there, 4 * LONGEST, "each manager has a snapshot")
+        wait_until(there, 4 * LONGEST, "each manager has a snapshot")
     _corrupt(field, "raft/snapshot/*.img")
 
 
@@ -243,14 +247,16 @@ def damaged_journal_new_seat(field: Field) -> None:
     field.kill([name], "daemon")
     _spoil(field, name, "raft/journal/*.log")
     field.start([name], "daemon")
-    until(lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in its journal")
-    other = field.chance.choice([one for one in field.cluster.managers if one != name])
-    field.mend()
+    wait_until(
+        lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in its journal"
+    )
+    other = field.rng.choice([manager for manager in field.cluster.managers if manager != name])
+    field.repair()
     field.cluster.swarmpy("node", "demote", name, node=other)
-    until(lambda: not field.info(name)["ControlAvailable"] and not field.info(name)["Error"], LONGEST,
+    wait_until(lambda: not field.info(name)["ControlAvailable"] and not field.info(name)["Error"], LONGEST,
           f"{name} is a worker")  # fmt: skip
     field.cluster.swarmpy("node", "promote", name, node=other)
-    until(lambda: field.info(name)["ControlAvailable"], LONGEST, f"{name} is a manager again")
+    wait_until(lambda: field.info(name)["ControlAvailable"], LONGEST, f"{name} is a manager again")
     field.await_write()
     field.count("files damaged")
 
@@ -258,7 +264,7 @@ def damaged_journal_new_seat(field: Field) -> None:
 @case("damaged-agent", "damaged files", keeps=True)
 def damaged_agent(field: Field) -> None:
     """What an agent remembers is a memory only: containers are known by their labels."""
-    name = field.chance.choice(field.members)
+    name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     for pattern in ("agent/tasks", "agent/networks"):
         if any(field.home(name).glob(pattern)):
@@ -277,7 +283,7 @@ def clock(field: Field) -> None:
     daemons see another time by libfaketime; namespaces cannot move a clock."""
     library = next(Path("/usr/lib").glob(FAKETIME))
     leader = field.leader()
-    names = [field.chance.choice(field.others(leader)), leader]
+    names = [field.rng.choice(field.others(leader)), leader]
     times = {name: field.home(name).with_name("clock") for name in names}
 
     def back() -> None:
@@ -292,12 +298,12 @@ def clock(field: Field) -> None:
             # It reads the file at most once a second: at each look at the clock, that alone would stall a daemon.
             under += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
             field.start([name], "daemon", under=under)
-            until(field.whole, LONGEST, f"{name} runs with a clock of its own")
+            wait_until(field.whole, LONGEST, f"{name} runs with a clock of its own")
         while field.leader() not in names:  # whoever led lost its office when it was started anew
             field.restart(field.leader())
-            until(field.whole, LONGEST, "the cluster is whole")
+            wait_until(field.whole, LONGEST, "the cluster is whole")
         leader = field.leader()
-        _move_clocks(field, times, field.chance.choice([-3500, -300, 300, 3600]))
+        _move_clocks(field, times, field.rng.choice([-3500, -300, 300, 3600]))
         field.strike(*names)
         field.await_write()
         calm = "the same leader, the cluster whole"
@@ -311,7 +317,7 @@ def _move_clocks(field: Field, times: dict[str, Path], seconds: int) -> None:
     """Set them, and wait until each daemon sees another time."""
     for path in times.values():
         _set(path, seconds)
-    until(lambda: all(abs(ahead(field, name) - seconds) < 5 for name in times), 20, "the clocks move")
+    wait_until(lambda: all(abs(ahead(field, name) - seconds) < 5 for name in times), 20, "the clocks move")
 
 
 def _set(path: Path, seconds: int) -> None:

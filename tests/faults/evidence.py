@@ -38,13 +38,13 @@ def frames_lost(field: Field) -> Iterator[None]:
     """The switch must lose frames for the length of the block."""
     _nft(field, COUNTERS)
     yield
-    came, went = (int(one) for one in re.findall(r"packets (\d+)", _nft(field, f"list {TABLE}")))
+    came, went = (int(item) for item in re.findall(r"packets (\d+)", _nft(field, f"list {TABLE}")))
     assert came > went, f"all of {came} frames arrived"
     field.count("frames lost", came - went)
 
 
 def _nft(field: Field, text: str) -> str:
-    switch = nodes.must_run(field.lab, field.lab.node(SWITCH))
+    switch = nodes.require_running(field.lab, field.lab.node(SWITCH))
     return run(["nsenter", "-t", str(switch.pid), "-n", "nft", "-f", "-"], text=text)
 
 

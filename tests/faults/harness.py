@@ -18,8 +18,8 @@ from urllib.parse import quote
 
 from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
-from swarmpy.lab.processes import pause
-from tests.e2e.cluster import Cluster, until
+from swarmpy.lab.processes import poll_delay
+from tests.e2e.cluster import Cluster, wait_until
 from tests.faults.recorder import FAILURES, Recorder
 
 STEADY, EVERY, PULSE = "steady", "every", "pulse"
@@ -41,8 +41,8 @@ Containers = dict[str, dict[str, str]]
 class Field:
     """A cluster of a lab with load from outside."""
 
-    def __init__(self, cluster: Cluster, recorder: Recorder, chance: random.Random) -> None:
-        self.cluster, self.recorder, self.chance = cluster, recorder, chance
+    def __init__(self, cluster: Cluster, recorder: Recorder, rng: random.Random) -> None:
+        self.cluster, self.recorder, self.rng = cluster, recorder, rng
         self.lab = cluster.lab
         self.members = cluster.managers + cluster.workers
         self.struck_at = self.felt_at = 0.0
@@ -67,14 +67,14 @@ class Field:
         self.cluster.create(
             PULSE, "--replicas", "0", "--stop-grace-period", "1s", image="registry:5000/sleeper:latest"
         )
-        until(self.whole, LONGEST, "the services run")
+        wait_until(self.whole, LONGEST, "the services run")
 
     def begin(self) -> None:
         """A case begins."""
         self.figures, self.counts, self.problems, self.struck = {}, {}, [], []
         self.struck_at = self.felt_at = 0.0
         self.away, self._gone = 0.0, {}
-        self.mend()
+        self.repair()
 
     # -------------------------------------------------- doing
 
@@ -83,7 +83,7 @@ class Field:
         self.struck += names
         self.struck_at = self.felt_at = time.monotonic()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Now the fault's end begins."""
         self.mended_at = time.monotonic()
 
@@ -108,22 +108,22 @@ class Field:
         """Start what was killed; returns once the cluster hears of the nodes again, where they join it."""
 
         def begin(name: str) -> None:
-            labs.start(self.lab, self.lab.node(name), what, under=under)
+            labs.start(self.lab, self.lab.node(name), what, wrapper=under)
             if joins:
-                until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
+                wait_until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
             self.returns(name)
 
-        self.mend()
+        self.repair()
         self.at_once(begin, names)
 
     def restart(self, name: str, *, under: Sequence[str] = ()) -> None:
         """Tell a node's daemon to end, as `systemctl restart` does, and start it again: with the same version, or
         another one (`under`). It says that it will be back, so it may be away for longer than one that is killed."""
-        node, began = self.lab.node(name), time.monotonic()
+        node, started = self.lab.node(name), time.monotonic()
         nodes.signal_program(self.lab, node, "daemon", signal.SIGTERM)
-        until(lambda: nodes.program(self.lab, node, "daemon") is None, 20, f"{name}'s daemon ends")
+        wait_until(lambda: nodes.find_program(self.lab, node, "daemon") is None, 20, f"{name}'s daemon ends")
         self.start([name], "daemon", under=under)
-        if time.monotonic() - began > EXCUSED:
+        if time.monotonic() - started > EXCUSED:
             self.away = EXCUSED
 
     def restart_daemon(self, name: str) -> None:
@@ -146,37 +146,37 @@ class Field:
 
     def nap(self, least: float, most: float) -> None:
         """Let the fault last."""
-        time.sleep(self.chance.uniform(least, most))
+        time.sleep(self.rng.uniform(least, most))
 
     def home(self, name: str) -> Path:
         """The node's state directory, from outside."""
-        return self.lab.home(self.lab.node(name)) / "swarmpy"
+        return self.lab.node_dir(self.lab.node(name)) / "swarmpy"
 
     def freeze(self, name: str) -> None:
         self.leaves(name)
         labs.freeze(self.lab, self.lab.node(name), "daemon")
 
     def thaw(self, name: str) -> None:
-        self.mend()
+        self.repair()
         labs.thaw(self.lab, self.lab.node(name), "daemon")
         if name in self._gone:
-            until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
+            wait_until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
         self.returns(name)
 
     def lead(self, name: str) -> None:
         """Have this manager lead, by killing the leader's daemon until it does."""
         while (leader := self.leader()) != name:
             self.end(leader)
-            until(lambda old=leader: self.leader() != old, LONGEST, "another manager leads")
+            wait_until(lambda old=leader: self.leader() != old, LONGEST, "another manager leads")
             self.start([leader], "daemon")
-            until(self.whole, LONGEST, "the cluster is whole")
+            wait_until(self.whole, LONGEST, "the cluster is whole")
 
     def settle(self, name: str) -> None:
         """See to it that a replica runs on the node: after a loss they gather on the others."""
         key = self.rows()[name]["ID"]
         while key not in {task["NodeID"] for task in self.running(STEADY)}:
             self.cluster.swarmpy("service", "update", "-d", "--force", STEADY, node=self.cluster.managers[0])
-            until(
+            wait_until(
                 lambda: len(self.running(STEADY)) == REPLICAS and self.whole(), LONGEST, "replicas are spread"
             )
 
@@ -189,7 +189,9 @@ class Field:
         begun = (
             self.felt_at if since is None else begin
         )  # what was still acknowledged by the dying is no recovery
-        until(lambda: self.recorder.next_ack(begin, begun) is not None, LONGEST, "a write is acknowledged")
+        wait_until(
+            lambda: self.recorder.next_ack(begin, begun) is not None, LONGEST, "a write is acknowledged"
+        )
         took = self.recorder.next_ack(begin, begun)
         assert took is not None
         self.figures[what] = max(took, self.figures.get(what, 0.0))
@@ -198,10 +200,10 @@ class Field:
     def await_whole(self) -> float:
         """Wait until everything is as it was, and the struck node carries out orders; seconds since the fault's end
         began."""
-        until(self.whole, LONGEST, f"the cluster is whole again ({self.missing()})")
+        wait_until(self.whole, LONGEST, f"the cluster is whole again ({self.missing()})")
         for name in list(dict.fromkeys(self.struck))[-1:]:
             self.pulse(name)
-        until(self.whole, LONGEST, "the cluster is whole again")
+        wait_until(self.whole, LONGEST, "the cluster is whole again")
         return time.monotonic() - self.mended_at
 
     def pulse(self, name: str) -> None:
@@ -221,12 +223,12 @@ class Field:
                 == 200
             )
 
-        until(told, LONGEST, "the pulse is ordered")
+        wait_until(told, LONGEST, "the pulse is ordered")
 
         def beats() -> bool:
             return any(task["Spec"]["ContainerSpec"].get("Env") == words for task in self.running(PULSE))
 
-        until(beats, LONGEST, f"{name} starts a container")
+        wait_until(beats, LONGEST, f"{name} starts a container")
 
     # -------------------------------------------------- looking
 
@@ -243,12 +245,12 @@ class Field:
                 answers.append(body)
             return status == 200
 
-        until(asks, LONGEST, f"GET {path} is answered")
+        wait_until(asks, LONGEST, f"GET {path} is answered")
         return answers[-1]
 
     def rows(self) -> dict[str, dict[str, Any]]:
         """Nodes by name."""
-        return {one["Description"]["Hostname"]: one for one in self.get("/nodes")}
+        return {item["Description"]["Hostname"]: item for item in self.get("/nodes")}
 
     def ready(self, name: str) -> bool:
         """Whether the cluster hears of the node."""
@@ -262,16 +264,16 @@ class Field:
             found[:] = [n for n, one in self.rows().items() if one.get("ManagerStatus", {}).get("Leader")]
             return bool(found)
 
-        until(leads, LONGEST, "a manager leads")
+        wait_until(leads, LONGEST, "a manager leads")
         return found[0]
 
     def follower(self) -> str:
         """Some manager that does not lead."""
         leader = self.leader()
-        return self.chance.choice([name for name in self.cluster.managers if name != leader])
+        return self.rng.choice([name for name in self.cluster.managers if name != leader])
 
     def worker(self) -> str:
-        return self.chance.choice(self.cluster.workers)
+        return self.rng.choice(self.cluster.workers)
 
     def others(self, *names: str) -> list[str]:
         """All members but these."""
@@ -302,10 +304,10 @@ class Field:
             ):
                 return f"{name} is no reachable manager"
         wanted = {STEADY: REPLICAS, EVERY: len(self.members)}
-        for one in self.get("/services?status=true"):
-            name = one["Spec"]["Name"]
-            if wanted.pop(name, None) not in (None, one["ServiceStatus"]["RunningTasks"]):
-                return f"{one['ServiceStatus']['RunningTasks']} tasks of {name} run"
+        for item in self.get("/services?status=true"):
+            name = item["Spec"]["Name"]
+            if wanted.pop(name, None) not in (None, item["ServiceStatus"]["RunningTasks"]):
+                return f"{item['ServiceStatus']['RunningTasks']} tasks of {name} run"
         if wanted:
             return f"there is no service {', '.join(wanted)}"
         there = sum(len(found) for found in self.containers().values())
@@ -322,7 +324,7 @@ class Field:
             engine = nodes.engine_socket(self.lab, self.lab.node(name))
             try:
                 found[name] = {
-                    one: _life(engine, one) for service in WATCHED for one in _ids(engine, service)
+                    item: _life(engine, item) for service in WATCHED for item in _ids(engine, service)
                 }
             except FAILURES:
                 found[name] = {}
@@ -336,18 +338,18 @@ class Field:
             where = [task["NodeID"] for task in self.running(STEADY)]
             return len(where) == REPLICAS and key not in where
 
-        until(moved, seconds, f"what ran on {dead} runs elsewhere")
+        wait_until(moved, seconds, f"what ran on {dead} runs elsewhere")
         self.figures["replicas elsewhere"] = time.monotonic() - self.struck_at
         return self.figures["replicas elsewhere"]
 
     def watch(self, seconds: float, sight: Callable[[], object], what: str) -> None:
         """For so long, `sight` must hold at every look."""
         end = time.monotonic() + seconds
-        while (began := time.monotonic()) < end:
+        while (started := time.monotonic()) < end:
             if not sight():
                 self.problems.append(f"for a while not: {what}")
                 return
-            time.sleep(pause(0.2, began))
+            time.sleep(poll_delay(0.2, started))
 
     # -------------------------------------------------- cables
 
@@ -355,7 +357,7 @@ class Field:
         labs.partition(self.lab, near, far, one_way=one_way)
 
     def heal(self) -> None:
-        self.mend()
+        self.repair()
         labs.heal(self.lab)
 
 
@@ -375,7 +377,7 @@ def _ids(engine: Path, service: str) -> list[str]:
     status, body = engine_client.request(engine, "GET", f"/containers/json?filters={asked}")
     if status != 200:
         raise OSError(f"the Engine answers {status}")
-    return [one["Id"] for one in json.loads(body)]
+    return [load["Id"] for load in json.loads(body)]
 
 
 def _life(engine: Path, container: str) -> str:

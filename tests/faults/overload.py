@@ -27,9 +27,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarmpy.lab import cgroups, nodes
-from swarmpy.lab.processes import entering
+from swarmpy.lab.processes import nsenter_command
 from tests.bench_lab import own_lab
-from tests.e2e.cluster import Cluster, until
+from tests.e2e.cluster import Cluster, wait_until
 from tests.faults.campaign import keep_logs
 from tests.faults.recorder import Recorder
 from tests.faults.report import percentile
@@ -79,7 +79,9 @@ class Hogs:
     def _on_a_node(self, number: int, command: list[str]) -> list[str]:
         names, lab = self.cluster.managers + self.cluster.workers, self.cluster.lab
         node = lab.node(names[number // STRETCH % len(names)])
-        return entering(nodes.must_run(lab, node), command, cgroups.procs(f"{lab.cgroup}/{node.name}"))
+        return nsenter_command(
+            nodes.require_running(lab, node), command, cgroups.procs_files(f"{lab.cgroup}/{node.name}")
+        )
 
     def _lives(self) -> None:
         while True:
@@ -105,7 +107,7 @@ class Hogs:
 
 def elections(cluster: Cluster) -> list[str]:
     """What the managers' logs say of them so far."""
-    logs = {name: nodes.log_of(cluster.lab, cluster.lab.node(name), "daemon") for name in cluster.managers}
+    logs = {name: nodes.log_path(cluster.lab, cluster.lab.node(name), "daemon") for name in cluster.managers}
     return [
         f"{name}: {line.strip()}"
         for name, log in logs.items()
@@ -138,14 +140,14 @@ def churn(cluster: Cluster, end: float, figures: list[tuple[float, float]]) -> N
     for number in itertools.count():
         if time.monotonic() > end:
             return
-        name, began = f"churn-{number}", time.monotonic()
+        name, started = f"churn-{number}", time.monotonic()
         cluster.swarmpy("service", "create", "-d", "--name", name, "--replicas", str(TASKS),
                         "--stop-grace-period", "1s", "registry:5000/sleeper:latest", seconds=LONG)  # fmt: skip
-        cluster.await_running(name, TASKS, seconds=LONG)
+        cluster.wait_running(name, TASKS, seconds=LONG)
         ran = time.monotonic()
         cluster.swarmpy("service", "rm", name, seconds=LONG)
-        until(lambda: not left_of(cluster, name), LONG, f"the containers of {name} are gone")  # noqa: B023 - at once
-        figures.append((ran - began, time.monotonic() - ran))
+        wait_until(lambda: not left_of(cluster, name), LONG, f"the containers of {name} are gone")  # noqa: B023 - at once
+        figures.append((ran - started, time.monotonic() - ran))
 
 
 def left_of(cluster: Cluster, service: str) -> list[str]:
@@ -186,7 +188,7 @@ def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report)
         "| | p50 | p99 | max |",
         "|---|---|---|---|",
         spread("1-minute load average", samples),
-        spread("write latency (s)", (ended - began for began, ended in recorder.acks)),
+        spread("write latency (s)", (ended - started for started, ended in recorder.acks)),
         spread(f"service create to {TASKS} tasks running (s)", (ran for ran, _ in figures)),
         spread("service rm to all containers stopped (s)", (gone for _, gone in figures)),
     )

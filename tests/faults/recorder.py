@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.lab import engine_client
-from swarmpy.lab.processes import patience
+from swarmpy.lab.processes import timeout_scale
 from tests.faults.registers import Book, Register
 
 REGISTERS = 3
@@ -47,7 +47,7 @@ class Recorder:
 
     def __init__(self, sockets: Sequence[Path], seed: int) -> None:
         self._sockets = list(sockets)
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._stopped = threading.Event()
         self._lock = threading.Lock()
         self.registers = [Register(f"register-{number}") for number in range(REGISTERS)]
@@ -56,7 +56,7 @@ class Recorder:
         """(began, was acknowledged) of each write."""
         self.refused: list[str] = []
         """Answers that no client should ever get."""
-        self.patience = 1.0
+        self.timeout = 1.0
         """The largest `patience` since `forget`: clients ask all the time, so that none is missed."""
         self._threads = [
             threading.Thread(target=self._lives, args=(work, *args), name=f"client-{work.__name__}")
@@ -86,7 +86,7 @@ class Recorder:
     def next_ack(self, since: float, begun: float = 0.0) -> float | None:
         """Seconds from `since` until the first acknowledgement of a write that began after it, and after `begun`."""
         with self._lock:
-            return next((ended - since for began, ended in self.acks if began >= max(since, begun)), None)
+            return next((ended - since for started, ended in self.acks if started >= max(since, begun)), None)
 
     def longest_pause(self, since: float) -> float:
         """The longest time since then in which no write was acknowledged, up to the last one that was."""
@@ -103,7 +103,7 @@ class Recorder:
         """When writes were acknowledged matters no more."""
         with self._lock:
             self.acks.clear()
-        self.patience = 1.0
+        self.timeout = 1.0
 
     def reads(self) -> int:
         """Reads answered so far."""
@@ -127,7 +127,7 @@ class Recorder:
             if status != 200:
                 self.refused.append(f"m{place + 1} cannot list services: {body!r}")
                 continue
-            listed = {one["Spec"]["Name"] for one in body}
+            listed = {item["Spec"]["Name"] for item in body}
             self.refused += [f"at m{place + 1}, {text}" for text in self.book.contradictions(before, listed)]
         found, self.refused = self.refused, []
         for register in self.registers:
@@ -149,7 +149,7 @@ class Recorder:
         timeout: float = TIMEOUT,
     ) -> tuple[int, Any]:
         """One request to one manager. Raises what is in FAILURES."""
-        self.patience = max(self.patience, patience())
+        self.timeout = max(self.timeout, timeout_scale())
         headers = {"Content-Type": "application/json"} | (
             {"X-Swarmpy-Request-Id": request} if request else {}
         )
@@ -164,7 +164,7 @@ class Recorder:
 
     def anyone(self) -> Path:
         """Some manager."""
-        return self._chance.choice(self._sockets)
+        return self._rng.choice(self._sockets)
 
     def insist(
         self, method: str, path: str, body: Any, request: str, *, good: Sequence[int], seconds: float = 120
@@ -196,9 +196,9 @@ class Recorder:
             self.refused.append(f"a client died: {type(error).__name__}: {error}")
             raise
 
-    def _note(self, began: float) -> None:
+    def _note(self, started: float) -> None:
         with self._lock:
-            self.acks.append((began, time.monotonic()))
+            self.acks.append((started, time.monotonic()))
 
     def _writes(self, register: Register) -> None:
         value, tries = 1, 0
@@ -209,13 +209,13 @@ class Recorder:
                 value, tries = value + 1, 0
                 continue
             register.write_begins(value)
-            began, tries = time.monotonic(), tries + 1
+            started, tries = time.monotonic(), tries + 1
             spec["Labels"] = {"value": str(value)}
             path = f"/services/{register.name}/update?version={version}"
             status, said = self.insist("POST", path, spec, f"{register.name}-{value}-{tries}", good=(200,))
             if status == 200:
                 register.write_acked(value)
-                self._note(began)
+                self._note(started)
                 value, tries = value + 1, 0
             elif "out of sequence" not in str(said):
                 self.refused.append(f"{register.name}={value} was refused with {status}: {said}")
@@ -243,16 +243,16 @@ class Recorder:
         return body["Version"]["Index"], body["Spec"], value
 
     def _reads(self, number: int) -> None:
-        chance = random.Random(number)
+        rng = random.Random(number)
         while not self._stopped.wait(PAUSE):
-            self._read(chance.choice(self.registers), chance.choice(self._sockets), f"reader {number}")
+            self._read(rng.choice(self.registers), rng.choice(self._sockets), f"reader {number}")
 
     def _keeps_book(self) -> None:
         number = 0
         while not self._stopped.wait(10 * PAUSE):
             number += 1
             name, old = f"book-{number}", f"book-{number - KEPT}"
-            began = time.monotonic()
+            started = time.monotonic()
             status, said = self.insist(
                 "POST", "/services/create", {"Name": name, **NO_TASKS}, name, good=(201,)
             )
@@ -260,15 +260,15 @@ class Recorder:
                 self.refused.append(f"making {name} was refused with {status}: {said}")
                 continue
             self.book.create_acked(name)
-            self._note(began)
+            self._note(started)
             if number <= KEPT:
                 continue
             self.book.removal_begins(old)
-            began = time.monotonic()
+            started = time.monotonic()
             # A repeated removal may find that the first one was carried out: 404 says that it is gone.
             status, said = self.insist("DELETE", f"/services/{old}", None, f"rm-{old}", good=(200, 404))
             if status not in (200, 404):
                 self.refused.append(f"removing {old} was refused with {status}: {said}")
                 continue
             self.book.removal_acked(old)
-            self._note(began)
+            self._note(started)

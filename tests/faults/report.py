@@ -71,8 +71,8 @@ def spread(values: Sequence[float]) -> str:
 def table(outcomes: Sequence[Outcome]) -> str:
     """The whole section, as Markdown."""
     by_case: dict[str, list[Outcome]] = {}
-    for one in sorted(outcomes, key=lambda one: (one.family, one.case)):
-        by_case.setdefault(one.case, []).append(one)
+    for outcome in sorted(outcomes, key=lambda item: (item.family, item.case)):
+        by_case.setdefault(outcome.case, []).append(outcome)
     lines = [
         "| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | Containers affected "
         "| Requests sent | Requests failed | Slowest request (s) | Problems |",
@@ -84,15 +84,15 @@ def table(outcomes: Sequence[Outcome]) -> str:
             all_of_it[0].family,
             f"`{name}`",
             f"{len(all_of_it)}",
-            f"{sum(one.acked for one in all_of_it):,}",
-            f"{sum(one.reads for one in all_of_it):,}",
+            f"{sum(item.acked for item in all_of_it):,}",
+            f"{sum(item.reads for item in all_of_it):,}",
             _figures(all_of_it, FAILOVER),
             _figures(all_of_it, "whole again"),
-            _judged(one.restarts for one in all_of_it) if keeps else "–",
-            f"{sum(one.requests or 0 for one in all_of_it):,}" if keeps else "–",
-            _judged(one.failed for one in all_of_it) if keeps else "–",
-            f"{max(one.slowest for one in all_of_it):.2f}" if keeps else "–",
-            f"{sum(bool(one.problems) for one in all_of_it)}",
+            _judged(item.restarts for item in all_of_it) if keeps else "–",
+            f"{sum(item.requests or 0 for item in all_of_it):,}" if keeps else "–",
+            _judged(item.failed for item in all_of_it) if keeps else "–",
+            f"{max(item.slowest for item in all_of_it):.2f}" if keeps else "–",
+            f"{sum(bool(item.problems) for item in all_of_it)}",
         ]
         lines.append("| " + " | ".join(cells) + " |")
     parts = [_runs(outcomes), "", *lines, "", *_totals(outcomes), ""]
@@ -101,9 +101,9 @@ def table(outcomes: Sequence[Outcome]) -> str:
 
 def _runs(outcomes: Sequence[Outcome]) -> str:
     """When, of what and how calmly the cases were played: they may be of many runs."""
-    days, loads = sorted({one.date for one in outcomes}), sorted(one.load for one in outcomes)
-    commits = ", ".join(dict.fromkeys(one.commit for one in outcomes))
-    slow = [one.patience for one in outcomes if one.patience != 1]
+    days, loads = sorted({outcome.date for outcome in outcomes}), sorted(outcome.load for outcome in outcomes)
+    commits = ", ".join(dict.fromkeys(outcome.commit for outcome in outcomes))
+    slow = [outcome.patience for outcome in outcomes if outcome.patience != 1]
     longer = ""
     if slow:
         longer = f" In {len(slow)} of them the machine was slow, and deadlines were up to {max(slow):.1f} times as long."
@@ -116,7 +116,7 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
 def _judged(values: Iterable[int | None]) -> str:
     """Their sum, and how many are not known."""
     seen = list(values)
-    known = [one for one in seen if one is not None]
+    known = [item for item in seen if item is not None]
     missing = len(seen) - len(known)
     return (f"{sum(known):,}" if known else "–") + (f" ({missing} not checked)" if missing else "")
 
@@ -124,37 +124,37 @@ def _judged(values: Iterable[int | None]) -> str:
 def recoveries(outcomes: Sequence[Outcome]) -> Figures:
     """How long the cluster took after kills, for a chart."""
     found: Figures = {}
-    for one in outcomes:
+    for outcome in outcomes:
         for what, cases in RECOVERED.items():
-            if one.case in cases and what in one.figures:
-                row = f"{one.case}: {label(what)} (s)"
-                found.setdefault(row, {}).setdefault(OURS, []).append(one.figures[what])
+            if outcome.case in cases and what in outcome.figures:
+                row = f"{outcome.case}: {label(what)} (s)"
+                found.setdefault(row, {}).setdefault(OURS, []).append(outcome.figures[what])
     return found
 
 
 def _figures(outcomes: Iterable[Outcome], what: str) -> str:
-    values = [one.figures[what] for one in outcomes if what in one.figures]
+    values = [outcome.figures[what] for outcome in outcomes if what in outcome.figures]
     return spread(values) if values else "–"
 
 
 def _totals(outcomes: Sequence[Outcome]) -> list[str]:
     counts: dict[str, int] = {}
-    for one in outcomes:
-        for what, number in one.counts.items():
+    for outcome in outcomes:
+        for what, number in outcome.counts.items():
             counts[what] = counts.get(what, 0) + number
-    keeping = [one for one in outcomes if one.keeps]
-    kept = [one for one in keeping if one.restarts is not None]
-    killed = sum(one.counts.get(DAEMONS, 0) for one in kept)
+    keeping = [item for item in outcomes if item.keeps]
+    kept = [item for item in keeping if item.restarts is not None]
+    killed = sum(item.counts.get(DAEMONS, 0) for item in kept)
     done = ", ".join(f"{what} {number}" for what, number in sorted(counts.items()))
-    said = [text for one in outcomes for text in one.problems]
+    said = [text for item in outcomes for text in item.problems]
     contradictions = sum(any(words in text for words in CONTRADICTIONS) for text in said)
     return [
-        f"- Total: {len(outcomes)} cases in {sum(one.seconds for one in outcomes) / 60:.0f} minutes, "
-        f"{sum(bool(one.problems) for one in outcomes)} with a problem. Faults injected: {done}.",
-        f"- {sum(one.acked for one in outcomes):,} acknowledged writes and "
-        f"{sum(one.reads for one in outcomes):,} reads: {contradictions} were lost, stale or never written.",
-        f"- {sum(one.restarts or 0 for one in kept)} containers affected by {killed} daemon kills and by "
-        f"{sum(not one.counts.get(DAEMONS) for one in kept)} other cases that must not affect any. Cases "
+        f"- Total: {len(outcomes)} cases in {sum(item.seconds for item in outcomes) / 60:.0f} minutes, "
+        f"{sum(bool(item.problems) for item in outcomes)} with a problem. Faults injected: {done}.",
+        f"- {sum(item.acked for item in outcomes):,} acknowledged writes and "
+        f"{sum(item.reads for item in outcomes):,} reads: {contradictions} were lost, stale or never written.",
+        f"- {sum(item.restarts or 0 for item in kept)} containers affected by {killed} daemon kills and by "
+        f"{sum(not item.counts.get(DAEMONS) for item in kept)} other cases that must not affect any. Cases "
         "not checked, because a daemon's restart exceeded the heartbeat timeout or the case was aborted: "
         f"{len(keeping) - len(kept)}.",
         *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
@@ -180,7 +180,9 @@ def _histogram(outcomes: Sequence[Outcome]) -> list[str]:
 
 
 def _values(outcomes: Sequence[Outcome], what: str, cases: Sequence[str]) -> list[float]:
-    return [one.figures[what] for one in outcomes if one.case in cases and what in one.figures]
+    return [
+        outcome.figures[what] for outcome in outcomes if outcome.case in cases and what in outcome.figures
+    ]
 
 
 def _combined(outcomes: Sequence[Outcome], what: str, cases: Sequence[str], words: str) -> list[str]:
@@ -199,6 +201,6 @@ def _others(groups: Iterable[Sequence[Outcome]]) -> list[str]:
     lines = [
         f"- `{group[0].case}`, {label(what)}: {_figures(group, what)} s"
         for group in groups
-        for what in sorted({name for one in group for name in one.figures} - {FAILOVER, "whole again"})
+        for what in sorted({name for item in group for name in item.figures} - {FAILOVER, "whole again"})
     ]
     return ["Other timings (median / maximum):", "", *lines] if lines else []

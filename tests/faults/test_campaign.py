@@ -20,7 +20,7 @@ from tests.faults.recorder import Recorder
 
 
 def names(*only: str) -> set[str]:
-    return {one.name for one in deck(random.Random(1), only)}
+    return {item.name for item in deck(random.Random(1), only)}
 
 
 def test_a_word_is_a_case_or_what_names_hold() -> None:
@@ -34,8 +34,8 @@ def test_a_word_is_a_case_or_what_names_hold() -> None:
 @pytest.mark.parametrize("only", ["", "daemon", "daemon-leader"])
 def test_so_many_kills_and_no_more(only: str, kills: int) -> None:
     cases = killing(random.Random(kills), [only], kills)
-    assert sum(one.kills for one in cases) == kills
-    assert all(one.kills for one in cases)
+    assert sum(case.kills for case in cases) == kills
+    assert all(case.kills for case in cases)
 
 
 def test_what_cannot_be_killed_so_often_is_said() -> None:
@@ -57,14 +57,14 @@ def test_a_cluster_that_does_not_come_back_ends_the_campaign(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Its outcome is kept, its logs too, and no case follows."""
-    lab = SimpleNamespace(members=[], folder=tmp_path)
+    lab = SimpleNamespace(members=[], directory=tmp_path)
     field = Field(SimpleNamespace(lab=lab, managers=[], workers=[]), Recorder([], 1), random.Random(1))
     monkeypatch.setattr(field.recorder, "dead", list)
     monkeypatch.setattr(Field, "heal", hopeless)
     monkeypatch.setattr(campaign, "begin", lambda _: None)
     case, said = Case("a", "b", breaks_off, keeps=False, weight=1, needs=(), kills=0), list[str]()
     played = list(campaign.campaign(field, [case] * 3, budget=60, logs=tmp_path / "logs", tell=said.append))
-    assert [one.problems for one in played] == [["OSError: it broke off", "the cluster did not come back"]]
+    assert [item.problems for item in played] == [["OSError: it broke off", "the cluster did not come back"]]
     assert list((tmp_path / "logs").iterdir())
     assert said[-1].startswith("THE CAMPAIGN ENDS HERE")
 

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from swarmpy.lab.load import Load
+from swarmpy.lab.load import LoadGenerator
 
 GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
@@ -42,9 +42,9 @@ def server(*connections: list[bytes]) -> Iterator[str]:
 def test_only_what_was_not_begun_is_sent_again(begun: list[bytes], reopened: int, failed: int) -> None:
     """A kept connection is reset before the second answer, in its first line, or in its body."""
     with server([GOOD, *begun], *[[GOOD]] * reopened) as target:
-        load = Load([target], timeout=5, rate=0, most=2, keep=True)
-        load.work()
-    assert (load.tally.reopened, load.tally.failed) == (reopened, failed), load.tally
+        load = LoadGenerator([target], timeout=5, rate=0, max_requests=2, keep_alive=True)
+        load.run_worker()
+    assert (load.stats.reopened, load.stats.failed) == (reopened, failed), load.stats
 
 
 @pytest.mark.timeout(20)
@@ -62,7 +62,7 @@ def test_an_answer_bit_by_bit_may_not_take_longer_either() -> None:
         thread = threading.Thread(target=serves)
         thread.start()
         target = f"127.0.0.1:{listening.getsockname()[1]}"
-        load = Load([target], timeout=1, rate=0, most=1, keep=False)
-        load.work()
+        load = LoadGenerator([target], timeout=1, rate=0, max_requests=1, keep_alive=False)
+        load.run_worker()
         thread.join()
-    assert "answered too late" in load.tally.failures[0]["error"]
+    assert "answered too late" in load.stats.failures[0]["error"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.sim.checkers.linearizability import Op, linearizable
+from swarmpy.sim.checkers.linearizability import Op, is_linearizable
 from tests.faults.registers import Book, Register
 
 
@@ -13,8 +13,8 @@ def judged(ops: list[Op]) -> bool:
     """Whether the register finds nothing wrong with the history of one writer and several readers."""
     register = Register("x")
     events = sorted(
-        [(op.began, True, place) for place, op in enumerate(ops)]
-        + [(op.ended, False, place) for place, op in enumerate(ops)]
+        [(op.started_at, True, place) for place, op in enumerate(ops)]
+        + [(op.ended_at, False, place) for place, op in enumerate(ops)]
     )
     floors: dict[int, tuple[int, int]] = {}
     for _, begins, place in events:
@@ -32,18 +32,20 @@ def judged(ops: list[Op]) -> bool:
 def histories(draw: st.DrawFn) -> list[Op]:
     """Writes of 1, 2, 3 one after the other, and reads of whatever at any time; no two events at once."""
     writes, reads = draw(st.integers(0, 4)), draw(st.integers(1, 4))
-    moments = [float(one) for one in draw(st.permutations(range(2 * (writes + reads))))]
+    moments = [float(item) for item in draw(st.permutations(range(2 * (writes + reads))))]
     bounds = sorted(moments[: 2 * writes])
     ops = [Op(0, "write", "x", bounds[2 * n], bounds[2 * n + 1], value=n + 1, ok=True) for n in range(writes)]
     for number in range(reads):
-        began, ended = sorted(moments[2 * writes + 2 * number :][:2])
-        ops.append(Op(number + 1, "read", "x", began, ended, value=draw(st.integers(0, writes + 1)), ok=True))
+        started, ended = sorted(moments[2 * writes + 2 * number :][:2])
+        ops.append(
+            Op(number + 1, "read", "x", started, ended, value=draw(st.integers(0, writes + 1)), ok=True)
+        )
     return ops
 
 
 @given(histories())
 def test_the_register_agrees_with_the_search(ops: list[Op]) -> None:
-    assert judged(ops) == linearizable(ops, 0)
+    assert judged(ops) == is_linearizable(ops, 0)
 
 
 def test_a_stale_read_is_named() -> None:

@@ -88,7 +88,7 @@ def test_outcomes_are_kept(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     report.keep(kept, outcome("engine", 1.0))
     report.keep(kept, outcome("engine", 2.0))
-    assert [one.figures["next write"] for one in report.load(kept)] == [1.0, 2.0]
+    assert [item.figures["next write"] for item in report.load(kept)] == [1.0, 2.0]
     kept.write_text('{"case": "engine", "family": "f", "seconds": 1.0, "problems": []}\n')
     with pytest.raises(ValueError, match=r"is of an earlier campaign .*: name a new file"):
         report.load(kept)

@@ -12,7 +12,7 @@ import pytest
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
 from swarmpy.model.network_tables import Endpoint, NetworkTable, digest
-from swarmpy.ports import UnreadableError
+from swarmpy.ports import UnreadableEntryError
 from tests.faults.versions import MARK, make_next
 
 SAYS = """
@@ -44,7 +44,7 @@ def test_only_what_is_new_cannot_be_read(tmp_path: Path) -> None:
     store = Store()
     assert Store().apply(1, bytes.fromhex(node))
     assert store.apply(1, bytes.fromhex(plain))
-    assert store.world.services["s"].name == "s"
-    with pytest.raises(UnreadableError, match=r"a newer swarmpy than .* wrote it"):
+    assert store.state.services["s"].name == "s"
+    with pytest.raises(UnreadableEntryError, match=r"a newer swarmpy than .* wrote it"):
         store.apply(2, bytes.fromhex(new))
     assert held == digest(table), "every node of the other version would be taken for one that lags behind"

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from swarmpy import __version__
-from tests.e2e.cluster import until
+from tests.e2e.cluster import wait_until
 from tests.faults.cases import case
 from tests.faults.harness import LONGEST, Field, undone
 from tests.faults.recorder import NO_TASKS
@@ -26,16 +26,16 @@ PRESENT: tuple[str, ...] = ()
 @contextmanager
 def next_version(field: Field) -> Iterator[tuple[str, ...]]:
     """Words that start a daemon of the next version. Whatever comes of it, all nodes run the present one afterwards."""
-    folder = field.lab.folder / "next"
-    if not folder.exists():
-        make_next(folder)
+    directory = field.lab.folder / "next"
+    if not directory.exists():
+        make_next(directory)
 
     def back() -> None:
         _forget_news(field)
         _install(field, PRESENT)
 
     with undone(back):
-        yield ("env", f"PYTHONPATH={folder}")
+        yield ("env", f"PYTHONPATH={directory}")
 
 
 def versions(field: Field) -> dict[str, str]:
@@ -46,9 +46,9 @@ def versions(field: Field) -> dict[str, str]:
 def _install(field: Field, version: Sequence[str], *, but: str = "") -> None:
     """Give all nodes that version that do not have it: workers, then managers, the one that leads last."""
     runs, wanted, leader = versions(field), _name(version), field.leader()
-    workers, managers = (field.chance.sample(some, len(some))
+    workers, managers = (field.rng.sample(some, len(some))
                          for some in (field.cluster.workers, field.cluster.managers))  # fmt: skip
-    for name in [*workers, *sorted(managers, key=lambda one: one == leader)]:
+    for name in [*workers, *sorted(managers, key=lambda item: item == leader)]:
         if name != but and runs[name] != wanted:
             _replace(field, name, version)
 
@@ -62,7 +62,7 @@ def _replace(field: Field, name: str, version: Sequence[str]) -> None:
     field.restart(name, under=version)
     field.count("daemons replaced by another version")
     field.await_write()
-    until(lambda: versions(field)[name] == _name(version), LONGEST, f"{name} is shown with its version")
+    wait_until(lambda: versions(field)[name] == _name(version), LONGEST, f"{name} is shown with its version")
 
 
 @case("upgrade", FAMILY, keeps=True)
@@ -75,7 +75,7 @@ def upgrade(field: Field) -> None:
         _install(field, version, but=last)
         field.pulse(last)
         _replace(field, last, version)
-        until(field.whole, LONGEST, "the cluster is whole with the next version")
+        wait_until(field.whole, LONGEST, "the cluster is whole with the next version")
         _install(field, PRESENT)
 
 
@@ -101,7 +101,7 @@ def upgrade_used_early(field: Field) -> None:
         _ask_for_news(field)
         _refuses(field, late)
         _replace(field, late, version)
-        until(field.whole, LONGEST, "the cluster is whole with the next version")
+        wait_until(field.whole, LONGEST, "the cluster is whole with the next version")
         back = field.follower()
         field.strike(back)
         field.restart(back)
@@ -111,7 +111,7 @@ def upgrade_used_early(field: Field) -> None:
 
 def _refuses(field: Field, name: str) -> None:
     """The manager says that it is too old, and the others go on without it."""
-    until(lambda: REFUSED in field.info(name)["Error"], LONGEST, f"{name} says that it is too old")
+    wait_until(lambda: REFUSED in field.info(name)["Error"], LONGEST, f"{name} says that it is too old")
     field.await_write()
 
 
@@ -130,11 +130,11 @@ def _forget_news(field: Field) -> None:
         return
     assert status == 200, said
     gone = time.monotonic()
-    until(lambda: field.recorder.next_ack(gone) is not None, LONGEST, "a later write is acknowledged")
-    last = max(one["Version"]["Index"] for one in field.get("/services"))  # that of the later write
+    wait_until(lambda: field.recorder.next_ack(gone) is not None, LONGEST, "a later write is acknowledged")
+    last = max(item["Version"]["Index"] for item in field.get("/services"))  # that of the later write
 
     def saved() -> bool:
         images = {name: field.home(name).glob("raft/snapshot/*.img") for name in field.cluster.managers}
-        return all(any(int(one.stem, 16) > last for one in found) for found in images.values())
+        return all(any(int(item.stem, 16) > last for item in found) for found in images.values())
 
-    until(saved, LONGEST, "each manager has a snapshot without it")
+    wait_until(saved, LONGEST, "each manager has a snapshot without it")

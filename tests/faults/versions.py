@@ -62,14 +62,14 @@ EDITS = (
 """File, what stands there once, and what takes its place."""
 
 
-def make_next(folder: Path) -> Path:
+def make_next(directory: Path) -> Path:
     """Make the next version in the folder; what PYTHONPATH has to be for it. Raises ValueError where this one has
     changed so that a difference has no place any more."""
-    shutil.copytree(HERE, folder / "swarmpy", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(HERE, directory / "swarmpy", ignore=shutil.ignore_patterns("__pycache__"))
     for name, old, new in EDITS:
-        path = folder / "swarmpy" / name
+        path = directory / "swarmpy" / name
         text = path.read_text()
         if text.count(old) != 1:
             raise ValueError(f"{name} has {text.count(old)} times what the next version changes: {old!r}")
         path.write_text(text.replace(old, new))
-    return folder
+    return directory

@@ -29,8 +29,10 @@ def main() -> int:
     asked = parser.parse_args()
     chosen = [target for target in TARGETS if asked.only in target.name]
     if not chosen:
-        parser.error(f"no target's name contains {asked.only!r}: {', '.join(one.name for one in TARGETS)}")
-    began, rounds = time.monotonic(), 0
+        parser.error(
+            f"no target's name contains {asked.only!r}: {', '.join(target.name for target in TARGETS)}"
+        )
+    started, rounds = time.monotonic(), 0
     number = asked.seed * 1000 if asked.replay is None else asked.replay
     while True:
         for target in chosen:
@@ -46,7 +48,7 @@ def main() -> int:
                 )
                 return 1
             rounds += 1
-            spent = time.monotonic() - began
+            spent = time.monotonic() - started
             if asked.replay is None and spent > asked.seconds:
                 print(f"{rounds} rounds of {asked.examples} inputs, {spent:.0f} s: nothing found")
                 return 0

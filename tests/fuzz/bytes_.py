@@ -60,7 +60,7 @@ def of(kind: Any) -> st.SearchStrategy[Any]:
     if origin is Literal:
         return st.sampled_from(parts)
     if issubclass(kind, msgspec.Struct):
-        fields = {one.name: of(one.type) for one in msgspec.structs.fields(kind)}
+        fields = {field.name: of(field.type) for field in msgspec.structs.fields(kind)}
         return st.builds(kind, **fields)
     assert issubclass(kind, Enum), kind
     return st.sampled_from(list(kind))
@@ -96,10 +96,10 @@ _HEADS = st.one_of(
 )
 MSGPACK_LIKE = st.one_of(
     _HEADS,
-    st.builds(lambda around, one: around + one, st.sampled_from([b"\x91", b"\x81\xa0", b"\x81"]), _HEADS),
+    st.builds(lambda around, item: around + item, st.sampled_from([b"\x91", b"\x81\xa0", b"\x81"]), _HEADS),
     st.lists(_HEADS, max_size=12).map(b"".join),
     st.builds(
-        lambda one, times, tail: one * times + tail, _HEADS, st.integers(1, 3000), st.binary(max_size=4)
+        lambda item, times, tail: item * times + tail, _HEADS, st.integers(1, 3000), st.binary(max_size=4)
     ),
 )
 

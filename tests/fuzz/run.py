@@ -22,9 +22,9 @@ def play(target: Target, examples: int, number: int | None = None) -> None:
 
     def once(value: Any) -> None:
         tracemalloc.reset_peak()
-        held, began = tracemalloc.get_traced_memory()[0], time.thread_time()
+        held, started = tracemalloc.get_traced_memory()[0], time.thread_time()
         target.check(value)
-        took = time.thread_time() - began
+        took = time.thread_time() - started
         assert took < SLOWEST, f"one input took {took:.1f} s of CPU time"
         used = tracemalloc.get_traced_memory()[1] - held
         assert used < MOST, f"one input took {used / 2**20:.0f} MiB"

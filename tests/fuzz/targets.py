@@ -28,17 +28,17 @@ from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
 from swarmpy.adapters.wire import codec as wire_codec
-from swarmpy.adapters.wire.channel import amount
+from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
 from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
 from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.passthrough import closing, is_ours
-from swarmpy.api.resources.events import moment
+from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
+from swarmpy.api.resources.events import parse_time_filter
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
-from swarmpy.cli.parser.definitions import Kind
+from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
@@ -47,12 +47,12 @@ from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import codec, messages
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.specs import ContainerSpec, compact, network_view, node_view, service_view, swarm_view
+from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import ca, certs, identity, tokens
-from swarmpy.pki.encryption import PlainSealer
+from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
-from swarmpy.ports import WireError
+from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from tests.fuzz.bytes_ import BODIES, JSON_BYTES, JSON_TEXTS, MSGPACK_LIKE, PLAIN, damaged, of, packed
@@ -115,12 +115,12 @@ def wire_frames(data: bytes) -> None:
     try:
         kind, rest = wire_codec.unpack_frame(data)
         assert type(kind) is int
-        if kind == wire_codec.REFUSE and rest:
-            refusal = wire_codec.refusal_from(wire_codec.as_body(rest[0]))
-            assert isinstance(refusal.message, str)
-            assert isinstance(refusal.data, dict)
+        if kind == wire_codec.REJECT and rest:
+            error = wire_codec.error_from_body(wire_codec.as_body(rest[0]))
+            assert isinstance(error.message, str)
+            assert isinstance(error.data, dict)
         elif rest:
-            assert 0 < amount(rest[0]) <= 2**30
+            assert 0 < parse_credit(rest[0]) <= 2**30
     except wire_codec.FrameError:
         return
 
@@ -129,7 +129,7 @@ def wire_frames(data: bytes) -> None:
 def wire_addresses(text: str) -> None:
     try:
         _, port = parse_address(text)
-    except WireError:
+    except TransportError:
         return
     assert 0 <= port < 65536
 
@@ -137,7 +137,7 @@ def wire_addresses(text: str) -> None:
 # ------------------------------------------------------------ raft
 
 _NUMBERS = st.integers(-1, 3) | st.sampled_from([2**62 - 1, 2**62, 2**64 - 1])
-_FIELDS = {name: dict(fields) for name, fields in raft_messages.FIELDS.items()}
+_FIELDS = {name: dict(fields) for name, fields in raft_messages.SCHEMAS.items()}
 _ENTRIES = st.lists(st.tuples(st.binary(max_size=5), _NUMBERS).map(list) | PLAIN, max_size=4)
 
 
@@ -154,7 +154,7 @@ def _raft_body(draw: st.DrawFn) -> dict[str, Any]:
 
 @target(_raft_body() | BODIES)
 def raft_bodies(body: dict[str, Any]) -> None:
-    found = raft_messages.check(body)
+    found = raft_messages.validate(body)
     if found is not None:
         assert found.items() <= body.items()
         for name in _FIELDS[found["type"]]:
@@ -167,7 +167,7 @@ _PAYLOADS = [b"first" * 10, b"", b"x" * 1500, bytes(600), b"last"]
 
 
 def _file() -> bytes:
-    writer = FrameWriter(PlainSealer(), _CONTEXT)
+    writer = FrameWriter(PlaintextEncryptor(), _CONTEXT)
     return b"".join(map(writer.frame, _PAYLOADS))
 
 
@@ -175,7 +175,7 @@ def _file() -> bytes:
 def raft_frames(data: bytes) -> None:
     """What is read of a damaged file is a true beginning of what was written, or it is refused."""
     try:
-        for number, payload, _ in read_frames(data, PlainSealer(), _CONTEXT, what="file"):
+        for number, payload, _ in read_frames(data, PlaintextEncryptor(), _CONTEXT, file_name="file"):
             assert payload == _PAYLOADS[number]
     except CorruptError as error:
         assert "file is damaged" in str(error)
@@ -247,8 +247,8 @@ def raft_memberships(entry: bytes) -> None:
 # ------------------------------------------------------------ the model
 
 _COMMANDS = of(AnyCommand)
-_UP = of(messages.Up)
-_DOWN = of(messages.Down)
+_UP = of(messages.AgentMessage)
+_DOWN = of(messages.LeaderMessage)
 
 
 @target(_COMMANDS)
@@ -274,13 +274,13 @@ def batches(data: bytes) -> None:
     assert codec.decode(Batch, codec.encode(found)) == found
 
 
-def _world(parts: list[serialization.ImagePart]) -> bytes:
+def _state(parts: list[serialization.SnapshotChunk]) -> bytes:
     encoded = map(codec.encode, parts)
-    return serialization.MARK + b"".join(len(one).to_bytes(4, "big") + one for one in encoded)
+    return serialization.MAGIC + b"".join(len(item).to_bytes(4, "big") + item for item in encoded)
 
 
-@target(st.lists(of(serialization.ImagePart), max_size=3).map(_world).flatmap(damaged) | MSGPACK_LIKE)
-def worlds(data: bytes) -> None:
+@target(st.lists(of(serialization.SnapshotChunk), max_size=3).map(_state).flatmap(damaged) | MSGPACK_LIKE)
+def states(data: bytes) -> None:
     """A world that can be read is written as it was read."""
     try:
         found = serialization.save(serialization.load(data))
@@ -292,13 +292,13 @@ def worlds(data: bytes) -> None:
 @target(_UP)
 def messages_up_round_trip(message: Any) -> None:
     body = wire_codec.unpack_body(wire_codec.pack(messages.to_body(message)))
-    assert messages.up_from(body) == message
+    assert messages.decode_agent_message(body) == message
 
 
 @target(_DOWN)
 def messages_down_round_trip(message: Any) -> None:
     body = wire_codec.unpack_body(wire_codec.pack(messages.to_body(message)))
-    assert messages.down_from(body) == message
+    assert messages.decode_leader_message(body) == message
 
 
 @st.composite
@@ -308,9 +308,9 @@ def _bent(draw: st.DrawFn) -> dict[str, Any]:
     inner: Any = body
     for _ in range(draw(st.integers(0, 2))):
         below = [
-            one
-            for one in (inner.values() if isinstance(inner, dict) else inner)
-            if one and isinstance(one, dict | list)
+            item
+            for item in (inner.values() if isinstance(inner, dict) else inner)
+            if item and isinstance(item, dict | list)
         ]
         if below:
             inner = draw(st.sampled_from(below))
@@ -323,7 +323,7 @@ def _bent(draw: st.DrawFn) -> dict[str, Any]:
 
 @target(_bent() | BODIES)
 def agents_messages(body: dict[str, Any]) -> None:
-    for read in (messages.hello_from, messages.up_from, messages.down_from):
+    for read in (messages.decode_hello, messages.decode_agent_message, messages.decode_leader_message):
         try:
             found = read(body)
         except ValueError:
@@ -342,7 +342,7 @@ def stored_specs(text: str) -> None:
 
 # ------------------------------------------------------------ trust
 
-_AUTHORITY = ca.Authority.create(1_700_000_000_000_000_000)
+_AUTHORITY = ca.CertificateAuthority.create(1_700_000_000_000_000_000)
 _KEY, _CSR = identity.make_key_and_csr()
 _CERT = _AUTHORITY.issue(_CSR, "n1", "manager", "c1", 1_700_000_000_000_000_000)
 _TOKENS = {role: tokens.make_token(_AUTHORITY.digest()) for role in ("worker", "manager")}
@@ -433,14 +433,14 @@ def api_objects(data: bytes) -> None:
     except HttpError as error:
         assert error.status == 400
         return
-    stored = compact(found)
+    stored = compact_json(found)
     assert json.loads(stored, parse_constant=_never) == found
     stored.encode()
     for view in (service_view, node_view, swarm_view, network_view):
         try:
             view(stored)
-        except InvalidArgument as refusal:
-            refusal.message.encode()
+        except InvalidArgument as rejection:
+            rejection.message.encode()
     msgspec.json.decode(stored)
 
 
@@ -452,20 +452,20 @@ def _never(name: str) -> Any:
 def api_filter_texts(text: str) -> None:
     try:
         found = api_filters.parse(text)
-        found.only(("name", "id", "label", "role", "node", "service", "mode"))
-        found.words("role", ("worker", "manager"))
+        found.restrict_to(("name", "id", "label", "role", "node", "service", "mode"))
+        found.choices("role", ("worker", "manager"))
     except HttpError as error:
         assert error.status in (400, 500)
         return
-    assert all(isinstance(one, str) for key in found.values for one in found.get(key))
-    found.prefix("name", "web")
-    found.labels("label", {"a": "b"})
+    assert all(isinstance(item, str) for key in found.by_key for item in found.get(key))
+    found.match_prefix("name", "web")
+    found.match_labels("label", {"a": "b"})
 
 
 @target(st.text(max_size=40) | st.from_regex(r"\A-?[0-9٣]{0,25}(\.[0-9²]{0,25})?\Z"))
 def api_moments(text: str) -> None:
     try:
-        found = moment(text, "since")
+        found = parse_time_filter(text, "since")
     except HttpError as error:
         assert error.status == 400
         return
@@ -494,13 +494,13 @@ _HEADERS = st.lists(
 def front_door(parts: tuple[bytes, list[tuple[bytes, bytes]]]) -> None:
     line, headers = parts
     head = b"\r\n".join([line, *(name + b": " + value for name, value in headers), b"", b""])
-    asked = closing(head)
+    asked = with_connection_close(head)
     assert asked.endswith(b"\r\n\r\n")
     assert asked.count(b"\r\n\r\n") == 1
-    connection = [one for one in asked.lower().split(b"\r\n") if one.startswith(b"connection:")]
+    connection = [item for item in asked.lower().split(b"\r\n") if item.startswith(b"connection:")]
     if b"upgrade:" not in asked.lower():
         assert connection == [b"connection: close"]
-    is_ours("GET", line.decode("latin-1"))
+    is_cluster_request("GET", line.decode("latin-1"))
 
 
 # ------------------------------------------------------------ the command line
@@ -521,7 +521,7 @@ _KINDS = [
     (f"{room.__name__.rpartition('.')[2]}.{name}", kind)
     for room in (structured_values, values)
     for name, kind in sorted(vars(room).items())
-    if isinstance(kind, Kind)
+    if isinstance(kind, FlagType)
 ]
 
 
@@ -544,25 +544,25 @@ def command_line_values(text: str) -> None:
 
 def _numbers(value: Any) -> list[float]:
     if isinstance(value, dict):
-        return [number for one in value.values() for number in _numbers(one)]
+        return [number for item in value.values() for number in _numbers(item)]
     if isinstance(value, list | tuple):
-        return [number for one in value for number in _numbers(one)]
+        return [number for item in value for number in _numbers(item)]
     return [value] if isinstance(value, int | float) else []
 
 
 @target(st.integers(0, 2**63 - 1))
 def durations_round_trip(nanoseconds: int) -> None:
     seconds, rest = divmod(nanoseconds, 10**9)
-    assert values.duration(f"{seconds}.{rest:09d}s") == nanoseconds
-    assert values.duration(f"{nanoseconds}ns") == nanoseconds
-    assert values.duration(f"{seconds // 60}m{seconds % 60}s{rest}ns") == nanoseconds
+    assert values.parse_duration(f"{seconds}.{rest:09d}s") == nanoseconds
+    assert values.parse_duration(f"{nanoseconds}ns") == nanoseconds
+    assert values.parse_duration(f"{seconds // 60}m{seconds % 60}s{rest}ns") == nanoseconds
 
 
 @target(st.tuples(st.integers(1, 65535), st.integers(0, 65535), st.sampled_from(["tcp", "udp", "sctp"])))
 def ports_round_trip(parts: tuple[int, int, str]) -> None:
     inner, outer, protocol = parts
-    long = structured_values.port(f"published={outer},target={inner},protocol={protocol},mode=ingress")
-    short = structured_values.port(f"{outer}:{inner}/{protocol}" if outer else f"{inner}/{protocol}")
+    long = structured_values.parse_port(f"published={outer},target={inner},protocol={protocol},mode=ingress")
+    short = structured_values.parse_port(f"{outer}:{inner}/{protocol}" if outer else f"{inner}/{protocol}")
     assert long == short
 
 
@@ -594,7 +594,7 @@ _RULESET_LINES = (
 
 @target(st.lists(st.sampled_from(_RULESET_LINES) | st.text(max_size=20)).map("\n".join))
 def rule_sets(text: str) -> None:
-    for chain in conflicts.in_ruleset(text):
+    for chain in conflicts.parse_blocking_chains(text):
         family, table, name = chain.split(" ")
         assert f"table {family} {table} {{" in text
         assert f"chain {name} {{" in text
@@ -630,7 +630,7 @@ _ACTIONS = st.builds(
 def go_templates(text: str) -> None:
     """A template gives valid UTF-8 or a TemplateError."""
     spec = ContainerSpec(env=(text,))
-    context = template.Context("s", "web", "t", "web.1.t", "1", template.NodeFacts("n"), {"a": "b"})
+    context = template.TemplateContext("s", "web", "t", "web.1.t", "1", template.NodeContext("n"), {"a": "b"})
     template.uses_full_syntax(spec)
     with suppress(TemplateError):
         template.check_container(spec, "web", {"a": "b"})

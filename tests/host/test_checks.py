@@ -40,8 +40,10 @@ def manager(total: int = 3, reachable: int = 3, error: str = "") -> Observed:
 
 def test_a_fit_machine_passes_before_and_after_joining() -> None:
     before = ["daemon", "engine", "docker swarm", "kernel", "ports", "disk", "clock"]
-    assert [(one.check, one.status) for one in findings(OUTSIDE)] == [(check, "ok") for check in before]
-    assert [one.check for one in findings(manager()) if one.status == "ok"] == [
+    assert [(finding.check, finding.status) for finding in findings(OUTSIDE)] == [
+        (check, "ok") for check in before
+    ]
+    assert [finding.check for finding in findings(manager()) if finding.status == "ok"] == [
         *before,
         "quorum",
         "certificate",
@@ -94,7 +96,7 @@ def test_a_fit_machine_passes_before_and_after_joining() -> None:
     ],
 )
 def test_each_problem_is_found_and_names_its_fix(seen: Observed, check: str, status: str, words: str) -> None:
-    [found] = [one for one in findings(seen) if one.status != "ok"]
+    [found] = [finding for finding in findings(seen) if finding.status != "ok"]
     assert (found.check, found.status) == (check, status)
     assert found.fix
     assert words in f"{found.message} {found.fix}"

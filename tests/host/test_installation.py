@@ -59,11 +59,15 @@ def test_an_upgrade_restarts_the_daemon_but_never_the_engine() -> None:
     changes = install(
         replace(installed(BARE), python="/opt/100%/bin/python", engine_live_restore=True), PACKAGED
     )
-    [unit] = [one for one in changes if isinstance(one, Write)]
+    [unit] = [change for change in changes if isinstance(change, Write)]
     assert [line[:25] for line in unit.diff()] == ['-ExecStart="/opt/v/bin/py', '+ExecStart="/opt/100%%/bi']
-    commands = [one.command[1:] for one in changes if isinstance(one, Run) and one.command[0] == "systemctl"]
+    commands = [
+        change.command[1:]
+        for change in changes
+        if isinstance(change, Run) and change.command[0] == "systemctl"
+    ]
     assert ("restart", "swarmpy.service") in commands
-    assert [one for one in commands if "docker.service" in one] == []
+    assert [command for command in commands if "docker.service" in command] == []
 
 
 @pytest.mark.parametrize(
@@ -132,7 +136,7 @@ def test_a_member_is_uninstalled_only_by_force_and_keeps_its_state() -> None:
     member = replace(installed(BARE), in_cluster=True)
     with pytest.raises(InstallError, match="swarmpy leave"):
         uninstall(member, force=False)
-    removed = [str(one.path) for one in uninstall(member, force=True) if isinstance(one, Remove)]
+    removed = [str(item.path) for item in uninstall(member, force=True) if isinstance(item, Remove)]
     assert str(UNIT) in removed
     assert not [path for path in removed if path.startswith("/var")]
 

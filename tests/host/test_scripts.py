@@ -20,7 +20,9 @@ INSTALL = ROOT / "deploy/install.sh"
 @pytest.mark.shellcheck
 def test_shellcheck_finds_nothing() -> None:
     scripts = [
-        path for folder in ("deploy", "tests", "tools", "vagrant") for path in (ROOT / folder).rglob("*.sh")
+        path
+        for directory in ("deploy", "tests", "tools", "vagrant")
+        for path in (ROOT / directory).rglob("*.sh")
     ]
     assert INSTALL in scripts
     done = subprocess.run(
@@ -99,7 +101,7 @@ def test_install_sh_stops_before_changing_anything(tmp_path, os_release, before,
 
 def lower_bounds() -> list[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    return [one.replace(">=", "==") for one in project["dependencies"]]
+    return [item.replace(">=", "==") for item in project["dependencies"]]
 
 
 @pytest.mark.full
@@ -142,5 +144,5 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
         "-q",
         "-m",
         "not root",
-        *(source / "tests" / one for one in folders),
+        *(source / "tests" / folder for folder in folders),
     )

@@ -14,7 +14,7 @@ from swarmpy.lab.layout import Lab
 @pytest.fixture(scope="session")
 def pair() -> Iterator[Lab]:
     name = f"pair-{os.getpid()}"
-    lab = labs.up(name, print, managers=1, workers=1, with_cluster=False, ours=True)
+    lab = labs.up(name, print, managers=1, workers=1, with_cluster=False, owned=True)
     try:
         yield lab
     finally:

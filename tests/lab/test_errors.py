@@ -36,27 +36,27 @@ def test_words_that_are_refused(pair: Lab) -> None:
         (["exec", "--name", pair.name, "m1"], "say what to run"),
         (["exec", "m1", "--name", pair.name, "--", "true"], "flags go before it"),
     ]
-    names = [other.name for other in layout.everyone() if other.name in (pair.name, "void", "nowhere")]
-    for words, sentence in table:
+    names = [other.name for other in layout.list_labs() if other.name in (pair.name, "void", "nowhere")]
+    for words, message in table:
         done = lab(*words)
         assert (done.returncode, words) == (1, words)
         assert done.stderr.startswith("swarmpy lab: "), done.stderr
-        assert sentence in done.stderr
+        assert message in done.stderr
         assert (done.stdout, done.stderr.count("\n")) == ("", 1)
     assert names == [pair.name]
-    assert not layout.folder_of("void").exists()
+    assert not layout.lab_dir("void").exists()
 
 
 def test_ipvs_is_asked_for_before_anything_is_made(pair: Lab) -> None:
     """Kernels differ: one without IPVS says so first, one with it gets as far as the next fault."""
     done = lab("up", "--name", "void", "--balancer", "ipvs", "--managers", "0")
     there = Path("/proc/net/ip_vs").exists()
-    sentence = (
+    message = (
         "a lab has 1 to 49 managers, not 0" if there else "--balancer ipvs cannot be: the kernel has no IPVS"
     )
-    assert sentence in done.stderr
+    assert message in done.stderr
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
-    assert not layout.folder_of("void").exists()
+    assert not layout.lab_dir("void").exists()
     other = lab("up", "--name", "void", "--balancer", "chance")
     assert "invalid choice: 'chance'" in other.stderr
 

@@ -17,7 +17,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
-from tests.e2e.cluster import until
+from tests.e2e.cluster import wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 
@@ -29,7 +29,7 @@ def lab_command(*words: str) -> list[str]:
 def remains(name: str) -> list[str]:
     """Everything of a lab that can still be seen on this machine."""
     found = []
-    home = str(layout.root() / name)
+    home = str(layout.root_dir() / name)
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
@@ -59,7 +59,7 @@ def named_namespaces() -> str:
 def lab() -> Iterator[Lab]:
     name = f"t{os.getpid()}"
     before = (links(), named_namespaces())
-    made = labs.up(name, print, managers=1, workers=1, with_cluster=False, ours=True)
+    made = labs.up(name, print, managers=1, workers=1, with_cluster=False, owned=True)
     try:
         yield made
     finally:
@@ -74,23 +74,23 @@ def whole(lab: Lab) -> Iterator[None]:
     yield
     labs.heal(lab)
     for node in lab.members:
-        if nodes.init_of(lab, node) is None:
+        if nodes.init_process(lab, node) is None:
             labs.start(lab, node, "node")
-        elif nodes.program(lab, node, "engine") is None:
+        elif nodes.find_program(lab, node, "engine") is None:
             labs.start(lab, node, "engine")
         for container in engine(lab, node.name, "ps", "-aq").split():
             engine(lab, node.name, "rm", "-f", container)
 
 
 def said(lab: Lab, node: str, *words: str) -> str:
-    done = labs.run_in(lab, node, words)
+    done = labs.run_on_node(lab, node, words)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
 
 
 def reaches(lab: Lab, near: str, far: str) -> bool:
     words = ["busybox", "ping", "-c1", "-W1", lab.node(far).address]
-    return labs.run_in(lab, near, words).returncode == 0
+    return labs.run_on_node(lab, near, words).returncode == 0
 
 
 LISTEN = """
@@ -106,7 +106,7 @@ s.recv(9)
 def hears(lab: Lab, near: str, far: str) -> bool:
     """Whether a datagram from `near` arrives at `far`, whatever happens to the answer."""
     listener = subprocess.Popen(
-        labs.command_in(lab, lab.node(far), [sys.executable, "-c", LISTEN]),
+        labs.node_command(lab, lab.node(far), [sys.executable, "-c", LISTEN]),
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         env=nodes.environment(),
@@ -145,7 +145,7 @@ def test_each_node_has_its_own_engine_and_the_same_images(lab: Lab) -> None:
 def test_a_web_container_answers_the_outside_client_with_its_version(lab: Lab) -> None:
     run_container(lab, "w1", "web", "web:2")
     fetch = ["busybox", "wget", "-qO-", f"http://{lab.node('w1').address}:8080/"]
-    until(lambda: labs.run_in(lab, "c1", fetch).returncode == 0, 15, "web listens")
+    wait_until(lambda: labs.run_on_node(lab, "c1", fetch).returncode == 0, 15, "web listens")
     page = said(lab, "c1", *fetch)
     assert page.startswith("version=2 host=")
     assert f"client={lab.node('c1').address}" in page
@@ -155,16 +155,16 @@ def test_a_web_container_answers_the_outside_client_with_its_version(lab: Lab) -
 
 def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_password(lab: Lab) -> None:
     assert "Status:" in engine(lab, "m1", "pull", "web:1")
-    labs.run_in(lab, "m1", ["docker", "logout", "registry:5001"])
-    assert labs.run_in(lab, "m1", ["docker", "pull", "registry:5001/web:1"]).returncode != 0
-    user, word = layout.LOCKED_REGISTRY_USER, layout.LOCKED_REGISTRY_PASSWORD
+    labs.run_on_node(lab, "m1", ["docker", "logout", "registry:5001"])
+    assert labs.run_on_node(lab, "m1", ["docker", "pull", "registry:5001/web:1"]).returncode != 0
+    user, word = layout.AUTH_REGISTRY_USER, layout.AUTH_REGISTRY_PASSWORD
     config = ["docker", "--config", "/run/docker-test"]
     said(lab, "m1", *config, "login", "-u", user, "-p", word, "registry:5001")
     said(lab, "m1", *config, "pull", "registry:5001/web:1")
 
 
 def test_an_unknown_address_is_refused_at_once(lab: Lab) -> None:
-    done = labs.run_in(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
+    done = labs.run_on_node(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
     assert done.returncode
     assert re.search("unreachable|No route to host", done.stderr), "it was dropped, not refused"
 
@@ -176,7 +176,7 @@ def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
     assert not reaches(lab, "w1", "m1")
     assert reaches(lab, "c1", "w1"), "only the named nodes are cut off"
     labs.heal(lab)
-    until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
+    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
 
 
 def test_a_one_way_partition_loses_only_what_the_named_node_sends(lab: Lab) -> None:
@@ -193,7 +193,7 @@ def test_a_partition_outlives_the_restart_of_a_node(lab: Lab) -> None:
     labs.start(lab, lab.node("w1"), "node")
     assert not reaches(lab, "m1", "w1")
     labs.heal(lab)
-    until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
+    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
 
 
 def test_a_container_outlives_its_engine(lab: Lab) -> None:
@@ -212,7 +212,7 @@ def test_a_killed_node_comes_back_with_its_data(lab: Lab) -> None:
     labs.kill(lab, lab.node("m1"), "node")
     assert not reaches(lab, "w1", "m1")
     with pytest.raises(LabError, match=r"node m1 .* is down; .*lab start m1"):
-        labs.run_in(lab, "m1", ["true"])
+        labs.run_on_node(lab, "m1", ["true"])
     labs.start(lab, lab.node("m1"), "node")
     assert reaches(lab, "w1", "m1")
     assert engine(lab, "m1", "info", "-f", "{{.ID}}") == before
@@ -280,7 +280,7 @@ def test_down_removes_the_ruins_of_a_killed_up() -> None:
 def test_two_labs_live_side_by_side(lab: Lab) -> None:
     """Making one takes down what a killed test run has left."""
     left = layout.create(f"left-{os.getpid()}", 1, 0, cluster=False, owner=(os.getpid(), 1))
-    other = labs.up(f"o{os.getpid()}", print, managers=1, workers=0, with_cluster=False, ours=True)
+    other = labs.up(f"o{os.getpid()}", print, managers=1, workers=0, with_cluster=False, owned=True)
     assert not left.folder.exists()
     try:
         assert other.subnet != lab.subnet

@@ -12,7 +12,7 @@ import pytest
 from swarmpy.lab import cgroups
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab
-from swarmpy.lab.processes import until
+from swarmpy.lab.processes import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(120)]
 
@@ -28,14 +28,14 @@ def two(pair: Lab) -> Iterator[Lab]:
 
 
 def engine(lab: Lab, node: str, *words: str) -> str:
-    host = labs.exports(lab, lab.node(node))["ENGINE_HOST"]
+    host = labs.shell_exports(lab, lab.node(node))["ENGINE_HOST"]
     done = subprocess.run(["docker", "-H", host, *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
 def reaches(lab: Lab, source: str, target: str) -> bool:
-    return labs.run_in(lab, source, ["busybox", "ping", "-c1", "-W1", target]).returncode == 0
+    return labs.run_on_node(lab, source, ["busybox", "ping", "-c1", "-W1", target]).returncode == 0
 
 
 def hears(lab: Lab, source: str, target: str) -> bool:
@@ -48,7 +48,9 @@ def hears(lab: Lab, source: str, target: str) -> bool:
 
     def echoes() -> int:
         names, values = (
-            line.split() for line in labs.run_in(lab, target, counter).stdout.splitlines() if "Icmp:" in line
+            line.split()
+            for line in labs.run_on_node(lab, target, counter).stdout.splitlines()
+            if "Icmp:" in line
         )
         return int(values[names.index("InEchos")])
 
@@ -90,14 +92,14 @@ def test_a_node_loses_power_and_comes_back_with_its_containers(two: Lab) -> None
     labs.start(two, two.node("w1"), "node")
     assert reaches(two, "m1", "w1")
     running = ["ps", "--filter", "name=keeper", "--format", "{{.Names}}"]
-    until(lambda: engine(two, "w1", *running) == "keeper\n", 30, "the container runs again")
+    wait_until(lambda: engine(two, "w1", *running) == "keeper\n", 30, "the container runs again")
     engine(two, "w1", "rm", "-f", "keeper")
 
 
 def test_down_leaves_nothing() -> None:
     spaces, mounts = namespaces(), Path("/proc/self/mountinfo").read_text()
     name = f"brief-{os.getpid()}"
-    lab = labs.up(name, print, managers=1, workers=0, with_cluster=False, ours=True)
+    lab = labs.up(name, print, managers=1, workers=0, with_cluster=False, owned=True)
     try:
         engine(lab, "m1", "run", "-d", "registry:5000/sleeper:latest")
         assert of(lab.folder)
@@ -105,12 +107,12 @@ def test_down_leaves_nothing() -> None:
         assert held.isdisjoint(spaces)
     finally:
         labs.down(name, print)
-    until(lambda: not of(lab.folder), 10, "no process of the lab is left")
-    until(lambda: held.isdisjoint(namespaces()), 10, "no namespace of the lab is left")
+    wait_until(lambda: not of(lab.folder), 10, "no process of the lab is left")
+    wait_until(lambda: held.isdisjoint(namespaces()), 10, "no namespace of the lab is left")
     assert not lab.folder.exists()
     assert str(lab.folder) not in Path("/proc/self/mountinfo").read_text()
     assert str(lab.folder) not in mounts
-    assert not [tree for tree in cgroups.hierarchies() if tree.home(lab.cgroup).exists()]
+    assert not [tree for tree in cgroups.list_hierarchies() if tree.process_dir(lab.cgroup).exists()]
 
 
 def of(folder: Path) -> list[str]:
@@ -143,4 +145,4 @@ def namespaces() -> set[str]:
 
 def namespaces_of(lab: Lab) -> set[str]:
     inside = ["readlink", "/proc/self/ns/net"]
-    return {labs.run_in(lab, node.name, inside).stdout.strip() for node in lab.nodes}
+    return {labs.run_on_node(lab, node.name, inside).stdout.strip() for node in lab.nodes}

@@ -6,13 +6,13 @@ import pytest
 
 from swarmpy.lab import processes
 from swarmpy.lab.errors import LabError
-from swarmpy.lab.processes import patience, until
+from swarmpy.lab.processes import timeout_scale, wait_until
 
 
 @pytest.mark.parametrize(("given", "found"), [("1", 1.0), ("2.5", 2.5), ("100", 100.0)])
 def test_it_is_a_number(monkeypatch: pytest.MonkeyPatch, given: str, found: float) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", given)
-    assert patience() == found
+    assert timeout_scale() == found
 
 
 @pytest.mark.parametrize(("usual", "least", "most"), [(10.0, 1.0, 1.0), (1e-5, 5.0, 100.0)])
@@ -20,21 +20,21 @@ def test_where_nobody_says_it_the_processor_does(
     monkeypatch: pytest.MonkeyPatch, usual: float, least: float, most: float
 ) -> None:
     monkeypatch.delenv("SWARMPY_LAB_PATIENCE", raising=False)
-    monkeypatch.setattr(processes, "_slowness", (float("-inf"), 1.0))
-    monkeypatch.setattr(processes, "SLOW", usual)
-    assert least <= patience() <= most
-    monkeypatch.setattr(processes, "SLOW", 1 / usual)
-    assert least <= patience() <= most, "it is not measured again at once"
+    monkeypatch.setattr(processes, "_slowdown_cache", (float("-inf"), 1.0))
+    monkeypatch.setattr(processes, "SLOW_CPU_BASELINE", usual)
+    assert least <= timeout_scale() <= most
+    monkeypatch.setattr(processes, "SLOW_CPU_BASELINE", 1 / usual)
+    assert least <= timeout_scale() <= most, "it is not measured again at once"
 
 
 @pytest.mark.parametrize("given", ["", "much", "0", "0.5", "-3", "nan", "inf", "101"])
 def test_other_words_are_refused(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", given)
     with pytest.raises(LabError, match=f"SWARMPY_LAB_PATIENCE is a number from 1 to 100, not '{given}'"):
-        patience()
+        timeout_scale()
 
 
 def test_waiting_takes_so_much_longer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", "3")
     with pytest.raises(LabError, match=r"nothing came \(waited 0\.15 s\)"):
-        until(lambda: False, 0.05, "nothing came")
+        wait_until(lambda: False, 0.05, "nothing came")

@@ -8,14 +8,14 @@ from typing import Any
 from swarmpy.adapters.raft.settings import RaftSettings
 from swarmpy.ports import (
     Body,
-    Latest,
-    LogRole,
-    LogStatus,
-    Machine,
-    Member,
     NotLeaderError,
     Peer,
-    WireError,
+    RaftMember,
+    RaftRole,
+    RaftStatus,
+    ReadIndex,
+    StateMachine,
+    TransportError,
 )
 
 
@@ -23,16 +23,16 @@ class LocalLog:
     """ports.Log with one member that always leads, until `depose`."""
 
     failure: str | None = None
-    hindrance: str | None = None
+    catch_up_error: str | None = None
     outdated = False
 
-    def __init__(self, machine: Machine, node_id: str = "m1") -> None:
+    def __init__(self, machine: StateMachine, node_id: str = "m1") -> None:
         self._machine, self._id = machine, node_id
         self._index = 1
-        self._role = LogRole.LEADER
+        self._role = RaftRole.LEADER
         self._moved = asyncio.Event()
         self.entries: list[bytes] = []
-        self.members = [Member(node_id, "m1:2377")]
+        self.members = [RaftMember(node_id, "m1:2377")]
         self.hold: asyncio.Event | None = None
         self.silence: dict[str, float] = {}
 
@@ -43,57 +43,57 @@ class LocalLog:
         self.depose()
 
     def depose(self) -> None:
-        self._role = LogRole.FOLLOWER
+        self._role = RaftRole.FOLLOWER
         self._moved.set()
 
     @property
-    def lineage(self) -> int | None:
+    def epoch(self) -> int | None:
         return 0
 
-    def status(self) -> LogStatus:
-        leader = self._id if self._role is LogRole.LEADER else None
+    def status(self) -> RaftStatus:
+        leader = self._id if self._role is RaftRole.LEADER else None
         members = tuple(self.members)
         heard = frozenset({self._id})
-        return LogStatus(self._role, 1, leader, self._index, self._index, members, heard, self.silence)
+        return RaftStatus(self._role, 1, leader, self._index, self._index, members, heard, self.silence)
 
     async def propose(self, entry: bytes, *, timeout: float = 10.0) -> tuple[int, Any]:
         if self.hold is not None:
             await self.hold.wait()
         if len(entry) > RaftSettings().max_entry:
             raise ValueError("too large, as for the real log")
-        if self._role is not LogRole.LEADER:
+        if self._role is not RaftRole.LEADER:
             raise NotLeaderError(None)
         self._index += 1
         self.entries.append(entry)
         return self._index, self._machine.apply(self._index, entry)
 
     async def read_index(self, *, timeout: float = 5.0) -> int:
-        if self._role is not LogRole.LEADER:
+        if self._role is not RaftRole.LEADER:
             raise NotLeaderError(None)
         return self._index
 
-    async def latest(self, *, timeout: float = 5.0) -> Latest:
-        return Latest(await self.read_index(), self._id, frozenset({self._id}))
+    async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
+        return ReadIndex(await self.read_index(), self._id, frozenset({self._id}))
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
         assert index <= self._index
 
-    async def wait_status(self, seen: LogStatus | None) -> LogStatus:
-        while seen is not None and self.status().role is seen.role:
+    async def wait_status(self, previous: RaftStatus | None) -> RaftStatus:
+        while previous is not None and self.status().role is previous.role:
             self._moved.clear()
             await self._moved.wait()
         return self.status()
 
-    async def add_member(self, member: Member, *, timeout: float = 30.0) -> None:
+    async def add_member(self, member: RaftMember, *, timeout: float = 30.0) -> None:
         self.members.append(member)
 
     async def remove_member(self, member_id: str, *, timeout: float = 10.0) -> None:
-        self.members = [one for one in self.members if one.id != member_id]
+        self.members = [member for member in self.members if member.id != member_id]
 
-    async def recover_alone(self) -> None:
+    async def force_new_cluster(self) -> None:
         """Nothing is lost."""
 
-    async def transfer(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
+    async def transfer_leadership(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
         self.depose()
 
 
@@ -108,14 +108,14 @@ class Pipe:
 
     async def send(self, body: Body) -> None:
         if self.closed:
-            raise WireError("closed")
+            raise TransportError("closed")
         await self.other._inbox.put(dict(body))
 
     async def recv(self) -> Body:
         body = await self._inbox.get()
         if body is None:
             self.closed = True
-            raise WireError("closed")
+            raise TransportError("closed")
         return body
 
     async def close(self) -> None:

@@ -7,15 +7,15 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from swarmpy.manager.diagnostics import ANSWER, PASS_ON, NetDoctor
+from swarmpy.manager.diagnostics import FORWARD_TIMEOUT, REPORT_TIMEOUT, NetworkDiagnostics
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import codec
 from swarmpy.model import messages as m
-from swarmpy.model.diagnostics import Held, NodeReport
+from swarmpy.model.diagnostics import NetworkSyncStatus, NodeReport
 from swarmpy.model.errors import NotFound, Unavailable
 from swarmpy.model.network_tables import digest
 from swarmpy.plan.network import tables
-from swarmpy.ports import Body, Examination, Peer, RefusedError, WireError
+from swarmpy.ports import Body, Diagnosis, Peer, RemoteError, TransportError
 from tests.manager.fakes import pipe
 from tests.manager.test_control import Dice
 from tests.manager.test_unresponsive_nodes import READER, in_virtual_time
@@ -27,27 +27,27 @@ class Clinic:
 
     def __init__(self) -> None:
         self.ward = Ward()
-        self.doctor = NetDoctor(Dice(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # tells agents itself
+        self.doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # tells agents itself
         self.sessions: Callable[[], dict[str, Session]] = dict
         self.missing: list[str] = []
         self.mute: set[str] = set()
         self.leaderless = 0
-        self.told: list[m.Examine] = []
+        self.told: list[m.DiagnoseRequest] = []
         self.jobs: list[asyncio.Future[None]] = []
 
     async def call(self, method: str, body: Body) -> Body:
         if self.leaderless:
             self.leaderless -= 1
-            raise WireError("no leader")
-        serve = {"net.examine": self.doctor.serve_examine, "net.told": self.doctor.serve_told}[method]
+            raise TransportError("no leader")
+        serve = {"net.examine": self.doctor.serve_diagnose, "net.told": self.doctor.serve_sync_status}[method]
         return await serve(READER, body)
 
-    async def tell(self, wanted: Mapping[str, m.Down]) -> list[str]:
-        for node, message in wanted.items():
-            assert isinstance(message, m.Examine)
+    async def notify(self, messages: Mapping[str, m.LeaderMessage]) -> list[str]:
+        for node, message in messages.items():
+            assert isinstance(message, m.DiagnoseRequest)
             self.told.append(message)
             if node not in self.mute and node not in self.missing:
-                self.jobs.append(asyncio.ensure_future(self.answer(node, message.examination)))
+                self.jobs.append(asyncio.ensure_future(self.answer(node, message.request_id)))
         return self.missing
 
     async def answer(self, node: str, key: str) -> None:
@@ -58,20 +58,20 @@ class Clinic:
         body = {"node_id": node, "examination": key, "report": codec.encode(report)}
         return await self.doctor.serve_report(Peer(node, "worker", "c", "1"), body)
 
-    async def examine(self, *networks: str) -> Examination:
+    async def examine(self, *networks: str) -> Diagnosis:
         async def read():  # type: ignore[no-untyped-def]
-            return self.ward.world
+            return self.ward.state
 
-        return await self.doctor.examine(read, networks)
+        return await self.doctor.diagnose(read, networks)
 
 
 def test_all_report_and_all_is_well() -> None:
     async def work() -> None:
         clinic = Clinic()
         found = await clinic.examine(NETWORK)
-        assert found == Examination((NETWORK,), ALL, (), 0, ())
+        assert found == Diagnosis((NETWORK,), ALL, (), 0, ())
         assert found.healthy
-        assert {one.networks for one in clinic.told} == {(NETWORK,)}
+        assert {item.networks for item in clinic.told} == {(NETWORK,)}
         everything = await clinic.examine()
         assert everything.networks == (NETWORK,)
 
@@ -83,8 +83,8 @@ def test_nodes_without_a_session_are_named_at_once_and_silent_ones_after_a_while
         clinic = Clinic()
         clinic.missing = ["node-b"]
         found = await clinic.examine(NETWORK)
-        assert found.silent == ("node-b",)
-        assert [one.node for one in found.findings] == ["b"]
+        assert found.unresponsive == ("node-b",)
+        assert [finding.node for finding in found.findings] == ["b"]
         assert not found.healthy
 
     assert in_virtual_time(missing) < 2
@@ -93,9 +93,9 @@ def test_nodes_without_a_session_are_named_at_once_and_silent_ones_after_a_while
         clinic = Clinic()
         clinic.mute = {"node-c"}
         found = await clinic.examine(NETWORK)
-        assert (found.reported, found.silent) == (("node-a", "node-b"), ("node-c",))
+        assert (found.reported, found.unresponsive) == (("node-a", "node-b"), ("node-c",))
 
-    assert ANSWER <= in_virtual_time(mute) < ANSWER + 1
+    assert REPORT_TIMEOUT <= in_virtual_time(mute) < REPORT_TIMEOUT + 1
 
 
 def test_a_machine_that_its_peers_do_not_hear_is_not_waited_for() -> None:
@@ -109,7 +109,7 @@ def test_a_machine_that_its_peers_do_not_hear_is_not_waited_for() -> None:
 
         clinic.ward.report = report  # type: ignore[method-assign]
         found = await clinic.examine(NETWORK)
-        assert (found.reported, found.silent) == (("node-a", "node-b"), ("node-c",))
+        assert (found.reported, found.unresponsive) == (("node-a", "node-b"), ("node-c",))
 
     assert in_virtual_time(work) < 3
 
@@ -128,9 +128,9 @@ def test_a_leader_that_comes_soon_is_waited_for_and_none_is_said() -> None:
         with pytest.raises(Unavailable, match="no leader that could ask"):
             await clinic.examine(NETWORK)
         with pytest.raises(Unavailable, match="does not say how far"):
-            await clinic.doctor.told(NETWORK)
+            await clinic.doctor.sync_status(NETWORK)
 
-    assert in_virtual_time(never) <= PASS_ON + 1
+    assert in_virtual_time(never) <= FORWARD_TIMEOUT + 1
 
 
 def test_an_unknown_network_is_refused() -> None:
@@ -147,9 +147,9 @@ def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused
         clinic.mute = {"node-b", "node-c"}
         examining = asyncio.ensure_future(clinic.examine(NETWORK))
         await asyncio.sleep(2)
-        key = clinic.told[0].examination
+        key = clinic.told[0].request_id
         report = clinic.ward.report("node-b")
-        for node, case, text, why in (
+        for node, case, text, reason in (
             ("node-b", "other", codec.encode(report), "nobody waits"),
             ("node-a", key, codec.encode(clinic.ward.report("node-a")), "nobody waits"),
             ("node-z", key, codec.encode(report), "nobody waits"),
@@ -157,11 +157,11 @@ def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused
             ("node-b", key, b"\xc1garbage", "malformed"),
         ):
             body = {"node_id": node, "examination": case, "report": text}
-            with pytest.raises(RefusedError, match=why):
+            with pytest.raises(RemoteError, match=reason):
                 await clinic.doctor.serve_report(Peer(node, "worker", "c", "1"), body)
         await clinic.report("node-b", key, report)
         found = await examining
-        assert found.silent == ("node-c",)
+        assert found.unresponsive == ("node-c",)
 
     in_virtual_time(work)
 
@@ -169,12 +169,14 @@ def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused
 def test_how_far_each_node_is_comes_from_its_session() -> None:
     async def work() -> None:
         clinic = Clinic()
-        world = clinic.ward.world
-        held = tables.table(world, world.networks[NETWORK])
+        state = clinic.ward.state
+        held = tables.build_table(state, state.networks[NETWORK])
         _, end = pipe(READER, Peer("node-a", "worker", "c", "1"))
         here, gone = Session("node-a", end, 0.0), Session("node-b", end, 0.0)
-        here.networks.tables, here.networks.settled = {NETWORK: held}, 41
+        here.networks.tables, here.networks.applied_version = {NETWORK: held}, 41
         clinic.sessions = lambda: {"node-a": here, "node-b": gone}
-        assert await clinic.doctor.told(NETWORK) == {"node-a": Held(digest=digest(held), version=41)}
+        assert await clinic.doctor.sync_status(NETWORK) == {
+            "node-a": NetworkSyncStatus(digest=digest(held), version=41)
+        }
 
     in_virtual_time(work)

@@ -6,7 +6,7 @@ import asyncio
 
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
-from swarmpy.ports import Body, LogRole, LogStatus, Member
+from swarmpy.ports import Body, RaftMember, RaftRole, RaftStatus
 from tests.manager.test_control import Dice, FollowerLog
 from tests.manager.test_unresponsive_nodes import BlackHole, in_virtual_time
 from tests.manager.test_writer import StepClock
@@ -17,12 +17,12 @@ class ElectingLog(FollowerLog):
 
     leader = "m2"
 
-    def status(self) -> LogStatus:
-        members = tuple(Member(name, f"{name}:2377") for name in ("m1", "m2", "m3"))
-        return LogStatus(LogRole.FOLLOWER, 1, self.leader, 9, 9, members)
+    def status(self) -> RaftStatus:
+        members = tuple(RaftMember(name, f"{name}:2377") for name in ("m1", "m2", "m3"))
+        return RaftStatus(RaftRole.FOLLOWER, 1, self.leader, 9, 9, members)
 
-    async def wait_status(self, seen: LogStatus | None) -> LogStatus:
-        while self.status() == seen:
+    async def wait_status(self, previous: RaftStatus | None) -> RaftStatus:
+        while self.status() == previous:
             self._moved.clear()
             await self._moved.wait()
         return self.status()
@@ -47,6 +47,6 @@ def test_the_doctor_asks_the_next_leader_as_soon_as_there_is_one() -> None:
         log = ElectingLog(store)
         manager = Manager("m1", lambda: "m1:2377", log, store, HalfDead(), StepClock(), Dice())  # type: ignore[arg-type]  # only calls are made
         asyncio.get_running_loop().call_later(1.0, log.elect, "m3")
-        await manager.control.examine(())
+        await manager.control.diagnose(())
 
     assert in_virtual_time(examine) < 2

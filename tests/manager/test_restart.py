@@ -11,25 +11,25 @@ import pytest
 from swarmpy.manager import manager
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
-from swarmpy.ports import UnreadableError
+from swarmpy.ports import UnreadableEntryError
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, run_virtual
 
 
 async def test_a_lack_of_memory_or_threads_ends_no_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "RESTART", 0.0)
-    refusals: list[BaseException] = [OSError("full"), MemoryError(), RuntimeError("can't start new thread")]
+    monkeypatch.setattr(manager, "LOG_RESTART_INTERVAL", 0.0)
+    errors: list[BaseException] = [OSError("full"), MemoryError(), RuntimeError("can't start new thread")]
 
     async def start() -> None:
-        if refusals:
-            raise refusals.pop(0)
+        if errors:
+            raise errors.pop(0)
 
     async def stop() -> None:
         pass
 
     holder: Any = SimpleNamespace(_log=SimpleNamespace(start=start, stop=stop, outdated=False))
     await Manager._restart_log(cast("Manager", holder), "")
-    assert not refusals
+    assert not errors
 
 
 def test_a_manager_that_cannot_read_the_log_comes_back_after_its_disk_was_full() -> None:
@@ -39,13 +39,13 @@ def test_a_manager_that_cannot_read_the_log_comes_back_after_its_disk_was_full()
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
         await cluster.settle()
-        name = next(one for one in "abc" if one != leader.self_id)
+        name = next(item for item in "abc" if item != leader.self_id)
         log = cluster.logs[name]
-        member = Manager(name, lambda: "x:1", log, Store(), log._wire, FakeClock(), FakeEntropy(3))
+        member = Manager(name, lambda: "x:1", log, Store(), log._rpc, FakeClock(), FakeEntropy(3))
         following = asyncio.create_task(member._follow_leadership())
 
         def apply(index: int, entry: bytes) -> Any:
-            raise UnreadableError(f"{index} is of another version: {entry!r}")
+            raise UnreadableEntryError(f"{index} is of another version: {entry!r}")
 
         cluster.machines[name].apply = apply  # type: ignore[method-assign]
         await leader.propose(b"new")

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.manager.store import Store
 from swarmpy.model.codec import CodecError
 from swarmpy.model.objects import Task
-from swarmpy.ports import UnreadableError
+from swarmpy.ports import UnreadableEntryError
 from swarmpy.state.changes import Batch, Put
 
 
@@ -20,12 +20,12 @@ def batch(**fields: Any) -> Batch:
 def test_an_entry_of_another_version_is_not_left_out() -> None:
     """A manager that went on without it led with another state later, and lost acknowledged writes."""
     store = Store()
-    with pytest.raises(UnreadableError, match="install that one here, too"):
+    with pytest.raises(UnreadableEntryError, match="install that one here, too"):
         store.apply(1, b"\x93\x01\x02\x03")
-    assert store.apply(1, Store().entry(batch()))
-    assert "t" in store.world.tasks
+    assert store.apply(1, Store().encode_entry(batch()))
+    assert "t" in store.state.tasks
 
 
 def test_what_could_not_be_read_again_is_never_proposed() -> None:
     with pytest.raises(CodecError):
-        Store().entry(batch(slot="one"))
+        Store().encode_entry(batch(slot="one"))

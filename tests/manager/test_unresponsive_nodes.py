@@ -11,13 +11,22 @@ import pytest
 from swarmpy.manager import control as manager_control
 from swarmpy.manager import logs as manager_logs
 from swarmpy.manager.control import ManagerControl
-from swarmpy.manager.dispatcher.notifier import TELL, Messenger
+from swarmpy.manager.dispatcher.notifier import SEND_TIMEOUT, AgentNotifier
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.store import Store
 from swarmpy.model.errors import Ambiguous, Unavailable
 from swarmpy.model.objects import Task
-from swarmpy.ports import Body, Latest, LogQuery, NoQuorumError, Peer, RefusedError, TaskLogFrame, WireError
+from swarmpy.ports import (
+    Body,
+    LogQuery,
+    NoQuorumError,
+    Peer,
+    ReadIndex,
+    RemoteError,
+    TaskLogFrame,
+    TransportError,
+)
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.state.changes import Put
 from tests.manager.fakes import Pipe, pipe
@@ -31,9 +40,9 @@ def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
     """Run it; how many virtual seconds it took."""
     loop = SimLoop()
     try:
-        began = loop.time()
+        started = loop.time()
         loop.run_until_complete(work())
-        return loop.time() - began
+        return loop.time() - started
     finally:
         loop.close()
 
@@ -54,7 +63,7 @@ class BlackHole:
             async with asyncio.timeout(timeout):
                 await asyncio.sleep(EVER)
         except TimeoutError:
-            raise WireError(f"{address} did not answer within {timeout:g} s") from None
+            raise TransportError(f"{address} did not answer within {timeout:g} s") from None
         raise AssertionError("unreachable")
 
 
@@ -63,13 +72,13 @@ class DeafLog(FollowerLog):
 
     answers = applies = True
 
-    async def latest(self, *, timeout: float = 5.0) -> Latest:
+    async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
         if not self.answers:
             await asyncio.sleep(timeout)
             raise NoQuorumError("no answer")
-        return await super().latest()
+        return await super().leader_read_index()
 
-    async def wait_status(self, seen):  # type: ignore[no-untyped-def]
+    async def wait_status(self, previous):  # type: ignore[no-untyped-def]
         await asyncio.sleep(EVER)
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
@@ -78,11 +87,11 @@ class DeafLog(FollowerLog):
             raise NoQuorumError("cut off")
 
 
-def deaf(wire: object, *, answers: bool = True, applies: bool = True) -> ManagerControl:
+def deaf(transport: object, *, answers: bool = True, applies: bool = True) -> ManagerControl:
     store = Store()
     log = DeafLog(store)
     log.answers, log.applies = answers, applies
-    return control_over(log, store, wire)
+    return control_over(log, store, transport)
 
 
 @pytest.mark.parametrize("call", ["world", "managers"])
@@ -91,7 +100,7 @@ def test_reads_through_a_silent_leader_end(call: str) -> None:
         with pytest.raises(Unavailable, match="does not have a leader"):
             await getattr(deaf(BlackHole(), answers=False), call)()
 
-    assert in_virtual_time(read) <= manager_control.DEADLINE
+    assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
 
 def test_a_write_through_a_silent_leader_ends_as_unknown() -> None:
@@ -99,15 +108,15 @@ def test_a_write_through_a_silent_leader_ends_as_unknown() -> None:
         with pytest.raises(Ambiguous, match="outcome is unknown"):
             await deaf(BlackHole()).submit(COMMAND)
 
-    assert in_virtual_time(write) <= manager_control.DEADLINE
+    assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
 
 
 def test_a_read_that_never_arrives_here_ends() -> None:
     async def read() -> None:
         with pytest.raises(Unavailable, match="lags behind"):
-            await deaf(BlackHole(), applies=False).world()
+            await deaf(BlackHole(), applies=False).read_state()
 
-    assert in_virtual_time(read) <= manager_control.DEADLINE
+    assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
 
 def test_a_write_that_is_carried_out_is_no_failure_though_this_manager_is_cut_off() -> None:
@@ -118,7 +127,7 @@ def test_a_write_that_is_carried_out_is_no_failure_though_this_manager_is_cut_of
     async def write() -> None:
         assert (await deaf(Wire(), applies=False).submit(COMMAND)).id == "s"
 
-    assert in_virtual_time(write) <= manager_control.DEADLINE
+    assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
 
 
 # ------------------------------------------------------------ logs
@@ -128,7 +137,7 @@ def placed(*nodes: str) -> Store:
     """A world with a task per node, named after it."""
     store = Store()
     tasks = [Put(Task(id=f"t-{node}", service_id="s", service_name="web", node_id=node)) for node in nodes]
-    store.world = store.world.evolve(tasks, 1, 1)
+    store.state = store.state.with_changes(tasks, 1, 1)
     return store
 
 
@@ -149,19 +158,19 @@ def test_logs_through_a_silent_leader_end_and_name_every_node() -> None:
             Dice(),
             lambda: "m1:2377",
             lambda how, body: hole.call("m2", how, body),
-            Messenger(dict),
+            AgentNotifier(dict),
         )
         frames = await gathered(broker, "a", "b")
         assert problems(frames) == ["node a is not available", "node b is not available"]
 
-    assert in_virtual_time(read) <= 2 * manager_logs.ANSWER
+    assert in_virtual_time(read) <= 2 * manager_logs.SUBSCRIBE_TIMEOUT
 
 
 def test_logs_wait_for_the_next_leader() -> None:
     async def read() -> None:
         answers: list[Body | Exception] = [
-            WireError("gone"),
-            RefusedError("NotLeader", "no"),
+            TransportError("gone"),
+            RemoteError("NotLeader", "no"),
             {"missing": ["a"]},
             {},
         ]
@@ -172,7 +181,9 @@ def test_logs_wait_for_the_next_leader() -> None:
                 raise answer
             return answer
 
-        frames = await gathered(LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, Messenger(dict)), "a")
+        frames = await gathered(
+            LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, AgentNotifier(dict)), "a"
+        )
         assert problems(frames) == ["node a is not available"]
         assert len(answers) <= 1
 
@@ -190,7 +201,7 @@ def test_silent_nodes_do_not_hold_the_others_logs_up() -> None:
     async def read() -> None:
         store = placed("a", "b", "c", "d")
         held: dict[str, Session] = {}
-        messenger = Messenger(lambda: held)
+        messenger = AgentNotifier(lambda: held)
         broker = LogBroker(
             store,
             Dice(),
@@ -220,9 +231,9 @@ def test_silent_nodes_do_not_hold_the_others_logs_up() -> None:
         assert problems(frames) == [f"node {node} is not available" for node in "abc"]
         assert [frame.data for frame in frames if frame.data] == [b"hello\n"]
         await over(broker._background)  # it unsubscribes
-        await over(messenger._sending)
+        await over(messenger._in_flight)
 
-    assert in_virtual_time(read) <= TELL + 1
+    assert in_virtual_time(read) <= SEND_TIMEOUT + 1
 
 
 @pytest.mark.parametrize("says_end", [True, False])
@@ -235,7 +246,7 @@ def test_a_node_that_breaks_off_is_named(says_end: bool) -> None:
                 asked.put_nowait(body)
             return {"missing": []}
 
-        broker = LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, Messenger(dict))
+        broker = LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, AgentNotifier(dict))
         reading = asyncio.ensure_future(gathered(broker, "a"))
         body = await asked.get()
         mine, readers = pipe(Peer("a", "worker", "c", "2"), READER)
@@ -256,16 +267,16 @@ def test_a_reader_that_leaves_holds_up_none_of_many_nodes() -> None:
     """Each node's frame in waiting took a place that became free, and nobody made room again."""
 
     async def read() -> None:
-        subscription = manager_logs._Subscription({}, asyncio.Queue(manager_logs.BUFFER))
+        subscription = manager_logs._Subscription({}, asyncio.Queue(manager_logs.MAX_BUFFERED_FRAMES))
         frame = TaskLogFrame("t", "n", "s", "stdout", b"x")
 
         async def publish() -> None:
-            while not subscription.over:
+            while not subscription.closed:
                 await subscription.put(frame)
 
-        nodes = [asyncio.ensure_future(publish()) for _ in range(3 * manager_logs.BUFFER)]
+        nodes = [asyncio.ensure_future(publish()) for _ in range(3 * manager_logs.MAX_BUFFERED_FRAMES)]
         await asyncio.sleep(1)
-        subscription.end()
+        subscription.close()
         _, left = await asyncio.wait(nodes, timeout=1)
         await over(left)
         assert not left

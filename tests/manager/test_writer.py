@@ -8,16 +8,16 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from swarmpy.manager.store import Store
-from swarmpy.manager.writer import PLANNED, ClusterTime, Writer
+from swarmpy.manager.writer import MAX_PLANNED_CHANGES, ClusterTime, Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import CreateService, InitCluster, ObserveNode, RemoveService, UpdateCluster
 from swarmpy.model.errors import AlreadyExists, NotFound, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Cluster, Description, Node, NodeStatus, Service
-from swarmpy.plan.reconcile import Planner, Steps
+from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service
+from swarmpy.plan.reconcile import Planner, PlanSteps
 from swarmpy.ports import NotLeaderError
 from swarmpy.state.changes import Batch, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 from tests.manager.fakes import LocalLog
 
 SPEC = (
@@ -49,7 +49,7 @@ class Running:
         self.task = asyncio.create_task(self.writer.lead())
 
     async def begin(self) -> None:
-        await self.writer.opened.wait()
+        await self.writer.ready.wait()
         await self.writer.submit(
             InitCluster(
                 cluster=Cluster(id="c"),
@@ -57,7 +57,7 @@ class Running:
                 address="10.0.0.1",
                 manager_address="10.0.0.1:2377",
                 certificate="",
-                description=Description(hostname="m1"),
+                description=NodeDescription(hostname="m1"),
             )
         )
 
@@ -78,11 +78,11 @@ def create(name: str, replicas: int = 3, **more: str) -> CreateService:
 async def test_a_service_reaches_assigned_tasks_in_one_entry(running: Running) -> None:
     before = len(running.log.entries)
     result = await running.writer.submit(create("web"))
-    tasks = running.store.world.tasks_of(result.id)
+    tasks = running.store.state.tasks_of(result.id)
     assert len(running.log.entries) == before + 1
     assert [task.slot for task in tasks] == [1, 2, 3]
     assert {task.status.state for task in tasks} == {TaskState.ASSIGNED}
-    assert result.index == running.store.world.version
+    assert result.index == running.store.state.version
 
 
 async def test_what_arrives_meanwhile_goes_into_one_batch(running: Running) -> None:
@@ -99,12 +99,12 @@ async def test_what_arrives_meanwhile_goes_into_one_batch(running: Running) -> N
 
 async def test_a_refusal_waits_for_what_it_is_based_on_and_changes_nothing(running: Running) -> None:
     await running.writer.submit(create("web"))
-    world = running.store.world
+    state = running.store.state
     with pytest.raises(AlreadyExists):
         await running.writer.submit(create("WEB"))
     with pytest.raises(NotFound):
         await running.writer.submit(RemoveService(service="nothing"))
-    assert running.store.world.services == world.services
+    assert running.store.state.services == state.services
 
 
 async def test_a_manager_that_leads_no_more_refuses_nothing_for_good(running: Running) -> None:
@@ -160,34 +160,34 @@ async def test_losing_the_leadership_answers_everyone(running: Running) -> None:
 
 async def test_an_entry_does_not_grow_with_the_service(running: Running) -> None:
     await running.writer.submit(
-        ObserveNode(node="m1", state=NodeState.READY, description=Description(hostname="m1", nano_cpus=1))
+        ObserveNode(node="m1", state=NodeState.READY, description=NodeDescription(hostname="m1", nano_cpus=1))
     )
-    result = await running.writer.submit(create("big", replicas=PLANNED * 2 + 10))
-    while len(running.store.world.tasks_of(result.id)) < PLANNED * 2 + 10:
-        await running.store.changed(running.store.world.version, timeout=5)
+    result = await running.writer.submit(create("big", replicas=MAX_PLANNED_CHANGES * 2 + 10))
+    while len(running.store.state.tasks_of(result.id)) < MAX_PLANNED_CHANGES * 2 + 10:
+        await running.store.wait_changed(running.store.state.version, timeout=5)
     sizes = [len(codec.decode(Batch, entry).changes) for entry in running.log.entries]
-    assert max(sizes) <= PLANNED + 1
+    assert max(sizes) <= MAX_PLANNED_CHANGES + 1
 
 
 async def test_a_batch_on_a_world_that_moved_is_decided_anew(running: Running) -> None:
     running.log.hold = asyncio.Event()
     answer = asyncio.ensure_future(running.writer.submit(create("late")))
     await asyncio.sleep(0)
-    world = running.store.world
+    state = running.store.state
     other = Put(Service(id="s9", name="other", spec=SPEC % ("other", 0)))
     running.store.apply(
         running.log.status().commit_index + 1,
-        codec.encode(Batch(based_on=world.version, at=world.at, changes=(other,))),
+        codec.encode(Batch(based_on=state.version, at=state.at, changes=(other,))),
     )
     running.log._index += 1
     running.log.hold.set()
     assert (await answer).id == "id-late"
-    assert running.store.world.service_named("late") is not None
+    assert running.store.state.service_named("late") is not None
 
 
 def test_cluster_time_never_goes_back() -> None:
     clock = StepClock()
-    time = ClusterTime(clock, Snapshot(at=5_000))
+    time = ClusterTime(clock, ClusterState(at=5_000))
     assert time.now() == 5_000
     clock.wall = -10
     clock.mono = 2.0
@@ -206,9 +206,9 @@ async def test_a_new_leader_gives_every_node_its_time_again_before_it_decides_an
     running.clock.mono += 60
     next_leader = Writer(running.log, running.store, running.clock)
     leading = asyncio.create_task(next_leader.lead())
-    version = running.store.world.version
-    await running.store.changed(version, timeout=5)
-    status = running.store.world.nodes["m1"].status
+    version = running.store.state.version
+    await running.store.wait_changed(version, timeout=5)
+    status = running.store.state.nodes["m1"].status
     assert (status.state, status.since) == (NodeState.UNKNOWN, running.clock.wall)
     leading.cancel()
     await asyncio.gather(leading, return_exceptions=True)
@@ -222,30 +222,30 @@ async def test_a_new_leader_of_thousands_of_nodes_needs_several_entries_and_plan
     labels = {"role": "x" * 2000}
     nodes = [
         Node(
-            id=f"n{number}", role=Role.WORKER, spec="{}", description=Description(engine_labels=labels),
+            id=f"n{number}", role=Role.WORKER, spec="{}", description=NodeDescription(engine_labels=labels),
             status=NodeStatus(state=NodeState.DOWN if number == 7 else NodeState.READY, since=1),
         )
         for number in range(1500)
     ]  # fmt: skip
     for part in range(0, len(nodes), 500):
-        changes = tuple(Put(one, "joined") for one in nodes[part : part + 500])
-        world = running.store.world
+        changes = tuple(Put(item, "joined") for item in nodes[part : part + 500])
+        state = running.store.state
         await running.log.propose(
-            codec.encode(Batch(based_on=world.version, at=world.at + 1, changes=changes))
+            codec.encode(Batch(based_on=state.version, at=state.at + 1, changes=changes))
         )
     entries = len(running.log.entries)
     next_leader = Writer(running.log, running.store, running.clock)
     leading = asyncio.create_task(next_leader.lead())
-    await next_leader.opened.wait()
+    await next_leader.ready.wait()
     # Nobody judges nodes by what the last leader knew: the dispatcher begins when this is open.
-    assert NodeState.READY not in {one.status.state for one in running.store.world.nodes}
+    assert NodeState.READY not in {node.status.state for node in running.store.state.nodes}
     await next_leader.submit(create("web"))
     leading.cancel()
     await asyncio.gather(leading, return_exceptions=True)
     written = running.log.entries[entries:]
     assert len(written) >= 3
     assert max(map(len, written)) < 1_500_000
-    states = [one.status.state for one in running.store.world.nodes if one.id != "m1"]
+    states = [node.status.state for node in running.store.state.nodes if node.id != "m1"]
     assert (states.count(NodeState.UNKNOWN), states.count(NodeState.DOWN)) == (1499, 1)
 
 
@@ -258,19 +258,19 @@ async def test_a_term_has_one_planner_which_knows_the_world_before_its_first_pla
     heard: list[str] = []
 
     class Listening(Planner):
-        def prepare(self, world: Snapshot) -> Iterator[None]:
+        def prepare(self, state: ClusterState) -> Iterator[None]:
             heard.append("new")
-            for portion in super().prepare(world):
+            for portion in super().prepare(state):
                 heard.append("portion")
                 yield portion
 
-        def steps(self, now: int, world: Snapshot) -> Steps:
+        def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
             heard.append("plan")
-            return super().steps(now, world)
+            return super().plan_steps(now, state)
 
     next_leader = Writer(running.log, running.store, running.clock, Listening)
     leading = asyncio.create_task(next_leader.lead())
-    await next_leader.opened.wait()
+    await next_leader.ready.wait()
     await next_leader.submit(create("shop"))
     leading.cancel()
     await asyncio.gather(leading, return_exceptions=True)
@@ -285,12 +285,12 @@ async def test_a_plan_that_takes_long_keeps_nothing_else_waiting() -> None:
     running, heard = Running(), list[str]()
 
     class Slow(Planner):
-        def steps(self, now: int, world: Snapshot) -> Steps:
+        def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
             for _ in range(3):
                 heard.append("portion")
                 running.clock.mono += 1
                 yield
-            return (yield from super().steps(now, world))
+            return (yield from super().plan_steps(now, state))
 
     async def beat() -> None:
         while True:
@@ -302,7 +302,7 @@ async def test_a_plan_that_takes_long_keeps_nothing_else_waiting() -> None:
     await asyncio.gather(running.task, return_exceptions=True)
     writer = Writer(running.log, running.store, running.clock, Slow)
     tasks = [asyncio.create_task(writer.lead()), asyncio.create_task(beat())]
-    await writer.opened.wait()
+    await writer.ready.wait()
     heard.clear()
     await writer.submit(create("shop"))
     for task in tasks:
@@ -324,7 +324,7 @@ async def test_who_asked_is_answered_though_the_leader_fails(
         raise ZeroDivisionError
 
     class Broken(Planner):
-        def steps(self, now: int, world: Snapshot) -> Steps:
+        def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
             yield
             raise ZeroDivisionError
 
@@ -333,9 +333,9 @@ async def test_who_asked_is_answered_though_the_leader_fails(
     await asyncio.gather(running.task, return_exceptions=True)
     writer = Writer(running.log, running.store, running.clock, Broken)
     leading = asyncio.create_task(writer.lead())
-    await writer.opened.wait()
+    await writer.ready.wait()
     if part == "admission":
-        monkeypatch.setattr(Snapshot, "evolve", fails)
+        monkeypatch.setattr(ClusterState, "with_changes", fails)
     with pytest.raises(Unavailable):
         async with asyncio.timeout(5):
             await writer.submit(create("shop"))

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Attachment
 
 def assignments(**more: Any) -> dict[str, Any]:
     """One task with one place in a network, and further fields everywhere."""
-    task = m.Assigned(
+    task = m.AssignedTask(
         id="t", service_id="s", service_name="web", slot=1, node_id="n", template="{}", endpoint="{}",
         desired=TaskState.RUNNING, networks=(Attachment(network_id="front"),),
     )  # fmt: skip
@@ -26,9 +26,9 @@ def assignments(**more: Any) -> dict[str, Any]:
 
 
 def test_what_is_not_known_is_left_out_of_messages() -> None:
-    assert m.down_from(assignments(mood="fine")) == m.down_from(assignments())
-    assert m.down_from({"type": "wink"}) is None
-    assert m.up_from({"type": "wink", "seq": "one"}) is None
+    assert m.decode_leader_message(assignments(mood="fine")) == m.decode_leader_message(assignments())
+    assert m.decode_leader_message({"type": "wink"}) is None
+    assert m.decode_agent_message({"type": "wink", "seq": "one"}) is None
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_what_is_not_known_is_left_out_of_messages() -> None:
 )
 def test_what_is_known_is_still_checked(body: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"\$|type|seq"):
-        m.up_from(body)
+        m.decode_agent_message(body)
 
 
 def test_a_command_is_carried_out_whole_or_not_at_all() -> None:

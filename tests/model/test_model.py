@@ -10,33 +10,33 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.model import codec, ids, lifecycle
-from swarmpy.model.errors import InvalidArgument, Refusal, refusal_from
-from swarmpy.model.lifecycle import DESIRED, TERMINAL, TRANSITIONS, TaskState, may_follow
+from swarmpy.model.errors import ClusterError, InvalidArgument, error_from_name
+from swarmpy.model.lifecycle import DESIRED_STATES, TERMINAL, TRANSITIONS, TaskState, is_valid_transition
 from swarmpy.model.objects import KINDS, Cluster, Node, Service, Task, TaskStatus, kind_of
-from swarmpy.model.specs import compact, node_view, service_view, swarm_view, template_view
+from swarmpy.model.specs import compact_json, node_view, service_view, swarm_view, template_view
 
 is_id = re.compile("[0-9a-z]{25}").fullmatch
 
 
 @given(st.binary(min_size=17, max_size=17))
 def test_ids_have_dockers_shape(entropy):
-    made = ids.fresh(lambda count: entropy[:count])
+    made = ids.random_id(lambda count: entropy[:count])
     assert is_id(made)
     assert len(made) == 25
 
 
 @given(st.lists(st.one_of(st.text(), st.integers()), min_size=1))
 def test_derived_ids_are_ids_and_repeat(parts):
-    assert ids.derive(*parts) == ids.derive(*parts)
-    assert is_id(ids.derive(*parts))
+    assert ids.derive_id(*parts) == ids.derive_id(*parts)
+    assert is_id(ids.derive_id(*parts))
 
 
 @given(st.integers(0, 50), st.lists(st.one_of(st.text(), st.integers()), min_size=1))
 def test_many_derived_ids_are_as_many_different_ones(count, parts):
-    made = ids.derive_many(count, *parts)
+    made = ids.derive_ids(count, *parts)
     assert all(map(is_id, made))
     assert len(set(made)) == count
-    assert made == ids.derive_many(50, *parts)[:count]
+    assert made == ids.derive_ids(50, *parts)[:count]
 
 
 @given(st.integers(0, 1 << 130))
@@ -49,10 +49,10 @@ def test_observed_states_only_grow():
         assert all(later > state for later in following)
     assert set(TRANSITIONS) == set(TaskState)
     assert all(not TRANSITIONS[state] for state in TERMINAL)
-    assert list(DESIRED) == sorted(DESIRED)
-    assert may_follow(TaskState.RUNNING, TaskState.RUNNING)
-    assert not may_follow(TaskState.RUNNING, TaskState.STARTING)
-    assert may_follow(TaskState.ASSIGNED, TaskState.RUNNING)
+    assert list(DESIRED_STATES) == sorted(DESIRED_STATES)
+    assert is_valid_transition(TaskState.RUNNING, TaskState.RUNNING)
+    assert not is_valid_transition(TaskState.RUNNING, TaskState.STARTING)
+    assert is_valid_transition(TaskState.ASSIGNED, TaskState.RUNNING)
 
 
 def test_every_end_can_be_reached_from_every_state_before():
@@ -61,8 +61,8 @@ def test_every_end_can_be_reached_from_every_state_before():
 
 
 def test_words():
-    assert lifecycle.STATE_BY_WORD["running"] is TaskState.RUNNING
-    assert [one.word for one in lifecycle.NodeState] == ["unknown", "ready", "disconnected", "down"]
+    assert lifecycle.STATE_BY_NAME["running"] is TaskState.RUNNING
+    assert [item.api_name for item in lifecycle.NodeState] == ["unknown", "ready", "disconnected", "down"]
 
 
 @pytest.mark.parametrize("item", [
@@ -134,12 +134,12 @@ def test_names_of_fields_are_dockers():
 
 
 def test_compact_keeps_order_and_unicode():
-    assert compact({"b": 1, "a": "é"}) == '{"b":1,"a":"é"}'
+    assert compact_json({"b": 1, "a": "é"}) == '{"b":1,"a":"é"}'
 
 
 def test_refusals_travel_by_name():
-    for kind in Refusal.__subclasses__():
-        again = refusal_from(kind.__name__, "why")
+    for kind in ClusterError.__subclasses__():
+        again = error_from_name(kind.__name__, "why")
         assert type(again) is kind
         assert again.message == "why"
 

@@ -21,25 +21,25 @@ from collections.abc import Callable
 from swarmpy.adapters.raft.entries import REGULAR
 from swarmpy.adapters.raft.storage.frames import CorruptError
 from swarmpy.adapters.raft.storage.journal import Journal
-from swarmpy.adapters.raft.storage.store import Store
+from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.agent import journal as memory
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned, Manager
+from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network_tables import Endpoint, NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.node import record
-from swarmpy.pki.ca import Authority
-from swarmpy.pki.encryption import DataKeys, Sealer
+from swarmpy.pki.ca import CertificateAuthority
+from swarmpy.pki.encryption import AesGcmEncryptor, DataKeys
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from tests.adapters.raft.test_corruption import KEY, with_snapshot
 from tests.report import RELIABILITY, Report, flag
 
 NOW = 1_700_000_000_000_000_000
 PAGE = 512
 NOTICED = (CorruptError, PkiError, ValueError, OSError)
-NOTHING = (memory.Memory(), memory.KeptNetworks())
+NOTHING = (memory.SavedState(), memory.SavedNetworks())
 """What the agent takes for forgotten: it is told again."""
 
 Content = dict[str, object]
@@ -48,40 +48,40 @@ Damage = Callable[[bytearray, random.Random, int], None]
 """To so many of the first bytes."""
 
 
-def _bit(data: bytearray, chance: random.Random, end: int) -> None:
-    data[chance.randrange(end)] ^= 1 << chance.randrange(8)
+def _bit(data: bytearray, rng: random.Random, end: int) -> None:
+    data[rng.randrange(end)] ^= 1 << rng.randrange(8)
 
 
-def _byte(data: bytearray, chance: random.Random, end: int) -> None:
-    data[chance.randrange(end)] = chance.randrange(256)
+def _byte(data: bytearray, rng: random.Random, end: int) -> None:
+    data[rng.randrange(end)] = rng.randrange(256)
 
 
-def _zeros(data: bytearray, chance: random.Random, end: int) -> None:
-    at = chance.randrange(end) // PAGE * PAGE
+def _zeros(data: bytearray, rng: random.Random, end: int) -> None:
+    at = rng.randrange(end) // PAGE * PAGE
     stop = min(at + PAGE, end)
     data[at:stop] = bytes(stop - at)
 
 
-def _noise(data: bytearray, chance: random.Random, end: int) -> None:
-    at = chance.randrange(end)
-    stop = min(at + chance.randint(1, 64), end)
-    data[at:stop] = chance.randbytes(stop - at)
+def _noise(data: bytearray, rng: random.Random, end: int) -> None:
+    at = rng.randrange(end)
+    stop = min(at + rng.randint(1, 64), end)
+    data[at:stop] = rng.randbytes(stop - at)
 
 
-def _moved(data: bytearray, chance: random.Random, end: int) -> None:
+def _moved(data: bytearray, rng: random.Random, end: int) -> None:
     """One part in the place of another."""
-    size = chance.randint(1, min(PAGE, end))
-    source, target = chance.randrange(end - size + 1), chance.randrange(end - size + 1)
+    size = rng.randint(1, min(PAGE, end))
+    source, target = rng.randrange(end - size + 1), rng.randrange(end - size + 1)
     data[target : target + size] = data[source : source + size]
 
 
-def _cut(data: bytearray, chance: random.Random, end: int) -> None:
-    del data[chance.randrange(end) :]
+def _cut(data: bytearray, rng: random.Random, end: int) -> None:
+    del data[rng.randrange(end) :]
 
 
-def _repeated(data: bytearray, chance: random.Random, end: int) -> None:
-    at = chance.randrange(end)
-    data[at:at] = data[at : at + chance.randint(1, PAGE)]
+def _repeated(data: bytearray, rng: random.Random, end: int) -> None:
+    at = rng.randrange(end)
+    data[at:at] = data[at : at + rng.randint(1, PAGE)]
 
 
 KINDS: dict[str, Damage] = {
@@ -99,23 +99,23 @@ class Disk:
         self.last_write = self._go_on(written.store())
         disk = SimDisk(self.platter)
         keys = DataKeys.create(disk)
-        authority = Authority.create(NOW)
+        authority = CertificateAuthority.create(NOW)
         key, csr = make_key_and_csr()
         certificate = authority.issue(csr, "m1", "manager", "c1", NOW)
-        NodeIdentity(certificate, key, authority.cert_pem).save(disk, keys.sealer())
-        record.save(disk, record.Record(
+        NodeIdentity(certificate, key, authority.cert_pem).save(disk, keys.encryptor())
+        record.save(disk, record.MembershipRecord(
             node_id="m1", cluster_id="c1", listen="0.0.0.0:2377", advertise="192.0.2.1:2377",
-            managers=(("m1", "192.0.2.1:2377"), ("m2", "192.0.2.2:2377")), logged=True,
+            managers=(("m1", "192.0.2.1:2377"), ("m2", "192.0.2.2:2377")), has_log=True,
         ))  # fmt: skip
         tasks = tuple(
-            memory.Remembered(
-                Assigned(id=f"t{n}", service_id="s1", service_name="web", slot=n, node_id="m1",
+            memory.SavedTask(
+                AssignedTask(id=f"t{n}", service_id="s1", service_name="web", slot=n, node_id="m1",
                          template='{"ContainerSpec":{"Image":"web:1"}}', endpoint="{}", desired=TaskState.RUNNING),
                 TaskStatus(state=TaskState.RUNNING, at=NOW, message="started"),
             )
             for n in range(5)
         )  # fmt: skip
-        memory.save(disk, memory.Memory(tasks=tasks, managers=(Manager("m2", "192.0.2.2:2377"),)))
+        memory.save(disk, memory.SavedState(tasks=tasks, managers=(ManagerPeer("m2", "192.0.2.2:2377"),)))
         ends = tuple(
             Endpoint(id=f"t{n}", name=f"web.{n}", service_id="s1", node_id="m1", vtep="192.0.2.1",
                      mac=f"02:00:00:00:00:0{n}", addresses=(f"10.0.1.{n + 3}",), serving=True)
@@ -123,28 +123,28 @@ class Disk:
         )  # fmt: skip
         table = NetworkTable(id="n1", name="front", vni=4097, mtu=1450, subnets=("10.0.1.0/24",),
                       gateways=("10.0.1.1/24",), endpoints=ends)  # fmt: skip
-        memory.save_networks(disk, memory.KeptNetworks(tables={"n1": table}, probe_key=b"k" * 32))
+        memory.save_networks(disk, memory.SavedNetworks(tables={"n1": table}, probe_key=b"k" * 32))
         self.whole = read(self.platter)
         self.paths = sorted(self.platter.live)
 
-    def _go_on(self, store: Store) -> dict[str, int]:
+    def _go_on(self, store: LogStore) -> dict[str, int]:
         """More writes behind the snapshot; where the last one begins in its file."""
         journal = Journal(store.open().image)
         sizes: dict[str, int] = {}
         for number in range(6):
             sizes = {path: len(file.data) for path, file in self.platter.live.items()}
             journal.add(REGULAR + b"more %d " % number * 60, journal[-1][1] + 1, 1)
-            batch = journal.take()
+            batch = journal.take_batch()
             assert batch is not None
             store.write(batch)
         grown = [path for path, file in self.platter.live.items() if len(file.data) != sizes.get(path)]
         assert len(grown) == 1
         return {grown[0]: sizes.get(grown[0], 0)}
 
-    def damaged(self, chance: random.Random) -> tuple[str, str, Platter]:
+    def damaged(self, rng: random.Random) -> tuple[str, str, SimStorage]:
         """(file, kind of damage, the disk with it)."""
         while True:
-            path, kind = chance.choice(self.paths), chance.choice(list(KINDS))
+            path, kind = rng.choice(self.paths), rng.choice(list(KINDS))
             journal = path.startswith("raft/journal/")
             other = copy.deepcopy(self.platter)
             data = other.live[path].data
@@ -152,18 +152,18 @@ class Disk:
             if (journal and kind == "cut") or not end:
                 continue
             before = bytes(data)
-            KINDS[kind](data, chance, end)
+            KINDS[kind](data, rng, end)
             if bytes(data) != before:
                 return path, kind, other
 
 
-def read(platter: Platter) -> Content:
+def read(platter: SimStorage) -> Content:
     """Everything, by the code that reads it at a start."""
     disk = SimDisk(platter)
     readers: dict[str, Callable[[], object]] = {
-        "log": lambda: _log(Store(disk, "raft", Sealer(KEY), "m1")),
+        "log": lambda: _log(LogStore(disk, "raft", AesGcmEncryptor(KEY), "m1")),
         "key": lambda: DataKeys.load(disk),
-        "identity": lambda: _checked(NodeIdentity.load(disk, DataKeys.load(disk).sealer())),
+        "identity": lambda: _checked(NodeIdentity.load(disk, DataKeys.load(disk).encryptor())),
         "record": lambda: record.load(disk),
         "tasks": lambda: memory.load(disk),
         "networks": lambda: memory.load_networks(disk),
@@ -177,7 +177,7 @@ def read(platter: Platter) -> Content:
     return found
 
 
-def _log(store: Store) -> object:
+def _log(store: LogStore) -> object:
     opened = store.open()
     image = opened.image
     return image.term, image.vote, tuple(image.entries), store.read_blob()
@@ -201,10 +201,10 @@ def outcome(whole: Content, found: Content) -> str:
 
 def campaign(count: int, seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
     """(outcomes by file and kind of outcome, what was served)."""
-    chance, disk = random.Random(seed), Disk()
+    rng, disk = random.Random(seed), Disk()
     counted, wrong = Counter[tuple[str, str]](), list[str]()
     for number in range(count):
-        path, kind, other = disk.damaged(chance)
+        path, kind, other = disk.damaged(rng)
         what = outcome(disk.whole, read(other))
         if what.startswith("SERVED"):
             wrong.append(f"damage {number} ({kind} in {path}): {what}")

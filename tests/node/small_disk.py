@@ -13,25 +13,27 @@ import subprocess
 import sys
 from pathlib import Path
 
-from swarmpy.daemon import RealTools
+from swarmpy.daemon import SystemDependencies
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.node.preflight import try_disk, unfit
+from swarmpy.node.preflight import check_disk, manager_blocker
 from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
 from tests.adapters.raft.one_member import leading
 
 
-async def sentence(tools: RealTools) -> str:
+async def message(tools: SystemDependencies) -> str:
     try:
-        await try_disk(tools)
+        await check_disk(tools)
     except FailedPrecondition as refused:
         return refused.message
-    return await unfit(tools, "127.0.0.1:0")
+    return await manager_blocker(tools, "127.0.0.1:0")
 
 
-async def manage(tools: RealTools) -> None:
+async def manage(tools: SystemDependencies) -> None:
     """Be a manager for a while, whose log takes some megabytes."""
-    sealer, wire = tools.sealer(create=True), FakeWire(Network(1), "a")
-    log = tools.log("a", "a:2377", wire, ListMachine(), sealer, bootstrap=True, begins=lambda: None)
+    encryptor, transport = tools.make_encryptor(create=True), FakeWire(Network(1), "a")
+    log = tools.make_log(
+        "a", "a:2377", transport, ListMachine(), encryptor, bootstrap=True, on_empty_log=lambda: None
+    )
     await log.start()
     await leading(log)
     for _ in range(8):
@@ -39,25 +41,25 @@ async def manage(tools: RealTools) -> None:
     await log.stop()
 
 
-async def main(folder: str) -> None:
+async def main(directory: str) -> None:
     def mount(*options: str) -> None:
-        subprocess.run(["mount", "-t", "tmpfs", "-o", ",".join(options), "small", folder], check=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", ",".join(options), "small", directory], check=True)
 
     mount("size=65m")
-    tools, said = RealTools(Path(folder), "unix:///nowhere"), {}
-    said["large enough"] = await sentence(tools)
+    tools, said = SystemDependencies(Path(directory), "unix:///nowhere"), {}
+    said["large enough"] = await message(tools)
     await manage(tools)
-    said["large enough without what an earlier membership left"] = await sentence(tools)
+    said["large enough without what an earlier membership left"] = await message(tools)
     mount("remount", "size=8m")
-    said["small"] = await sentence(tools)
-    ballast = Path(folder, "ballast")
+    said["small"] = await message(tools)
+    ballast = Path(directory, "ballast")
     with ballast.open("wb", buffering=0) as file:
         file.write(bytes(8 << 20))
-    said["full"] = await sentence(tools)
+    said["full"] = await message(tools)
     ballast.unlink()
     mount("remount", "ro")
-    said["read-only"] = await sentence(tools)
-    assert os.listdir(folder) == [], "a trial leaves nothing behind"
+    said["read-only"] = await message(tools)
+    assert os.listdir(directory) == [], "a trial leaves nothing behind"
     tools.disk.close()
     print(json.dumps(said))
 

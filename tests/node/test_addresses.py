@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from swarmpy.node.addresses import advertise, data_path, listen, moved
+from swarmpy.node.addresses import resolve_advertise, resolve_after_move, resolve_data_path, resolve_listen
 from swarmpy.node.dependencies import Interface
 
 EVERY = (Interface("br-up", "192.0.2.1"), Interface("docker0", "172.17.0.1"), Interface("eth0", "192.0.2.2"))
@@ -15,10 +15,10 @@ EVERY = (Interface("br-up", "192.0.2.1"), Interface("docker0", "172.17.0.1"), In
 
 def test_an_interface_that_is_called_like_one_of_the_engine_can_be_named_but_is_not_guessed() -> None:
     """Bridges to the outside were "neither an IP address nor an interface of this machine"."""
-    assert advertise("br-up", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.1", 2377)
-    assert listen("br-up:2400", lambda: EVERY) == ("192.0.2.1", 2400)
-    assert data_path("br-up", lambda: EVERY) == "192.0.2.1"
-    assert advertise("", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.2", 2377)
+    assert resolve_advertise("br-up", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.1", 2377)
+    assert resolve_listen("br-up:2400", lambda: EVERY) == ("192.0.2.1", 2400)
+    assert resolve_data_path("br-up", lambda: EVERY) == "192.0.2.1"
+    assert resolve_advertise("", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.2", 2377)
 
 
 @pytest.mark.root
@@ -39,9 +39,9 @@ def test_the_machine_tells_every_interface() -> None:
     ],
 )
 def test_it_is_reached_where_it_listens(listening: str, seen: list[str], found: tuple[str, str]) -> None:
-    assert moved(listening, seen) == found
+    assert resolve_after_move(listening, seen) == found
 
 
 @pytest.mark.parametrize("seen", [[], [""], ["10.0.0.9"]])
 def test_where_nobody_would_reach_it_there_is_none(seen: list[str]) -> None:
-    assert moved("[::]:2377", seen) is None
+    assert resolve_after_move("[::]:2377", seen) is None

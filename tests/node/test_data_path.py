@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
-from swarmpy.model.errors import InvalidArgument, Refusal
+from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.node import addresses, bootstrap
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
 from swarmpy.ports import InitRequest, JoinRequest
-from swarmpy.sim.fakes.environment import Box
+from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runs import quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.sim.scenarios.cluster import ClusterScenario
+from swarmpy.state.snapshot import ClusterState
 
 WISHES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
 """What each machine is told with --data-path-addr."""
@@ -30,39 +30,39 @@ SPARED: dict[str, frozenset[int]] = {}
 """The ports that each machine's routing mesh leaves to its manager, once the cluster is formed."""
 
 
-class Formed(Cluster):
+class Formed(ClusterScenario):
     """A cluster whose nodes are told where their data path is; it forms, and that is all."""
 
-    async def _enter(self, box: Box, node: Node) -> None:
-        first = self.stage.boxes["m1"]
-        if box is first:
+    async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
+        first = self.sim.machines["m1"]
+        if machine is first:
             await node.init(InitRequest(
-                listen_address=box.address, advertise_address=box.address, data_path_address=WISHES["m1"],
+                listen_address=machine.address, advertise_address=machine.address, data_path_address=WISHES["m1"],
                 data_path_port=5000, address_pools=("10.64.7.7/12", "192.168.0.0/20"), subnet_size=26,
             ))  # fmt: skip
             return
         while node.view().state != "active":
             request = JoinRequest(
-                (first.address,), self.tokens[box.kind], listen_address=box.address,
-                advertise_address=box.address, data_path_address=WISHES[box.name],
+                (first.address,), self.tokens[machine.role], listen_address=machine.address,
+                advertise_address=machine.address, data_path_address=WISHES[machine.name],
             )  # fmt: skip
             try:
                 await node.join(request)
-            except Refusal:
+            except ClusterError:
                 await asyncio.sleep(0.5)
 
     async def main(self) -> None:
         await self.form()
-        world = self.leader_world()
-        assert world is not None
-        self.seen = world
-        for box in self.stage.boxes.values():
+        state = self.leader_state()
+        assert state is not None
+        self.seen = state
+        for box in self.sim.machines.values():
             member: Any = getattr(box.program_state["node"], "_member", None)
-            SPARED[box.name] = member._agent._fabric.listening
+            SPARED[box.name] = member._agent._reconciler.reserved_ports
 
 
 @pytest.fixture(scope="module")
-def world() -> Snapshot:
+def world() -> ClusterState:
     cluster = Formed(3, managers=2, workers=1, clients=0, faults=[])
     with quiet_logs():
         outcome = cluster.run()
@@ -70,7 +70,7 @@ def world() -> Snapshot:
     return cluster.seen
 
 
-def test_data_addresses_of_init_and_join(world: Snapshot) -> None:
+def test_data_addresses_of_init_and_join(world: ClusterState) -> None:
     found = {node.status.address: (node.data_address, node.vtep) for node in world.nodes}
     assert found == {
         "192.168.0.1": ("192.168.0.1", "192.168.0.1"),  # an interface's name became its address
@@ -79,20 +79,20 @@ def test_data_addresses_of_init_and_join(world: Snapshot) -> None:
     }
 
 
-def test_every_node_says_where_it_listens(world: Snapshot) -> None:
+def test_every_node_says_where_it_listens(world: ClusterState) -> None:
     assert {node.listen_port for node in world.nodes} == {2377}
     assert {"m1": {2377}, "m2": {2377}, "w1": frozenset()} == SPARED
 
 
-def test_pools_size_and_port_of_init(world: Snapshot) -> None:
+def test_pools_size_and_port_of_init(world: ClusterState) -> None:
     assert world.cluster is not None
     assert world.cluster.address_pools == ("10.64.0.0/12", "192.168.0.0/20")
     assert (world.cluster.subnet_size, world.cluster.data_path_port) == (26, 5000)
     ingress = world.ingress_network()
     assert ingress is not None
-    subnets = [one.subnet for one in ingress.subnets]
+    subnets = [subnet.subnet for subnet in ingress.subnets]
     assert subnets[0] == "10.64.0.0/26"
-    assert [ip_network(one).version for one in subnets] == [4, 6]  # the mesh has both versions
+    assert [ip_network(subnet).version for subnet in subnets] == [4, 6]  # the mesh has both versions
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ INTERFACES = (
     [("", ""), ("eth1", "198.51.100.1"), ("203.0.113.9", "203.0.113.9"), ("2001:db8::2", "2001:db8::2")],
 )
 def test_addresses_that_are_taken(text: str, address: str) -> None:
-    assert addresses.data_path(text, lambda: INTERFACES) == address
+    assert addresses.resolve_data_path(text, lambda: INTERFACES) == address
 
 
 @pytest.mark.parametrize(
@@ -144,5 +144,5 @@ def test_addresses_that_are_taken(text: str, address: str) -> None:
 )
 def test_addresses_that_are_refused(text: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
-        addresses.data_path(text, lambda: INTERFACES)
+        addresses.resolve_data_path(text, lambda: INTERFACES)
     assert sentence in refused.value.message

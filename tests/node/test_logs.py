@@ -5,27 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from swarmpy.api.resources.events import SwarmEvents
-from swarmpy.api.resources.logs import _Reader
+from swarmpy.api.resources.events import EventHub
+from swarmpy.api.resources.logs import _LogReader
 from swarmpy.ports import LogQuery
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.test_broken_log import NAME, Site
 
-CHATTY = Behaviour(prints=tuple((float(second), "stdout", f"line {second}") for second in range(60)))
+CHATTY = Behaviour(output=tuple((float(second), "stdout", f"line {second}") for second in range(60)))
 
 
 class Follower:
     """Somebody who follows the service from its making on."""
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
+    def __init__(self, context: Site) -> None:
+        self.context = context
         self.lines: Counter[tuple[str, str]] = Counter()
         """How often each line of each task came."""
         self.problems: list[str] = []
 
     async def follow(self) -> None:
-        control = self.site.control("m1")
-        reader = _Reader(control, LogQuery(follow=True), await control.world(), NAME)
+        control = self.context.control("m1")
+        reader = _LogReader(control, LogQuery(follow=True), await control.read_state(), NAME)
         async with reader:
             reader.begin(())
             while (frame := await reader.next()) is not None:
@@ -40,79 +40,81 @@ class Follower:
 
 def test_whoever_follows_a_service_hears_all_of_its_tasks_whatever_becomes_of_them() -> None:
     """Tasks were asked before their containers had begun, and never again; nor was a node that had been away."""
-    site = Site(managers=1, workers=1)
+    context = Site(managers=1, workers=1)
     for name in ("m1", "w1"):
-        site.box(name).dockerd.behaviours["web:1"] = CHATTY
-    follower = Follower(site)
+        context.box(name).dockerd.behaviours["web:1"] = CHATTY
+    follower = Follower(context)
 
     async def scenario() -> None:
-        await site.serve(0)
-        following = site.stage.loop.spawn(site.box("m1").process, follower.follow())
-        await site.serve(2, "2")
-        await site.until(lambda: follower.tasks() == 2)
-        await site.serve(4, "3")
-        await site.until(lambda: follower.tasks() == 4)
-        site.box("w1").kill()
+        await context.serve(0)
+        following = context.stage.loop.spawn(context.box("m1").process, follower.follow())
+        await context.serve(2, "2")
+        await context.until(lambda: follower.tasks() == 2)
+        await context.serve(4, "3")
+        await context.until(lambda: follower.tasks() == 4)
+        context.box("w1").kill()
         await asyncio.sleep(3)
-        site.box("w1").start()
-        await site.until(lambda: all(follower.lines[task, "line 20"] for task, _ in list(follower.lines)), 60)
+        context.box("w1").start()
+        await context.until(
+            lambda: all(follower.lines[task, "line 20"] for task, _ in list(follower.lines)), 60
+        )
         assert set(follower.lines.values()) == {1}, "nothing comes twice"
         for task in {one for one, _ in follower.lines}:
             heard = [line for one, line in follower.lines if one == task]
             assert heard == [f"line {number}" for number in range(len(heard))], "nothing is left out"
         assert len(follower.problems) <= 3
-        assert all("is not available" in one for one in follower.problems)
+        assert all("is not available" in problem for problem in follower.problems)
         following.cancel()
         await asyncio.gather(following, return_exceptions=True)
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_following_outlives_the_engine_and_whoever_leaves_is_served_no_more() -> None:
     """An Engine that is restarted ends all output, though its containers run on."""
-    site = Site(managers=1)
-    site.box("m1").dockerd.behaviours["web:1"] = CHATTY
-    follower = Follower(site)
+    context = Site(managers=1)
+    context.box("m1").dockerd.behaviours["web:1"] = CHATTY
+    follower = Follower(context)
 
     async def scenario() -> None:
-        await site.serve(1)
-        following = site.stage.loop.spawn(site.box("m1").process, follower.follow())
-        await site.until(lambda: follower.tasks() == 1)
+        await context.serve(1)
+        following = context.stage.loop.spawn(context.box("m1").process, follower.follow())
+        await context.until(lambda: follower.tasks() == 1)
         await asyncio.sleep(5)
-        site.box("m1").dockerd.die()
+        context.box("m1").dockerd.crash()
         await asyncio.sleep(7)
-        site.box("m1").dockerd.revive()
+        context.box("m1").dockerd.restart()
         task = next(iter(follower.lines))[0]
-        await site.until(lambda: follower.lines[task, "line 25"])
+        await context.until(lambda: follower.lines[task, "line 25"])
         assert follower.lines == Counter({(task, f"line {number}"): 1 for number in range(26)})
         assert not follower.problems
         following.cancel()
         await asyncio.gather(following, return_exceptions=True)
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_manager_that_is_back_tells_of_no_service_as_new() -> None:
     """What its log still brought it to after its start was announced to whoever listened."""
-    site, hub = Site(managers=3), SwarmEvents()
+    context, hub = Site(managers=3), EventHub()
 
     async def listen() -> None:
-        hub.watch(site.control("m3"))
+        hub.watch(context.control("m3"))
         await asyncio.sleep(20)
         await hub.close()
 
     async def scenario() -> None:
-        await site.until(lambda: not site.box("m3").leads())
-        await site.serve(2)
-        site.box("m3").kill()
+        await context.until(lambda: not context.box("m3").is_leader())
+        await context.serve(2)
+        context.box("m3").kill()
         await asyncio.sleep(1)
-        site.box("m3").start()
-        while "node" not in (state := site.box("m3").program_state) or state["node"].control is None:
+        context.box("m3").start()
+        while "node" not in (state := context.box("m3").program_state) or state["node"].control is None:
             await asyncio.sleep(0.001)  # its log is being read
-        listening = site.stage.loop.spawn(site.box("m3").process, listen())
+        listening = context.stage.loop.spawn(context.box("m3").process, listen())
         await asyncio.sleep(10)
-        await site.serve(3, "2")
+        await context.serve(3, "2")
         await listening
-        assert [one["Action"] for one in hub.past if one["Type"] == "service"][:1] == ["update"]
+        assert [item["Action"] for item in hub.history if item["Type"] == "service"][:1] == ["update"]
 
-    site.run(scenario)
+    context.run(scenario)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.model.errors import Unavailable
-from swarmpy.node.member import Member
+from swarmpy.node.member import ClusterMember
 from tests.node.test_broken_log import Site as Place
 
 
@@ -19,15 +19,15 @@ def test_a_manager_that_is_just_starting_neither_passes_for_a_worker_nor_leaves_
     place = Place(managers=3)
 
     async def scenario() -> None:
-        await place.until(lambda: not place.box("m3").leads())
+        await place.until(lambda: not place.box("m3").is_leader())
         box = place.box("m3")
         box.kill()
 
-        async def never(self: Member, **_: object) -> None:
+        async def never(self: ClusterMember, **_: object) -> None:
             await place.stage.loop.create_future()
 
         with monkeypatch.context() as slow:
-            slow.setattr(Member, "_start_manager", never)
+            slow.setattr(ClusterMember, "_start_manager", never)
             box.start()
             await place.until(lambda: "node" in box.program_state and place.view("m3").state == "active")
             node = place.node("m3")
@@ -44,14 +44,14 @@ def test_a_kernel_that_refuses_for_a_moment_costs_no_node_its_place() -> None:
     place = Place(managers=3)
 
     async def scenario() -> None:
-        await place.until(lambda: not place.box("m3").leads())
+        await place.until(lambda: not place.box("m3").is_leader())
         box = place.box("m3")
         box.kill()
-        box.kernel.stack.refuse = 1.0
+        box.kernel.stack.failure_rate = 1.0
         box.start()
         await place.until(lambda: "node" in box.program_state and place.view("m3").state == "error")
         assert "No buffer space" in place.view("m3").error
-        box.kernel.stack.refuse = 0.0
+        box.kernel.stack.failure_rate = 0.0
         await place.until(
             lambda: place.view("m3").state == "active" and place.node("m3")._member._agent.connected
         )
@@ -76,7 +76,7 @@ def test_a_lone_manager_whose_certificate_expired_while_it_was_off_renews_it_by_
         off_for_three_months(place, "m1")
         place.box("m1").start()
         await place.until(lambda: "node" in place.box("m1").program_state and place.node("m1")._member, 60)
-        await place.until(lambda: place.node("m1")._member._agent.connected, patience=60)
+        await place.until(lambda: place.node("m1")._member._agent.connected, timeout=60)
         assert place.view("m1").error == ""
         await place.serve(2, "2")
         assert before.items() <= place.running().items()

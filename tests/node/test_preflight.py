@@ -10,61 +10,61 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.raft import RaftSettings
-from swarmpy.daemon import RealTools
+from swarmpy.daemon import SystemDependencies
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.node.node import Node
-from swarmpy.node.preflight import ROOM, unfit
+from swarmpy.node.preflight import MIN_FREE_MB, manager_blocker
 from swarmpy.ports import InitRequest, JoinRequest, NodeView
-from swarmpy.sim.fakes.environment import Box
-from swarmpy.sim.fakes.transport import SimWire
+from swarmpy.sim.fakes.environment import SimMachine
+from swarmpy.sim.fakes.transport import SimTransport
 from swarmpy.sim.runs import quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.adapters.raft.test_real_disk import run
 
 
-def full(box: Box) -> None:
-    box.platter.capacity = box.platter.used
+def full(box: SimMachine) -> None:
+    box.storage.capacity = box.storage.used
 
 
-def small(box: Box) -> None:
-    box.platter.capacity = 6 << 20
+def small(box: SimMachine) -> None:
+    box.storage.capacity = 6 << 20
 
 
-def failing(box: Box) -> None:
-    box.platter.failing_sync = 1
+def failing(box: SimMachine) -> None:
+    box.storage.failing_sync = 1
 
 
-def taken(box: Box) -> None:
+def taken(box: SimMachine) -> None:
     assert box.process is not None
-    box.stage.net.listening[box.address] = SimWire(box.stage.net, box.host, box.process)
+    box.sim.net.listeners[box.address] = SimTransport(box.sim.net, box.host, box.process)
 
 
-class Troubled(Cluster):
+class Troubled(ClusterScenario):
     """Each machine asks once in trouble, and enters without it where it was refused."""
 
-    def __init__(self, trouble: Callable[[Box], None]) -> None:
+    def __init__(self, trouble: Callable[[SimMachine], None]) -> None:
         super().__init__(3, managers=2, workers=1, clients=0, faults=[])
         self.trouble = trouble
         self.said: dict[str, str] = {}
 
-    async def _enter(self, box: Box, node: Node) -> None:
-        self.trouble(box)
-        first = self.stage.boxes["m1"]
-        where = {"listen_address": box.address, "advertise_address": box.address}
+    async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
+        self.trouble(machine)
+        first = self.sim.machines["m1"]
+        where = {"listen_address": machine.address, "advertise_address": machine.address}
         try:
-            if box is first:
+            if machine is first:
                 await node.init(InitRequest(**where))
             else:
-                await node.join(JoinRequest((first.address,), self.tokens[box.kind], **where))
+                await node.join(JoinRequest((first.address,), self.tokens[machine.role], **where))
         except FailedPrecondition as refused:
-            self.said[box.name] = refused.message
+            self.said[machine.name] = refused.message
             assert node.view() == NodeView(state="inactive")
-            assert not box.platter.live, "nothing stays on its disk"
-            assert box.host not in {one.status.address for one in self.newest.nodes}
-        box.platter.capacity, box.platter.failing_sync = None, 0
-        if box.name in self.said:
-            box.stage.net.listening.pop(box.address, None)
-            await super()._enter(box, node)
+            assert not machine.storage.live, "nothing stays on its disk"
+            assert machine.host not in {node.status.address for node in self.latest.nodes}
+        machine.storage.capacity, machine.storage.failing_sync = None, 0
+        if machine.name in self.said:
+            machine.sim.net.listeners.pop(machine.address, None)
+            await super()._init_or_join(machine, node)
 
     async def main(self) -> None:
         await self.form()
@@ -80,7 +80,7 @@ class Troubled(Cluster):
     ],
 )
 def test_who_cannot_be_a_manager_is_told_before_the_cluster_hears_of_it(
-    trouble: Callable[[Box], None], sentence: str, refused: set[str]
+    trouble: Callable[[SimMachine], None], sentence: str, refused: set[str]
 ) -> None:
     """It was in the list of nodes, and had to be demoted and removed there."""
     cluster = Troubled(trouble)
@@ -89,7 +89,7 @@ def test_who_cannot_be_a_manager_is_told_before_the_cluster_hears_of_it(
     assert outcome.violation is None, outcome.violation
     assert cluster.said.keys() == refused
     assert all(sentence in said for said in cluster.said.values())
-    assert len(list(cluster.newest.nodes)) == 3, "nobody is known twice"
+    assert len(list(cluster.latest.nodes)) == 3, "nobody is known twice"
 
 
 @pytest.mark.root
@@ -104,13 +104,13 @@ def test_a_real_disk_that_is_small_full_or_read_only(tmp_path: Path) -> None:
 
 
 async def test_a_real_port_that_is_taken(tmp_path: Path) -> None:
-    tools = RealTools(tmp_path, "unix:///nowhere")
+    tools = SystemDependencies(tmp_path, "unix:///nowhere")
     with socket.create_server(("127.0.0.1", 0)) as other:
         listen = f"127.0.0.1:{other.getsockname()[1]}"
-        assert f"cannot listen on {listen}: the port is in use" in await unfit(tools, listen)
-    assert await unfit(tools, listen) == ""
-    assert await unfit(tools, listen) == "", "a trial does not keep the port"
+        assert f"cannot listen on {listen}: the port is in use" in await manager_blocker(tools, listen)
+    assert await manager_blocker(tools, listen) == ""
+    assert await manager_blocker(tools, listen) == "", "a trial does not keep the port"
 
 
 def test_the_room_is_what_the_log_may_take() -> None:
-    assert RaftSettings().snapshot_bytes == ROOM << 20
+    assert RaftSettings().snapshot_bytes == MIN_FREE_MB << 20

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.node.renewal import Renewal
+from swarmpy.node.renewal import CertificateRenewer
 from swarmpy.pki.certs import NodeCertificate
-from swarmpy.pki.encryption import PlainSealer
+from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.identity import IDENTITY_FILE, NodeIdentity
-from swarmpy.ports import Body, WireError
+from swarmpy.ports import Body, TransportError
 from tests.node.test_broken_log import Site
 
 pytestmark = pytest.mark.slow
@@ -28,100 +28,100 @@ DAY = 24 * 3600 * 10**9
 def test_a_manager_that_started_with_its_clock_ahead_mends_its_certificate() -> None:
     """It renewed its certificate at once, by the wrong time. Once its clock was set nobody spoke to it, not
     even its own agent, until that time came."""
-    site = Site()
-    site.stage.loop.max_time = 10_000.0
+    context = Site()
+    context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
-        box = site.box("m1")
+        box = context.box("m1")
         box.kill()
         box.clock.jump(80 * DAY)
         box.start()
-        await site.until(lambda: "node" in box.program_state and site.node("m1")._member, 60)
-        await site.until(lambda: site.node("m1")._member._agent.connected, 60)
+        await context.until(lambda: "node" in box.program_state and context.node("m1")._member, 60)
+        await context.until(lambda: context.node("m1")._member._agent.connected, 60)
         await asyncio.sleep(10)
-        wrong = site.node("m1")._member._identity.certificate
+        wrong = context.node("m1")._member._identity.certificate
         box.clock.jump(-80 * DAY)
-        assert site.view("m1").error == ""
-        await site.until(
-            lambda: site.node("m1")._member._identity.certificate.not_after < wrong.not_after, 100
+        assert context.view("m1").error == ""
+        await context.until(
+            lambda: context.node("m1")._member._identity.certificate.not_after < wrong.not_after, 100
         )
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_leader_whose_clock_was_ahead_for_a_minute_finds_back() -> None:
     """It had made itself a certificate that was valid only from that time on. Once its daemon was restarted and
     another manager led, it could neither dial the others nor be dialled, for weeks."""
-    site = Site(managers=3)
-    site.stage.loop.max_time = 10_000.0
+    context = Site(managers=3)
+    context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
         names = ("m1", "m2", "m3")
-        await site.until(lambda: any(site.box(name).leads() for name in names))
-        leader = next(name for name in names if site.box(name).leads())
-        box = site.box(leader)
-        made = site.node(leader)._member._identity.certificate
+        await context.until(lambda: any(context.box(name).is_leader() for name in names))
+        leader = next(name for name in names if context.box(name).is_leader())
+        box = context.box(leader)
+        made = context.node(leader)._member._identity.certificate
         box.clock.jump(400 * DAY)
-        await site.until(lambda: site.node(leader)._member._identity.certificate != made, 100)
-        wrong = site.node(leader)._member._identity.certificate
+        await context.until(lambda: context.node(leader)._member._identity.certificate != made, 100)
+        wrong = context.node(leader)._member._identity.certificate
         box.kill()
         box.clock.jump(-400 * DAY)
-        await site.until(lambda: any(site.box(name).leads() for name in names if name != leader))
+        await context.until(lambda: any(context.box(name).is_leader() for name in names if name != leader))
         box.start()
-        await site.until(lambda: "node" in box.program_state and site.node(leader)._member, 60)
-        await site.until(lambda: site.node(leader)._member._agent.connected, 60)
-        await site.until(lambda: site.node(leader)._member._identity.certificate != wrong, 100)
-        assert site.node(leader)._member._identity.certificate.not_after < made.not_after + DAY
-        assert site.view(leader).error == ""
+        await context.until(lambda: "node" in box.program_state and context.node(leader)._member, 60)
+        await context.until(lambda: context.node(leader)._member._agent.connected, 60)
+        await context.until(lambda: context.node(leader)._member._identity.certificate != wrong, 100)
+        assert context.node(leader)._member._identity.certificate.not_after < made.not_after + DAY
+        assert context.view(leader).error == ""
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_worker_whose_clock_is_ahead_does_not_renew_without_pause() -> None:
     """By its clock each new certificate was due at once, and each is a commit for the managers."""
-    site = Site(managers=1, workers=1)
-    site.stage.loop.max_time = 10_000.0
+    context = Site(managers=1, workers=1)
+    context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
-        member = site.node("w1")._member
-        ask, asked = member._renewal.ask, []
+        member = context.node("w1")._member
+        ask, asked = member._renewal.call_leader, []
 
         async def counted(method: str, body: Body) -> Body:
             asked.append(method)
             return await ask(method, body)
 
-        member._renewal.ask = counted
-        site.box("w1").clock.jump(80 * DAY)
+        member._renewal.call_leader = counted
+        context.box("w1").clock.jump(80 * DAY)
         await asyncio.sleep(200)
         assert 1 <= len(asked) <= 4
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_clock_that_is_far_behind_makes_no_certificate() -> None:
     """As on machines without a battery: once it is set, what it made would have expired."""
-    site = Site()
-    site.stage.loop.max_time = 10_000.0
+    context = Site()
+    context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
-        box = site.box("m1")
-        made = site.node("m1")._member._identity.certificate
+        box = context.box("m1")
+        made = context.node("m1")._member._identity.certificate
         box.clock.jump(-10_000 * DAY)
         await asyncio.sleep(200)
         box.clock.jump(10_000 * DAY)
-        assert site.node("m1")._member._identity.certificate == made
-        assert not site.view("m1").error
+        assert context.node("m1")._member._identity.certificate == made
+        assert not context.view("m1").error
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_certificate_that_comes_late_does_not_bring_back_the_role_before() -> None:
     """The manager that the node had become showed a worker's certificate, to whom no manager speaks."""
-    site = Site(managers=1, workers=1)
+    context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
-        member = site.node("w1")._member
-        ask, asked = member._renewal.ask, []
+        member = context.node("w1")._member
+        ask, asked = member._renewal.call_leader, []
 
         async def slow(method: str, body: Body) -> Body:
             reply = await ask(method, body)
@@ -129,25 +129,25 @@ def test_a_certificate_that_comes_late_does_not_bring_back_the_role_before() -> 
             await asyncio.sleep(5 if len(asked) == 1 else 0)
             return reply
 
-        member._renewal.ask = slow
-        renewing = site.stage.loop.spawn(site.box("w1").process, member._renewal.renew())
-        await site.until(lambda: asked)
-        await site.set_role("w1", "manager")
+        member._renewal.call_leader = slow
+        renewing = context.stage.loop.spawn(context.box("w1").process, member._renewal.renew())
+        await context.until(lambda: asked)
+        await context.set_role("w1", "manager")
         await renewing
-        await site.until(lambda: site.node("w1").control)
+        await context.until(lambda: context.node("w1").control)
         assert member._identity.certificate.role == "manager"
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 class Refusing:
     """A disk that takes no new identity of this node, and a count of the certificates that it asks for."""
 
-    def __init__(self, site: Site, name: str) -> None:
-        self.site, self.name, self.asked = site, name, list[str]()
+    def __init__(self, context: Site, name: str) -> None:
+        self.context, self.name, self.asked = context, name, list[str]()
         self.refusing = True
-        member = site.node(name)._member
-        disk, ask = member._tools.disk, member._renewal.ask
+        member = context.node(name)._member
+        disk, ask = member._deps.disk, member._renewal.call_leader
         replace = disk.replace
 
         def refuse(path: str, data: bytes) -> None:
@@ -159,20 +159,22 @@ class Refusing:
             self.asked.append(method)
             return await ask(method, body)
 
-        disk.replace, member._renewal.ask = refuse, counted
+        disk.replace, member._renewal.call_leader = refuse, counted
 
     @property
     def certificate(self) -> NodeCertificate:
-        return self.site.node(self.name)._member._identity.certificate
+        return self.context.node(self.name)._member._identity.certificate
 
     async def restart(self, *, well: bool = False) -> None:
         """By kill -9, or as an operator does (`well`)."""
-        box = self.site.box(self.name)
+        box = self.context.box(self.name)
         if well:
-            await self.site.node(self.name).stop()
+            await self.context.node(self.name).stop()
         box.kill()
         box.start()
-        await self.site.until(lambda: "node" in box.program_state and self.site.node(self.name)._member, 60)
+        await self.context.until(
+            lambda: "node" in box.program_state and self.context.node(self.name)._member, 60
+        )
 
 
 @pytest.mark.parametrize("at_once", [False, True], ids=["later", "restarted at once"])
@@ -180,85 +182,85 @@ def test_a_disk_that_refuses_for_weeks_costs_no_node_its_place(
     caplog: pytest.LogCaptureFixture, at_once: bool
 ) -> None:
     """Each minute a new certificate was asked for and thrown away, until the last one had expired."""
-    site = Site(managers=1, workers=1)
-    site.stage.loop.max_time = 20_000.0
+    context = Site(managers=1, workers=1)
+    context.stage.loop.max_time = 20_000.0
 
     async def scenario() -> None:
-        disk, old = Refusing(site, "w1"), site.node("w1")._member._identity.certificate
+        disk, old = Refusing(context, "w1"), context.node("w1")._member._identity.certificate
         for days in (73, 73):  # the old one is good for 90
-            for box in site.stage.boxes.values():
+            for box in context.stage.machines.values():
                 box.clock.jump(days * DAY)
             await asyncio.sleep(1000)
         assert len(disk.asked) == 2
         assert disk.certificate.not_after > old.not_after + 100 * DAY
-        assert site.node("w1")._member._agent.connected
-        assert "cannot be written down (Read-only file system)" in site.view("w1").error
+        assert context.node("w1")._member._agent.connected
+        assert "cannot be written down (Read-only file system)" in context.view("w1").error
         disk.refusing = False
         if not at_once:
-            await site.until(lambda: not site.view("w1").error, 61)
+            await context.until(lambda: not context.view("w1").error, 61)
         await disk.restart(well=at_once)
-        await site.until(lambda: site.node("w1")._member._agent.connected, 60)
+        await context.until(lambda: context.node("w1")._member._agent.connected, 60)
 
-    site.run(scenario)
+    context.run(scenario)
     assert caplog.text.count("cannot be written down") == 1
 
 
 def test_who_could_not_renew_since_long_says_so_before_it_is_too_late() -> None:
-    site = Site(managers=1, workers=1)
-    site.stage.loop.max_time = 30_000.0
+    context = Site(managers=1, workers=1)
+    context.stage.loop.max_time = 30_000.0
 
     async def scenario() -> None:
         async def refused(method: str, body: Body) -> Body:
-            raise WireError("no manager answers")
+            raise TransportError("no manager answers")
 
-        site.node("w1")._member._renewal.ask = refused
+        context.node("w1")._member._renewal.call_leader = refused
         for days, said in ((75, False), (8, True)):
-            for box in site.stage.boxes.values():
+            for box in context.stage.machines.values():
                 box.clock.jump(days * DAY)
             await asyncio.sleep(100)
-            assert ("since long: no manager answers" in site.view("w1").error) == said
+            assert ("since long: no manager answers" in context.view("w1").error) == said
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_manager_begins_no_log_before_its_role_is_written_down() -> None:
     """It would give it up after a restart, for it would find itself a worker."""
-    site = Site(managers=1, workers=1)
+    context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
-        disk = Refusing(site, "w1")
-        await site.set_role("w1", "manager")
+        disk = Refusing(context, "w1")
+        await context.set_role("w1", "manager")
         await asyncio.sleep(100)
         assert len(disk.asked) == 1
-        assert "cannot be written down" in site.view("w1").error
-        assert not site.node("w1").control
+        assert "cannot be written down" in context.view("w1").error
+        assert not context.node("w1").control
         await disk.restart()
-        await site.until(lambda: site.node("w1").control, 60)
-        seat = site.node("w1")._member._seat.id
+        await context.until(lambda: context.node("w1").control, 60)
+        member_id = context.node("w1")._member._raft_member.id
         await disk.restart()
-        await site.until(lambda: site.node("w1").control, 60)
-        assert site.node("w1")._member._seat.id == seat
+        await context.until(lambda: context.node("w1").control, 60)
+        assert context.node("w1")._member._raft_member.id == member_id
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 def test_a_demoted_manager_that_could_not_write_that_down_is_a_worker_after_a_restart() -> None:
-    site = Site(managers=3)
+    context = Site(managers=3)
 
     async def scenario() -> None:
-        await site.until(lambda: any(site.box(name).leads() for name in ("m1", "m2", "m3")))
-        name = next(name for name in ("m1", "m2", "m3") if not site.box(name).leads())
-        leader = next(one for one in ("m1", "m2", "m3") if site.box(one).leads())
-        disk = Refusing(site, name)
-        await site.set_role(name, "worker", leader)
-        await site.until(lambda: not site.view(name).is_manager, 60)
+        await context.until(lambda: any(context.box(name).is_leader() for name in ("m1", "m2", "m3")))
+        name = next(name for name in ("m1", "m2", "m3") if not context.box(name).is_leader())
+        leader = next(item for item in ("m1", "m2", "m3") if context.box(item).is_leader())
+        disk = Refusing(context, name)
+        await context.set_role(name, "worker", leader)
+        await context.until(lambda: not context.view(name).is_manager, 60)
         await asyncio.sleep(5)
-        assert site.node(name)._member._renewal._written.certificate.role == "manager"
+        assert context.node(name)._member._renewal._saved.certificate.role == "manager"
         await disk.restart()
-        await site.until(lambda: not site.view(name).is_manager and not site.view(name).error, 60)
-        assert site.node(name)._member._agent.connected
+        await context.until(lambda: not context.view(name).is_manager and not context.view(name).error, 60)
+        assert context.node(name)._member._agent.connected
 
-    site.run(scenario)
+    context.run(scenario)
 
 
 async def test_a_new_certificate_is_written_by_the_disks_own_thread(
@@ -276,8 +278,8 @@ async def test_a_new_certificate_is_written_by_the_disks_own_thread(
     async def ask(method: str, body: Body) -> Body:
         return {"certificate": "", "root": ""}
 
-    renewal = Renewal(tools, identity, PlainSealer(), ask, lambda: "worker")
-    keeping = asyncio.create_task(renewal.keep())
+    renewal = CertificateRenewer(tools, identity, PlaintextEncryptor(), ask, lambda: "worker")
+    keeping = asyncio.create_task(renewal.persist_loop())
     await renewal.renew()
     async with asyncio.timeout(10):
         while not writers:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy import daemon, dns_standby
-from swarmpy.daemon import machine_ends
+from swarmpy.daemon import is_host_shutting_down
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,7 @@ def test_the_machine_ends_where_its_init_says_so(
             (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("LC_ALL", "fr_FR.UTF-8")
-    assert machine_ends() == ends
+    assert is_host_shutting_down() == ends
 
 
 def test_who_answers_names_meanwhile_runs_nothing_from_where_the_daemon_was_started(
@@ -47,7 +47,7 @@ def test_who_answers_names_meanwhile_runs_nothing_from_where_the_daemon_was_star
     (tmp_path / "state").mkdir()
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs:
-        dns_standby.spawner(Path("state"))(theirs)  # it ends with this connection
+        dns_standby.make_spawner(Path("state"))(theirs)  # it ends with this connection
 
 
 def test_a_python_without_the_calls_that_it_needs_is_named(

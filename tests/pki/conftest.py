@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from swarmpy.pki.ca import Authority
+from swarmpy.pki.ca import CertificateAuthority
 
 NOW = (time.time_ns() // 10**9) * 10**9
 
@@ -31,13 +31,13 @@ class MemoryStore:
         assert path.rpartition("/")[0] in self.folders
         self.files[path] = data
 
-    def mkdir(self, folder: str) -> None:
-        self.folders.add(folder)
+    def mkdir(self, directory: str) -> None:
+        self.folders.add(directory)
 
 
 @pytest.fixture(scope="session")
-def authority() -> Authority:
-    return Authority.create(NOW)
+def authority() -> CertificateAuthority:
+    return CertificateAuthority.create(NOW)
 
 
 @pytest.fixture

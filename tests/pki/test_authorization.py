@@ -8,7 +8,7 @@ from swarmpy.pki import authorization
 ROLES = {"none", "worker", "manager"}
 
 
-@pytest.mark.parametrize("rule", authorization.TABLE.values(), ids=lambda rule: rule.method)
+@pytest.mark.parametrize("rule", authorization.RULES.values(), ids=lambda rule: rule.method)
 def test_rows_are_whole(rule: authorization.Rule) -> None:
     assert rule.roles <= ROLES
     assert rule.roles, "a method that nobody may call is no method"
@@ -22,24 +22,24 @@ def test_rows_are_whole(rule: authorization.Rule) -> None:
     for role in ROLES:
         assert (authorization.authorize(rule.method, rule.kind, role) is None) == (role in rule.roles)
         other = "call" if rule.kind == "channel" else "channel"
-        refusal = authorization.authorize(rule.method, other, role)
-        assert refusal is not None
-        assert refusal.reason == authorization.UNKNOWN_METHOD
+        error = authorization.authorize(rule.method, other, role)
+        assert error is not None
+        assert error.reason == authorization.UNKNOWN_METHOD
 
 
 def test_unlisted_is_denied() -> None:
     for role in (*ROLES, "admin", ""):
         for method in ("", "nothing", "raft ", "RAFT", "__class__"):
-            refusal = authorization.authorize(method, "call", role)
-            assert refusal is not None
-            assert refusal.message
+            error = authorization.authorize(method, "call", role)
+            assert error is not None
+            assert error.message
     assert authorization.authorize("raft", "channel", "admin") is not None
 
 
 def test_codes_are_the_models() -> None:
-    known = {kind.__name__ for kind in errors.Refusal.__subclasses__()}
-    assert set(authorization.CODES.values()) <= known
-    assert authorization.Refusal(authorization.BUSY, "x").code == "Unavailable"
+    known = {kind.__name__ for kind in errors.ClusterError.__subclasses__()}
+    assert set(authorization.ERROR_CODES.values()) <= known
+    assert authorization.Denial(authorization.BUSY, "x").code == "Unavailable"
 
 
 def test_own_node() -> None:
@@ -47,26 +47,26 @@ def test_own_node() -> None:
     assert authorization.authorize_body("session", "n1", {}) is None
     assert authorization.authorize_body("raft", "n1", {"node_id": "n2"}) is None
     assert authorization.authorize_body("nothing", "n1", {"node_id": "n2"}) is None
-    refusal = authorization.authorize_body("session", "n1", {"node_id": "n2"})
-    assert refusal is not None
-    assert refusal.code == "PermissionDenied"
+    error = authorization.authorize_body("session", "n1", {"node_id": "n2"})
+    assert error is not None
+    assert error.code == "PermissionDenied"
 
 
 def test_revoked() -> None:
     heard = []
-    revoked = authorization.Revoked(["n1"], ["ab"])
-    stop = revoked.listen(lambda: heard.append((revoked.nodes, revoked.serials)))
-    assert revoked.refuse("n1", "1").reason == authorization.REVOKED
-    assert revoked.refuse("n2", "ab").reason == authorization.REVOKED
-    assert revoked.refuse("n2", "1") is None
-    assert revoked.refuse("", "") is None
+    revoked = authorization.RevocationList(["n1"], ["ab"])
+    stop = revoked.subscribe(lambda: heard.append((revoked.nodes, revoked.serials)))
+    assert revoked.check("n1", "1").reason == authorization.REVOKED
+    assert revoked.check("n2", "ab").reason == authorization.REVOKED
+    assert revoked.check("n2", "1") is None
+    assert revoked.check("", "") is None
     revoked.replace(["n1"], ["ab"])
     assert heard == [], "nothing changed"
     revoked.revoke(node_id="n2")
     revoked.revoke(serial="cd")
     assert heard[-1] == ({"n1", "n2"}, {"ab", "cd"})
     revoked.replace([], [])
-    assert revoked.refuse("n1", "ab") is None
+    assert revoked.check("n1", "ab") is None
     stop()
     revoked.revoke(node_id="n3")
     assert len(heard) == 3

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmpy.pki import ca
-from swarmpy.pki.ca import DAY, HOUR, Authority
+from swarmpy.pki.ca import DAY, HOUR, CertificateAuthority
 from swarmpy.pki.certs import load_der, load_pem
 from swarmpy.pki.errors import CertificateError, CsrError, PkiError
 from swarmpy.pki.identity import make_key_and_csr
@@ -30,7 +30,7 @@ def csr_for(key, subject=(), extensions=()) -> bytes:
     return builder.sign(key, algorithm).public_bytes(serialization.Encoding.PEM)
 
 
-def test_root_is_as_in_swarm(authority: Authority) -> None:
+def test_root_is_as_in_swarm(authority: CertificateAuthority) -> None:
     root = x509.load_pem_x509_certificate(authority.cert_pem)
     assert root.subject.rfc4514_string() == "CN=swarm-ca" == root.issuer.rfc4514_string()
     assert isinstance(root.public_key().curve, ec.SECP256R1)
@@ -41,12 +41,12 @@ def test_root_is_as_in_swarm(authority: Authority) -> None:
 
 
 @pytest.mark.parametrize("role", ["worker", "manager"])
-def test_leaf_says_who_the_node_is(authority: Authority, role: str) -> None:
+def test_leaf_says_who_the_node_is(authority: CertificateAuthority, role: str) -> None:
     _, csr = make_key_and_csr()
     pem = authority.issue(csr, "node1", role, "cluster1", NOW, 90 * DAY)
     read = load_pem(pem)
     assert (read.node_id, read.role, read.cluster_id) == ("node1", role, "cluster1")
-    assert read.dated == NOW - HOUR
+    assert read.key_not_before == NOW - HOUR
     assert read.not_after == NOW + 90 * DAY
     names = {f"swarm-{role}", "node1"} | ({"swarm-ca"} if role == "manager" else set())
     assert read.names == names
@@ -59,20 +59,20 @@ def test_leaf_says_who_the_node_is(authority: Authority, role: str) -> None:
     leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.cert_pem))
 
 
-def test_leaf_is_valid_since_the_cluster_began(authority: Authority) -> None:
+def test_leaf_is_valid_since_the_cluster_began(authority: CertificateAuthority) -> None:
     """Whoever made it by a clock that was ahead can use it once that is set right."""
     _, csr = PAIR
     read = load_pem(authority.issue(csr, "n", "worker", "c", NOW + 400 * DAY))
     read.check_time(NOW)
-    assert read.dated == NOW + 400 * DAY - HOUR
+    assert read.key_not_before == NOW + 400 * DAY - HOUR
     with pytest.raises(CertificateError, match="still to come"):
-        read.check_date(NOW)
+        read.check_issue_time(NOW)
     behind = load_pem(authority.issue(csr, "n", "worker", "c", NOW - 400 * DAY))
     behind.check_time(NOW - 400 * DAY)
 
 
 def test_certificates_of_older_versions_say_when_they_were_made_by_their_beginning(
-    authority: Authority,
+    authority: CertificateAuthority,
 ) -> None:
     made = x509.load_pem_x509_certificate(authority.issue(PAIR[1], "n", "worker", "c", NOW))
     builder = (
@@ -82,16 +82,16 @@ def test_certificates_of_older_versions_say_when_they_were_made_by_their_beginni
     )
     key = serialization.load_pem_private_key(PAIR[0], None)
     read = load_der(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER))
-    assert read.dated == read.not_before
+    assert read.key_not_before == read.not_before
 
 
-def test_serials_differ(authority: Authority) -> None:
+def test_serials_differ(authority: CertificateAuthority) -> None:
     _, csr = make_key_and_csr()
     made = [load_pem(authority.issue(csr, "n", "worker", "c", NOW)).serial for _ in range(20)]
     assert len(set(made)) == 20
 
 
-def test_the_request_decides_nothing_but_the_key(authority: Authority) -> None:
+def test_the_request_decides_nothing_but_the_key(authority: CertificateAuthority) -> None:
     key = ec.generate_private_key(ec.SECP384R1())
     csr = csr_for(
         key,
@@ -117,7 +117,7 @@ def test_the_request_decides_nothing_but_the_key(authority: Authority) -> None:
         ed25519.Ed25519PrivateKey.generate,
     ],
 )
-def test_good_keys(authority: Authority, make) -> None:
+def test_good_keys(authority: CertificateAuthority, make) -> None:
     assert authority.issue(csr_for(make()), "n", "worker", "c", NOW)
 
 
@@ -129,12 +129,12 @@ def test_good_keys(authority: Authority, make) -> None:
         lambda: rsa.generate_private_key(65537, 2048),
     ],
 )
-def test_other_keys_are_refused(authority: Authority, make) -> None:
+def test_other_keys_are_refused(authority: CertificateAuthority, make) -> None:
     with pytest.raises(CsrError, match="must be ECDSA"):
         authority.issue(csr_for(make()), "n", "worker", "c", NOW)
 
 
-def test_a_forged_request_is_refused(authority: Authority) -> None:
+def test_a_forged_request_is_refused(authority: CertificateAuthority) -> None:
     _, csr = make_key_and_csr()
     der = bytearray(x509.load_pem_x509_csr(csr).public_bytes(serialization.Encoding.DER))
     der[-1] ^= 1
@@ -165,7 +165,7 @@ def test_any_bytes_as_certificate(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("bad", ["", "a b", "x" * 65, "-x", "é", "a/b", "a\n"])
-def test_odd_names_are_refused(authority: Authority, bad: str) -> None:
+def test_odd_names_are_refused(authority: CertificateAuthority, bad: str) -> None:
     _, csr = PAIR
     with pytest.raises(CertificateError, match="cannot be a node id"):
         authority.issue(csr, bad, "worker", "c", NOW)
@@ -173,7 +173,7 @@ def test_odd_names_are_refused(authority: Authority, bad: str) -> None:
         authority.issue(csr, "n", "worker", bad, NOW)
 
 
-def test_odd_roles_and_times_are_refused(authority: Authority) -> None:
+def test_odd_roles_and_times_are_refused(authority: CertificateAuthority) -> None:
     _, csr = PAIR
     with pytest.raises(PkiError, match="not a role"):
         authority.issue(csr, "n", "none", "c", NOW)
@@ -185,14 +185,14 @@ def test_odd_roles_and_times_are_refused(authority: Authority) -> None:
         authority.issue(csr, "n", "worker", "c", late + 11 * DAY)
 
 
-def test_a_ca_without_a_key(authority: Authority) -> None:
+def test_a_ca_without_a_key(authority: CertificateAuthority) -> None:
     with pytest.raises(CertificateError, match="cannot be read"):
         dataclasses.replace(authority, key_pem=b"x").issue(PAIR[1], "n", "worker", "c", NOW)
 
 
-def test_openssl_agrees_on_the_chain(authority: Authority, tmp_path) -> None:
+def test_openssl_agrees_on_the_chain(authority: CertificateAuthority, tmp_path) -> None:
     (tmp_path / "leaf").write_bytes(authority.issue(PAIR[1], "m1", "manager", "c", NOW))
-    for root, good in ((authority, True), (Authority.create(NOW), False)):
+    for root, good in ((authority, True), (CertificateAuthority.create(NOW), False)):
         (tmp_path / "root").write_bytes(root.cert_pem)
         done = subprocess.run(
             ["openssl", "verify", "-x509_strict", "-purpose", "sslclient", "-CAfile", "root", "leaf"],

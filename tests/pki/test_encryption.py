@@ -7,75 +7,75 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmpy.pki import encryption
-from swarmpy.pki.encryption import DataKeys, PlainSealer, Sealer
-from swarmpy.pki.errors import LockedError, SealError
+from swarmpy.pki.encryption import AesGcmEncryptor, DataKeys, PlaintextEncryptor
+from swarmpy.pki.errors import EncryptionError, LockedError
 
 KEY, OTHER = bytes(range(32)), bytes(32)
-SEALER = Sealer(KEY)
+SEALER = AesGcmEncryptor(KEY)
 
 
-@pytest.mark.parametrize("sealer", [SEALER, PlainSealer()], ids=["real", "plain"])
+@pytest.mark.parametrize("sealer", [SEALER, PlaintextEncryptor()], ids=["real", "plain"])
 @settings(max_examples=60)
 @given(data=st.binary(max_size=200), aad=st.binary(max_size=40), other=st.binary(max_size=40))
 def test_round_trip_and_context(sealer, data: bytes, aad: bytes, other: bytes) -> None:
-    sealed = sealer.seal(data, aad)
-    assert sealer.open(sealed, aad) == data
+    sealed = sealer.encrypt(data, aad)
+    assert sealer.decrypt(sealed, aad) == data
     if other != aad:
-        with pytest.raises(SealError):
-            sealer.open(sealed, other)
+        with pytest.raises(EncryptionError):
+            sealer.decrypt(sealed, other)
 
 
 @settings(max_examples=200)
 @given(st.data())
 def test_every_bit_counts(data) -> None:
-    sealed = bytearray(SEALER.seal(b"some secret text", b"here"))
+    sealed = bytearray(SEALER.encrypt(b"some secret text", b"here"))
     sealed[data.draw(st.integers(0, len(sealed) - 1))] ^= 1 << data.draw(st.integers(0, 7))
-    with pytest.raises(SealError):
-        SEALER.open(bytes(sealed), b"here")
+    with pytest.raises(EncryptionError):
+        SEALER.decrypt(bytes(sealed), b"here")
 
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
 def test_any_bytes_do_not_open(data: bytes) -> None:
-    for sealer in (SEALER, PlainSealer()):
-        with pytest.raises(SealError):
-            sealer.open(data)
+    for encryptor in (SEALER, PlaintextEncryptor()):
+        with pytest.raises(EncryptionError):
+            encryptor.decrypt(data)
 
 
 def test_sizes_and_difference() -> None:
-    one, two = SEALER.seal(b"x"), SEALER.seal(b"x")
+    one, two = SEALER.encrypt(b"x"), SEALER.encrypt(b"x")
     assert one != two
     assert len(one) == 1 + encryption.OVERHEAD
-    assert b"secret text" not in SEALER.seal(b"secret text")
+    assert b"secret text" not in SEALER.encrypt(b"secret text")
 
 
 def test_another_process_opens_it_and_another_key_does_not() -> None:
-    sealed = SEALER.seal(b"x")
-    assert Sealer(KEY).open(sealed) == b"x"
-    with pytest.raises(SealError, match="does not have"):
-        Sealer(OTHER).open(sealed)
-    assert Sealer(OTHER, KEY).open(sealed) == b"x"
+    sealed = SEALER.encrypt(b"x")
+    assert AesGcmEncryptor(KEY).decrypt(sealed) == b"x"
+    with pytest.raises(EncryptionError, match="does not have"):
+        AesGcmEncryptor(OTHER).decrypt(sealed)
+    assert AesGcmEncryptor(OTHER, KEY).decrypt(sealed) == b"x"
 
 
 def test_salts_change_before_nonces_wear_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encryption, "_MESSAGES_PER_SALT", 3)
-    sealer = Sealer(KEY)
-    made = [sealer.seal(b"x") for _ in range(300)]
-    assert len({one[:21] for one in made}) == 100
-    assert all(sealer.open(one) == b"x" for one in made)
+    encryptor = AesGcmEncryptor(KEY)
+    made = [encryptor.encrypt(b"x") for _ in range(300)]
+    assert len({item[:21] for item in made}) == 100
+    assert all(encryptor.decrypt(item) == b"x" for item in made)
 
 
 def test_key_sizes() -> None:
     for keys in ((), (b"short",)):
-        with pytest.raises(SealError):
-            Sealer(*keys)
+        with pytest.raises(EncryptionError):
+            AesGcmEncryptor(*keys)
 
 
 def test_without_autolock_the_file_opens_itself(store) -> None:
     made = DataKeys.create(store)
     assert DataKeys.load(store) == made
-    assert made.sealer().open(DataKeys.load(store).sealer().seal(b"x")) == b"x"
-    with pytest.raises(SealError, match="already has a data key"):
+    assert made.encryptor().decrypt(DataKeys.load(store).encryptor().encrypt(b"x")) == b"x"
+    with pytest.raises(EncryptionError, match="already has a data key"):
         DataKeys.create(store)
 
 
@@ -84,7 +84,7 @@ def test_autolock(store) -> None:
     made = DataKeys.create(store, kek)
     with pytest.raises(LockedError, match="locked"):
         DataKeys.load(store)
-    with pytest.raises(SealError, match="not this cluster's current one"):
+    with pytest.raises(EncryptionError, match="not this cluster's current one"):
         DataKeys.load(store, b"x" * 32)
     assert DataKeys.load(store, kek).keys == made.keys
     text = store.files[encryption.KEY_FILE].decode()
@@ -107,10 +107,10 @@ def test_autolock(store) -> None:
 )
 def test_a_damaged_file_is_a_sentence(store, damage: bytes) -> None:
     store.files[encryption.KEY_FILE] = damage
-    with pytest.raises(SealError):
+    with pytest.raises(EncryptionError):
         DataKeys.load(store, b"k" * 32)
 
 
 def test_no_file(store) -> None:
-    with pytest.raises(SealError, match="has not joined"):
+    with pytest.raises(EncryptionError, match="has not joined"):
         DataKeys.load(store)

@@ -7,21 +7,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.pki import identity
-from swarmpy.pki.ca import BACKDATE, DAY, Authority
-from swarmpy.pki.encryption import PlainSealer, Sealer
-from swarmpy.pki.errors import CertificateError, SealError
-from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr, renewal_time
+from swarmpy.pki.ca import BACKDATE, DAY, CertificateAuthority
+from swarmpy.pki.encryption import AesGcmEncryptor, PlaintextEncryptor
+from swarmpy.pki.errors import CertificateError, EncryptionError
+from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr, renewal_time
 from tests.pki.conftest import NOW
 
-SEALER = Sealer(bytes(32))
+SEALER = AesGcmEncryptor(bytes(32))
 
 
-def node(authority: Authority, node_id="n1", role="worker", cluster="c") -> NodeIdentity:
+def node(authority: CertificateAuthority, node_id="n1", role="worker", cluster="c") -> NodeIdentity:
     key, csr = make_key_and_csr()
     return NodeIdentity(authority.issue(csr, node_id, role, cluster, NOW), key, authority.cert_pem)
 
 
-def test_saved_and_loaded_sealed(authority: Authority, store) -> None:
+def test_saved_and_loaded_sealed(authority: CertificateAuthority, store) -> None:
     mine = node(authority)
     mine.save(store, SEALER)
     assert NodeIdentity.load(store, SEALER) == mine
@@ -29,25 +29,25 @@ def test_saved_and_loaded_sealed(authority: Authority, store) -> None:
     on_disk = b"".join(store.files.values())
     assert b"PRIVATE" not in on_disk
     assert b"PRIVATE" not in repr(mine).encode()
-    with pytest.raises(SealError):
-        NodeIdentity.load(store, Sealer(b"x" * 32))
+    with pytest.raises(EncryptionError):
+        NodeIdentity.load(store, AesGcmEncryptor(b"x" * 32))
 
 
 def test_never_joined_and_nonsense(store) -> None:
     with pytest.raises(FileNotFoundError):
         NodeIdentity.load(store, SEALER)
     for nonsense in (b"", b"[]", b"{}", b'{"cert": 1}', b'{"cert": "AA=="}'):
-        store.files[identity.IDENTITY_FILE] = PlainSealer().seal(nonsense, identity._AAD)
-        with pytest.raises(SealError, match="something else"):
-            NodeIdentity.load(store, PlainSealer())
+        store.files[identity.IDENTITY_FILE] = PlaintextEncryptor().encrypt(nonsense, identity._AAD)
+        with pytest.raises(EncryptionError, match="something else"):
+            NodeIdentity.load(store, PlaintextEncryptor())
 
 
-def test_check_finds_what_does_not_fit(authority: Authority) -> None:
+def test_check_finds_what_does_not_fit(authority: CertificateAuthority) -> None:
     mine, other = node(authority), node(authority)
     with pytest.raises(CertificateError, match="another key"):
         dataclasses.replace(mine, key_pem=other.key_pem).check(NOW)
     with pytest.raises(CertificateError, match="not signed"):
-        dataclasses.replace(mine, bundle_pem=Authority.create(NOW).cert_pem).check(NOW)
+        dataclasses.replace(mine, bundle_pem=CertificateAuthority.create(NOW).cert_pem).check(NOW)
     with pytest.raises(CertificateError, match="expired"):
         mine.check(NOW + 91 * DAY)
     with pytest.raises(CertificateError, match="clocks"):
@@ -62,16 +62,16 @@ def test_renewal_between_half_and_four_fifths(chance: float) -> None:
     assert NOW + 45 * DAY <= when <= NOW + 72 * DAY
 
 
-CERTIFICATE = node(Authority.create(NOW)).certificate
+CERTIFICATE = node(CertificateAuthority.create(NOW)).certificate
 
 
-def test_swap_takes_only_the_same_node(authority: Authority) -> None:
-    live = Identity(node(authority))
+def test_swap_takes_only_the_same_node(authority: CertificateAuthority) -> None:
+    live = IdentityHolder(node(authority))
     before = live.client_context(), live.server_context()
     assert before == (live.client_context(), live.server_context())
-    for stranger in (node(authority, "n2"), node(authority, cluster="c2")):
+    for unauthenticated in (node(authority, "n2"), node(authority, cluster="c2")):
         with pytest.raises(CertificateError, match="not this node's"):
-            live.swap(stranger)
+            live.swap(unauthenticated)
     live.swap(node(authority, role="manager"))
     assert live.certificate.role == "manager"
     assert live.client_context() is not before[0]
@@ -79,9 +79,9 @@ def test_swap_takes_only_the_same_node(authority: Authority) -> None:
     assert (live.node_id, live.cluster_id) == ("n1", "c")
 
 
-def test_broken_parts_are_sentences(authority: Authority) -> None:
+def test_broken_parts_are_sentences(authority: CertificateAuthority) -> None:
     mine, other = node(authority), node(authority)
     with pytest.raises(CertificateError, match="cannot be used together"):
-        Identity(dataclasses.replace(mine, key_pem=other.key_pem))
+        IdentityHolder(dataclasses.replace(mine, key_pem=other.key_pem))
     with pytest.raises(CertificateError, match="CA bundle"):
-        Identity(dataclasses.replace(mine, bundle_pem=b"junk"))
+        IdentityHolder(dataclasses.replace(mine, bundle_pem=b"junk"))

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmpy.pki.rate_limit import Rate, RateLimit, source_of
+from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
 
 EACH, TOTAL = Rate(burst=10, per_second=2), Rate(burst=30, per_second=20)
 
 
 def test_a_burst_passes_then_the_rate_holds() -> None:
-    limit = RateLimit(EACH, TOTAL)
+    limit = RateLimiter(EACH, TOTAL)
     assert [limit.admit("a", 100.0) for _ in range(10)] == [0.0] * 10
     assert limit.admit("a", 100.0) == pytest.approx(0.5)
     assert limit.admit("a", 100.25) == pytest.approx(0.25)
@@ -22,7 +22,7 @@ def test_a_burst_passes_then_the_rate_holds() -> None:
 
 
 def test_a_flood_from_one_source_keeps_nobody_else_out() -> None:
-    limit = RateLimit(EACH, TOTAL)
+    limit = RateLimiter(EACH, TOTAL)
     now, served = 0.0, 0
     for step in range(10_000):
         now = step / 1000
@@ -33,7 +33,7 @@ def test_a_flood_from_one_source_keeps_nobody_else_out() -> None:
 
 
 def test_many_sources_are_bounded_together() -> None:
-    limit = RateLimit(EACH, TOTAL, sources=100)
+    limit = RateLimiter(EACH, TOTAL, sources=100)
     served = sum(limit.admit(f"{n}", n / 1000) == 0.0 for n in range(10_000))
     assert 30 <= served <= 30 + 20 * 10 + 1
     assert len(limit) == 100
@@ -42,7 +42,7 @@ def test_many_sources_are_bounded_together() -> None:
 @settings(derandomize=True, max_examples=100, database=None)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.floats(-1, 5)), max_size=100))
 def test_who_waits_as_told_is_served_and_the_bound_holds(calls: list[tuple[str, float]]) -> None:
-    limit = RateLimit(EACH, TOTAL)
+    limit = RateLimiter(EACH, TOTAL)
     now, latest, served = 0.0, 0.0, dict.fromkeys("abc", 0)
     for source, step in calls:
         now += step
@@ -74,4 +74,4 @@ def test_who_waits_as_told_is_served_and_the_bound_holds(calls: list[tuple[str, 
     ],
 )
 def test_what_counts_as_one_source(host: str, source: str) -> None:
-    assert source_of(host) == source
+    assert source_key(host) == source

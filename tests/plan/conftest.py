@@ -11,6 +11,6 @@ from swarmpy.state import persistent_map
 def small_tables_are_large():
     """Tables are shared like those of a hundred thousand tasks."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(persistent_map, "LARGE", 5)
-        patch.setattr(persistent_map, "SHARE", 2)
+        patch.setattr(persistent_map, "MIN_SHARED_SIZE", 5)
+        patch.setattr(persistent_map, "COMPACTION_RATIO", 2)
         yield

@@ -10,113 +10,113 @@ import msgspec
 
 from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Cluster, Description, KeyRing, Node, NodeStatus, Service, Task
+from swarmpy.model.objects import Cluster, KeyRing, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network as networks
-from swarmpy.plan.admission.tasks import moved
+from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 SECOND = 1_000_000_000
 GIB = 1 << 30
 START = 1_700_000_000 * SECOND
 
-Planner = Callable[[int, Snapshot], Plan]
+Planner = Callable[[int, ClusterState], Plan]
 
 
-def cluster(**orchestration: Any) -> Cluster:
+def make_cluster(**orchestration: Any) -> Cluster:
     spec = json.dumps({"Name": "default", "Orchestration": orchestration})
     return Cluster(id="c" * 25, spec=spec, network_keys=KeyRing(seed="5a" * 32))
 
 
-def node(
+def make_node(
     name: str, *, cpus: float = 4, memory: int = 8 * GIB, labels: dict[str, str] | None = None,
     state: NodeState = NodeState.READY, availability: str = "active", since: int = START,
-    role: Role = Role.WORKER, **about: Any,
+    role: Role = Role.WORKER, **description_fields: Any,
 ) -> Node:  # fmt: skip
-    description = Description(
+    description = NodeDescription(
         hostname=name, nano_cpus=int(cpus * 1e9), memory_bytes=memory,
-        **{"os": "linux", "architecture": "x86_64", **about},
+        **{"os": "linux", "architecture": "x86_64", **description_fields},
     )  # fmt: skip
-    spec = json.dumps({"Labels": labels or {}, "Role": role.word, "Availability": availability})
+    spec = json.dumps({"Labels": labels or {}, "Role": role.api_name, "Availability": availability})
     status = NodeStatus(state=state, address="192.0.2.1", since=since)
     return Node(id=f"node-{name}", spec=spec, role=role, description=description, status=status)
 
 
 def spec(
     name: str, replicas: int | None = 1, *, image: str = "app:1", template: dict[str, Any] | None = None,
-    **rest: Any,
+    **extra: Any,
 ) -> str:  # fmt: skip
     """JSON text of a service spec; `replicas` None makes it global."""
     mode = {"Global": {}} if replicas is None else {"Replicated": {"Replicas": replicas}}
     body = {"ContainerSpec": {"Image": image}} | (template or {})
-    return json.dumps({"Name": name, "TaskTemplate": body, "Mode": mode} | rest)
+    return json.dumps({"Name": name, "TaskTemplate": body, "Mode": mode} | extra)
 
 
-class Stage:
+class PlanHarness:
     """A world, its time, and the moves that change it. `planner` is what the leader runs after each."""
 
     def __init__(self, *nodes: Node, planner: Planner = reconcile.plan, history: int = 5) -> None:
         self.now = START
         self.planner = planner
-        self.world = Snapshot().evolve(
-            [Put(cluster(TaskHistoryRetentionLimit=history)), *(Put(one) for one in nodes)], 1, START
+        self.state = ClusterState().with_changes(
+            [Put(make_cluster(TaskHistoryRetentionLimit=history)), *(Put(node) for node in nodes)], 1, START
         )
         self.causes: list[str] = []
 
     # ---- the machinery
 
     def put(self, *changes: Change) -> None:
-        self.world = self.world.evolve(changes, self.world.version + 1, self.now)
+        self.state = self.state.with_changes(changes, self.state.version + 1, self.now)
 
     def plan(self) -> Plan:
-        decided = self.planner(self.now, self.world)
-        self.causes = [change.cause for change in decided.changes]
-        if decided.changes:
-            self.put(*decided.changes)
-        return decided
+        result = self.planner(self.now, self.state)
+        self.causes = [change.cause for change in result.changes]
+        if result.changes:
+            self.put(*result.changes)
+        return result
 
-    def pass_time(self, seconds: float) -> Plan:
+    def advance(self, seconds: float) -> Plan:
         self.now += int(seconds * SECOND)
         return self.plan()
 
     # ---- users
 
-    def network(self, name: str, **raw: Any) -> str:
+    def create_network(self, name: str, **raw: Any) -> str:
         """A network of that name; its id is `network-NAME`. Raises Refusal."""
-        sent = json.dumps({"Name": name, "Driver": "overlay"} | raw)
-        command = CreateNetwork(id=f"network-{name}", spec=sent)
-        changes, result = networks.create(self.now, self.world, command)
+        spec_json = json.dumps({"Name": name, "Driver": "overlay"} | raw)
+        command = CreateNetwork(id=f"network-{name}", spec=spec_json)
+        changes, result = networks.create(self.now, self.state, command)
         self.put(*changes)
         self.plan()
         return result.id
 
-    def ingress(self) -> str:
+    def create_ingress(self) -> str:
         """The network of the routing mesh, as a cluster begins with it."""
-        assert self.world.cluster is not None
-        made = networks.first(self.world.cluster, self.now)
-        self.put(Put(made))
+        assert self.state.cluster is not None
+        created = networks.initial_ingress(self.state.cluster, self.now)
+        self.put(Put(created))
         self.plan()
-        return made.id
+        return created.id
 
     def create(self, text: str) -> str:
         name = json.loads(text)["Name"]
         key = f"service-{name}"
-        made = Service(id=key, name=name, spec=text, spec_version=self.world.version + 1)
-        ports = published.resolve(self.world, key, made.view.ports, ())
-        self.put(Put(msgspec.structs.replace(made, ports=ports)))
+        created = Service(id=key, name=name, spec=text, spec_version=self.state.version + 1)
+        ports = published.resolve(self.state, key, created.view.ports, ())
+        self.put(Put(msgspec.structs.replace(created, ports=ports)))
         self.plan()
         return key
 
     def update(self, key: str, text: str) -> None:
-        old = self.world.services[key]
+        old = self.state.services[key]
         same = spec_parts(old.spec) == spec_parts(text)
-        version = old.spec_version if same else self.world.version + 1
-        ports = published.resolve(self.world, key, service_view(text).ports, old.ports)
+        version = old.spec_version if same else self.state.version + 1
+        ports = published.resolve(self.state, key, service_view(text).ports, old.ports)
         self.put(Put(msgspec.structs.replace(
             old, spec=text, spec_version=version, previous_spec=old.spec, previous_spec_version=old.spec_version,
             update=None, ports=ports)))  # fmt: skip
@@ -128,7 +128,7 @@ class Stage:
 
     def set_node(self, name: str, **fields: Any) -> None:
         """Change the spec (availability, labels) or the state of a node."""
-        old = self.world.nodes[f"node-{name}"]
+        old = self.state.nodes[f"node-{name}"]
         raw = json.loads(old.spec)
         if "availability" in fields:
             raw["Availability"] = fields["availability"]
@@ -137,8 +137,14 @@ class Stage:
         status = old.status
         if "state" in fields and fields["state"] != status.state:
             status = msgspec.structs.replace(status, state=fields["state"], since=self.now)
-        about = msgspec.structs.replace(old.description, **fields.get("about", {}))
-        self.put(Put(msgspec.structs.replace(old, spec=json.dumps(raw), status=status, description=about)))
+        description_fields = msgspec.structs.replace(old.description, **fields.get("about", {}))
+        self.put(
+            Put(
+                msgspec.structs.replace(
+                    old, spec=json.dumps(raw), status=status, description=description_fields
+                )
+            )
+        )
         self.plan()
 
     def remove_node(self, name: str) -> None:
@@ -148,27 +154,29 @@ class Stage:
     # ---- agents
 
     def report(self, task: Task, state: TaskState, err: str = "") -> Plan:
-        present = self.world.tasks[task.id]
+        current = self.state.tasks[task.id]
         status = msgspec.structs.replace(
-            present.status, state=state, at=self.now, message=state.word, err=err
+            current.status, state=state, at=self.now, message=state.api_name, err=err
         )  # fmt: skip
-        self.put(Put(moved(self.now, present, status)))
+        self.put(Put(apply_status(self.now, current, status)))
         return self.plan()
 
-    def agents(self, *, rounds: int = 20) -> None:
+    def run_agents(self, *, rounds: int = 20) -> None:
         """Every reachable agent does what is wanted of it, until nothing moves."""
         for _ in range(rounds):
-            moves = [(task, state) for task in self.world.tasks if (state := self._next(task)) is not None]
-            if not moves:
+            transitions = [
+                (task, state) for task in self.state.tasks if (state := self._next_state(task)) is not None
+            ]
+            if not transitions:
                 return
-            for task, state in moves:
-                if task.id in self.world.tasks:
+            for task, state in transitions:
+                if task.id in self.state.tasks:
                     self.report(task, state)
         raise AssertionError("the agents never come to rest")
 
-    def _next(self, task: Task) -> TaskState | None:
-        where = self.world.nodes.get(task.node_id)
-        if where is None or where.status.state != NodeState.READY:
+    def _next_state(self, task: Task) -> TaskState | None:
+        task_node = self.state.nodes.get(task.node_id)
+        if task_node is None or task_node.status.state != NodeState.READY:
             return None
         state = task.status.state
         if not TaskState.ASSIGNED <= state <= TaskState.RUNNING:
@@ -182,7 +190,7 @@ class Stage:
     # ---- looking
 
     def tasks(self, key: str | None = None) -> list[Task]:
-        return self.world.tasks_of(key) if key else list(self.world.tasks)
+        return self.state.tasks_of(key) if key else list(self.state.tasks)
 
     def live(self, key: str) -> list[Task]:
         return [task for task in self.tasks(key) if task.desired <= TaskState.RUNNING]
@@ -190,7 +198,7 @@ class Stage:
     def running(self, key: str) -> list[Task]:
         return [task for task in self.live(key) if task.status.state == TaskState.RUNNING]
 
-    def places(self, key: str) -> dict[str, int]:
+    def tasks_per_node(self, key: str) -> dict[str, int]:
         counts: dict[str, int] = {}
         for task in self.live(key):
             name = task.node_id.removeprefix("node-")

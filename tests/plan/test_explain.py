@@ -8,11 +8,11 @@ import pytest
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.explain import explain
-from swarmpy.plan.liveness import EXCUSE
-from swarmpy.plan.orchestrator.progress import progress
-from swarmpy.plan.scheduler.explain import cpus, size
+from swarmpy.plan.liveness import RESTART_GRACE
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.scheduler.explain import format_bytes, format_cpus
 from swarmpy.state.changes import Put
-from tests.plan.harness import GIB, SECOND, Stage, node, spec
+from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec
 
 
 def reserve(**what):
@@ -29,37 +29,37 @@ HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80
 @pytest.mark.parametrize(
     ("nodes", "rest", "reasons", "change"),
     [
-        ([node("a", availability="drain")], {}, ("it is drained",), "set node a active"),
-        ([node("a", availability="pause")], {}, ("it is paused",), "set node a active"),
-        ([node("a", state=NodeState.DOWN)], {}, ("it is down",), "bring node a back"),
-        ([node("a", cpus=1.5)], {"template": reserve(NanoCPUs=2 * 10**9)},
+        ([make_node("a", availability="drain")], {}, ("it is drained",), "set node a active"),
+        ([make_node("a", availability="pause")], {}, ("it is paused",), "set node a active"),
+        ([make_node("a", state=NodeState.DOWN)], {}, ("it is down",), "bring node a back"),
+        ([make_node("a", cpus=1.5)], {"template": reserve(NanoCPUs=2 * 10**9)},
          ("needs 2 CPU, free 1.5 of 1.5",), "lower reserve-cpu to 1.5"),
-        ([node("a", memory=GIB // 2)], {"template": reserve(MemoryBytes=GIB)},
+        ([make_node("a", memory=GIB // 2)], {"template": reserve(MemoryBytes=GIB)},
          ("needs 1GiB memory, free 512MiB of 512MiB",), "lower reserve-memory to 512MiB"),
-        ([node("a")], {"template": placed("node.labels.zone==b")},
+        ([make_node("a")], {"template": placed("node.labels.zone==b")},
          ("does not satisfy node.labels.zone==b: it has ''",), "add label zone=b to node a"),
-        ([node("a", labels={"zone": "b"})], {"template": placed("node.labels.zone!=b")},
+        ([make_node("a", labels={"zone": "b"})], {"template": placed("node.labels.zone!=b")},
          ("does not satisfy node.labels.zone!=b: it has 'b'",), "remove label zone from node a"),
-        ([node("a")], {"template": placed("node.role==manager")},
+        ([make_node("a")], {"template": placed("node.role==manager")},
          ("does not satisfy node.role==manager: it has 'worker'",), "promote node a"),
-        ([node("a")], {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
+        ([make_node("a")], {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
          ("is linux/x86_64, the image is for linux/arm64",), "use an image built for linux/x86_64"),
-        ([node("a")], {"template": reserve(GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}])},
+        ([make_node("a")], {"template": reserve(GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}])},
          ("needs 1 gpu, free 0 of 0",), "add 1 gpu to node-generic-resources of the Engine on node a"),
-        ([node("a", plugins=(("Log", "json-file"),))], {"template": {"LogDriver": {"Name": "syslog"}}},
+        ([make_node("a", plugins=(("Log", "json-file"),))], {"template": {"LogDriver": {"Name": "syslog"}}},
          ("lacks the log plugin syslog",), "install the log plugin syslog on node a"),
-        ([node("a", availability="drain", cpus=1)], {"template": reserve(NanoCPUs=2 * 10**9)},
+        ([make_node("a", availability="drain", cpus=1)], {"template": reserve(NanoCPUs=2 * 10**9)},
          ("it is drained", "needs 2 CPU, free 1 of 1"), "set node a active and lower reserve-cpu to 1"),
     ],
 )  # fmt: skip
 def test_verdicts(nodes, rest, reasons, change):
-    stage = Stage(*nodes)
+    stage = PlanHarness(*nodes)
     stage.create(spec("web", **rest))
-    told = explain(stage.world, "web")
+    told = explain(stage.state, "web")
     [verdict] = told.nodes
     assert (verdict.fits, verdict.reasons, verdict.change) == (False, reasons, change)
     assert told.smallest_change == change
-    assert explain(stage.world, "web.1").smallest_change == change
+    assert explain(stage.state, "web.1").smallest_change == change
     msgspec.to_builtins(told)
 
 
@@ -82,64 +82,68 @@ NAMES = (
     ],
 )
 def test_a_name_that_no_node_has_is_one_thing_to_correct(constraints, change):
-    stage = Stage(node("a"), node("b", role=Role.MANAGER))
+    stage = PlanHarness(make_node("a"), make_node("b", role=Role.MANAGER))
     stage.create(spec("web", template=placed(*constraints)))
-    told = explain(stage.world, "web")
+    told = explain(stage.state, "web")
     assert told.smallest_change == change
-    assert [one.change for one in told.nodes] == [change, change]
+    assert [node.change for node in told.nodes] == [change, change]
     assert told.summary == f"0 of 1 tasks run; to place the rest: {change}"
 
 
 def test_a_log_driver_that_no_engine_has_is_said_on_the_task_and_explained():
-    stage = Stage(node("a", plugins=(("Log", "json-file"),)), node("b", plugins=(("Log", "json-file"),)))
+    stage = PlanHarness(
+        make_node("a", plugins=(("Log", "json-file"),)), make_node("b", plugins=(("Log", "json-file"),))
+    )
     stage.create(spec("web", template={"LogDriver": {"Name": "zz"}}))
-    [task] = stage.world.tasks
+    [task] = stage.state.tasks
     assert task.status.err == "no suitable node (missing plugin on 2 nodes)"
-    assert explain(stage.world, "web").smallest_change == "install the log plugin zz on node a"
+    assert explain(stage.state, "web").smallest_change == "install the log plugin zz on node a"
 
 
 def test_the_cheapest_node_is_advised():
-    stage = Stage(node("a", state=NodeState.DOWN), node("b", cpus=1), node("c", availability="pause"))
+    stage = PlanHarness(
+        make_node("a", state=NodeState.DOWN), make_node("b", cpus=1), make_node("c", availability="pause")
+    )
     stage.create(spec("web", template=reserve(NanoCPUs=2 * 10**9)))
-    assert explain(stage.world, "web").smallest_change == "set node c active"
+    assert explain(stage.state, "web").smallest_change == "set node c active"
     stage.set_node("c", availability="active")
-    assert explain(stage.world, "web").smallest_change == ""
+    assert explain(stage.state, "web").smallest_change == ""
     assert len(stage.live("service-web")) == 1
 
 
 def test_a_taken_port_names_its_holder():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     first = stage.create(spec("web", EndpointSpec=HOST_PORT))
     stage.create(spec("shop", EndpointSpec=HOST_PORT))
     [holder] = stage.live(first)
-    [verdict] = explain(stage.world, "shop").nodes
+    [verdict] = explain(stage.state, "shop").nodes
     assert verdict.reasons == (f"host port 80/tcp is taken by task {holder.name}",)
 
 
 def test_max_replicas():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     stage.create(spec("web", 2, template={"Placement": {"MaxReplicas": 1}}))
-    assert explain(stage.world, "web").smallest_change == "raise replicas-max-per-node to 2"
+    assert explain(stage.state, "web").smallest_change == "raise replicas-max-per-node to 2"
 
 
 def test_one_more_task_is_judged_where_none_waits():
-    stage = Stage(node("a"), node("b", availability="drain"))
+    stage = PlanHarness(make_node("a"), make_node("b", availability="drain"))
     stage.create(spec("web", 1))
-    stage.agents()
-    told = explain(stage.world, "web")
+    stage.run_agents()
+    told = explain(stage.state, "web")
     assert told.summary == "1 of 1 tasks run: all is as it should be"
-    assert [(one.node, one.fits) for one in told.nodes] == [("a", True), ("b", False)]
+    assert [(node.node, node.fits) for node in told.nodes] == [("a", True), ("b", False)]
     assert told.smallest_change == ""
 
 
 def waits(stage, reference):
-    return explain(stage.world, reference).tasks[0].waits
+    return explain(stage.state, reference).tasks[0].waits
 
 
 def test_a_task_that_publishes_ports_waits_for_its_program():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     ports = [{"TargetPort": 80}, {"TargetPort": 443}, {"TargetPort": 53, "Protocol": "udp"}]
-    hosts = [{**one, "PublishedPort": one["TargetPort"], "PublishMode": "host"} for one in ports]
+    hosts = [{**port, "PublishedPort": port["TargetPort"], "PublishMode": "host"} for port in ports]
     key = stage.create(spec("web", EndpointSpec={"Ports": hosts}))
     [task] = stage.live(key)
     stage.report(task, TaskState.STARTING)
@@ -158,7 +162,7 @@ def test_a_task_that_publishes_ports_waits_for_its_program():
 
 
 def test_what_a_task_waits_for_along_its_life():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     check = {"ContainerSpec": {"Image": "app:1", "Healthcheck": {"Test": ["CMD", "true"]}}}
     key = stage.create(spec("web", template=check))
     [task] = stage.live(key)
@@ -170,18 +174,18 @@ def test_what_a_task_waits_for_along_its_life():
     stage.report(task, TaskState.RUNNING)
     assert waits(stage, task.id) == ()
     stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
-    told = explain(stage.world, "web")
+    told = explain(stage.state, "web")
     assert "it waits for the restart delay" in told.tasks[0].waits
     assert told.tasks[0].until == stage.now + 5 * SECOND
-    assert explain(stage.world, task.id).summary == "it is over: failed (task: non-zero exit (1))"
+    assert explain(stage.state, task.id).summary == "it is over: failed (task: non-zero exit (1))"
 
 
 def test_waiting_for_the_old_task_and_the_update():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     key = stage.create(spec("web", 2))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 2, image="app:2"))
-    told = explain(stage.world, "web")
+    told = explain(stage.state, "web")
     assert told.notes == (
         "update in progress: 1 slots to go, 1 being renewed, 0 in the delay of 0 s (1 at a time, stop-first)",
     )
@@ -192,91 +196,91 @@ def test_waiting_for_the_old_task_and_the_update():
 
 
 def test_a_slot_that_stays_empty_is_explained():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     key = stage.create(spec("web", template={"RestartPolicy": {"Condition": "none"}}))
-    stage.agents()
+    stage.run_agents()
     stage.report(stage.running(key)[0], TaskState.COMPLETE)
-    [note] = explain(stage.world, "web").notes
+    [note] = explain(stage.state, "web").notes
     assert note.endswith("is complete and is not replaced: its restart policy is none")
 
 
 def test_global_services_name_the_nodes_that_they_skip():
-    stage = Stage(node("a"), node("b", availability="drain"))
+    stage = PlanHarness(make_node("a"), make_node("b", availability="drain"))
     stage.create(spec("agent", None))
-    assert explain(stage.world, "agent").notes == ("no task on node b: it is drained",)
+    assert explain(stage.state, "agent").notes == ("no task on node b: it is drained",)
 
 
 def test_a_suspect_node_is_mentioned():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     stage.create(spec("web"))
-    stage.agents()
+    stage.run_agents()
     stage.set_node("a", state=NodeState.DISCONNECTED)
-    told = explain(stage.world, "web")
+    told = explain(stage.state, "web")
     assert told.tasks[0].waits[-1].startswith("node a does not answer")
     assert told.tasks[0].until == stage.now + 4.5 * SECOND
-    away = stage.world.nodes["node-a"]
-    excused = msgspec.structs.replace(away.status, excused=stage.now + EXCUSE)
+    away = stage.state.nodes["node-a"]
+    excused = msgspec.structs.replace(away.status, grace_until=stage.now + RESTART_GRACE)
     stage.put(Put(msgspec.structs.replace(away, status=excused)))
-    assert explain(stage.world, "web").tasks[0].until == stage.now + EXCUSE, "it said that it restarts"
+    assert explain(stage.state, "web").tasks[0].until == stage.now + RESTART_GRACE, "it said that it restarts"
 
 
 def test_nodes_and_references():
-    stage = Stage(node("a", cpus=4), node("b", availability="pause"))
+    stage = PlanHarness(make_node("a", cpus=4), make_node("b", availability="pause"))
     stage.create(spec("web", template=reserve(NanoCPUs=10**9)))
-    assert explain(stage.world, "a").summary == (
+    assert explain(stage.state, "a").summary == (
         "it takes new tasks: ready, active; free 3 of 4 CPU and 8GiB of 8GiB memory; 1 tasks"
     )
-    assert "takes no new tasks" in explain(stage.world, "node-b").summary
+    assert "takes no new tasks" in explain(stage.state, "node-b").summary
     with pytest.raises(NotFound):
-        explain(stage.world, "nothing")
+        explain(stage.state, "nothing")
     with pytest.raises(NotFound):
-        explain(stage.world, "")
+        explain(stage.state, "")
     with pytest.raises(InvalidArgument):
-        explain(stage.world, "node-")
+        explain(stage.state, "node-")
 
 
 @pytest.mark.parametrize(
     ("number", "text"), [(512 << 20, "512MiB"), (3 << 29, "1.5GiB"), (100, "100B"), (0, "0B")]
 )
 def test_size(number, text):
-    assert size(number) == text
+    assert format_bytes(number) == text
 
 
 def test_cpus():
-    assert [cpus(n) for n in (0, 5 * 10**8, 2 * 10**9)] == ["0", "0.5", "2"]
+    assert [format_cpus(n) for n in (0, 5 * 10**8, 2 * 10**9)] == ["0", "0.5", "2"]
 
 
 def test_progress():
-    stage = Stage(node("a"), node("b"))
+    stage = PlanHarness(make_node("a"), make_node("b"))
     key = stage.create(spec("web", 2))
-    service = stage.world.services[key]
-    assert progress(stage.world, service) == msgspec.convert(
+    service = stage.state.services[key]
+    assert compute_progress(stage.state, service) == msgspec.convert(
         {"running": 0, "desired": 2, "completed": 0, "current": 0, "converged": False, "total": 2},
-        type(progress(stage.world, service)),
+        type(compute_progress(stage.state, service)),
     )
-    stage.agents()
-    assert progress(stage.world, stage.world.services[key]).converged
+    stage.run_agents()
+    assert compute_progress(stage.state, stage.state.services[key]).converged
     stage.update(key, spec("web", 2, image="app:2"))
-    seen = progress(stage.world, stage.world.services[key])
+    seen = compute_progress(stage.state, stage.state.services[key])
     assert (seen.running, seen.current, seen.converged) == (1, 0, False)
-    stage.agents()
-    stage.pass_time(5)
-    assert progress(stage.world, stage.world.services[key]).converged
+    stage.run_agents()
+    stage.advance(5)
+    assert compute_progress(stage.state, stage.state.services[key]).converged
     stage.set_node("a", state=NodeState.DOWN)
-    seen = progress(stage.world, stage.world.services[key])
+    seen = compute_progress(stage.state, stage.state.services[key])
     assert (seen.running, seen.desired, seen.converged) == (1, 2, False)
     agent = stage.create(spec("agent", None))
-    stage.agents()
-    seen = progress(stage.world, stage.world.services[agent])
+    stage.run_agents()
+    seen = compute_progress(stage.state, stage.state.services[agent])
     assert (seen.running, seen.desired, seen.converged) == (1, 1, True)
 
 
 def test_a_node_without_ipsec_is_told_what_it_lacks():
-    stage = Stage(node("a", features=("encryption",)))
-    vault = stage.network("vault", Options={"encrypted": ""})
+    stage = PlanHarness(make_node("a", features=("encryption",)))
+    vault = stage.create_network("vault", Options={"encrypted": ""})
     stage.set_node("a", about={"features": ()})
     stage.create(spec("safe", template={"Networks": [{"Target": vault}]}))
-    told = explain(stage.world, "safe")
+    told = explain(stage.state, "safe")
     [verdict] = told.nodes
     assert verdict.reasons == ("its kernel has no IPsec, which encrypted networks need",)
     assert told.smallest_change == "load the modules esp4 and xfrm_user on node a"

@@ -16,16 +16,16 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import Refusal
-from swarmpy.model.lifecycle import NodeState, Role, TaskState, is_held
-from swarmpy.model.objects import Attachment, Description, Resource, TaskStatus
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.lifecycle import NodeState, Role, TaskState, holds_resources
+from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.liveness import begin_term
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import Snapshot
-from tests.plan.harness import GIB, SECOND, Stage, cluster, node, spec
+from swarmpy.state.snapshot import ClusterState
+from tests.plan.harness import GIB, SECOND, PlanHarness, make_cluster, make_node, spec
 
 pytestmark = pytest.mark.usefixtures("small_tables_are_large")
 
@@ -41,16 +41,16 @@ STEPS, BUSY = 120, 85
 class Leader:
     """What manager/writer does, and that its planner is compared with one that remembers nothing."""
 
-    def __init__(self, stage: Stage, most: int) -> None:
-        self.world, self.now, self.most = stage.world, stage.now, most
+    def __init__(self, stage: PlanHarness, most: int) -> None:
+        self.state, self.now, self.most = stage.state, stage.now, most
         self.planner = reconcile.Planner(most)
-        self.draft = self.world
+        self.draft = self.state
         self.admitted: list[Change] = []
 
     def admit(self, command: c.AnyCommand) -> None:
-        with suppress(Refusal):
+        with suppress(ClusterError):
             changes, _ = admit(self.now, self.draft, command, {})
-            self.draft = self.draft.evolve(changes, at=self.now)
+            self.draft = self.draft.with_changes(changes, at=self.now)
             self.admitted += changes
 
     def plan(self) -> Plan:
@@ -61,44 +61,44 @@ class Leader:
         return decided
 
     def commit(self, planned: Iterable[Change]) -> None:
-        changes = reconcile.coalesce(self.world, [*self.admitted, *planned])
+        changes = reconcile.coalesce(self.state, [*self.admitted, *planned])
         if changes:
-            self.world = self.world.evolve(changes, self.world.version + 1, self.now)
+            self.state = self.state.with_changes(changes, self.state.version + 1, self.now)
         self.forget()
 
     def forget(self) -> None:
         """Nothing comes of what was admitted and planned."""
-        self.draft, self.admitted = self.world, []
+        self.draft, self.admitted = self.state, []
 
     def check_sleep(self, wake_at: int | None) -> None:
         """Until then the leader does nothing by itself, and there must be nothing to do."""
         last = self.now + 3600 * SECOND if wake_at is None else wake_at - 1
-        missed = reconcile.plan(last, self.world, self.most).changes
+        missed = reconcile.plan(last, self.state, self.most).changes
         assert missed == (), [change.cause for change in missed]
 
     def succeed(self, dice: random.Random) -> None:
         """Another leader begins: it has got to know the world, and has heard of no node yet."""
         self.planner = reconcile.Planner(self.most)
         if dice.random() < 0.5:
-            for _ in self.planner.prepare(self.world):
+            for _ in self.planner.prepare(self.state):
                 pass
-        self.admitted = begin_term(self.now, self.world)
+        self.admitted = begin_term(self.now, self.state)
         self.commit(())
 
 
 # ---------------------------------------------------------------- what arrives
 
 
-def description(dice: random.Random, name: str) -> Description:
+def description(dice: random.Random, name: str) -> NodeDescription:
     return replace(
-        node(name).description,
+        make_node(name).description,
         nano_cpus=dice.choice([1, 2, 4]) * SECOND,
         memory_bytes=dice.choice([2, 8]) * GIB,
         features=dice.choice([(), ("encryption",), ("encryption", "ipv6")]),
         generic=dice.choice(
             [(), (Resource("gpu", names=("g0", "g1")), Resource("ssd", 3)), (Resource("gpu", 2),)]
         ),
-        trouble="the Engine does not answer" if dice.random() < 0.1 else "",
+        problem="the Engine does not answer" if dice.random() < 0.1 else "",
     )
 
 
@@ -122,7 +122,9 @@ def template(dice: random.Random) -> dict[str, object]:
         ])]  # fmt: skip
     if dice.random() < 0.5:
         spread = dice.choice([("zone",), ("zone", "rack"), ("rack", "zone")])
-        placement["Preferences"] = [{"Spread": {"SpreadDescriptor": f"node.labels.{one}"}} for one in spread]
+        placement["Preferences"] = [
+            {"Spread": {"SpreadDescriptor": f"node.labels.{item}"}} for item in spread
+        ]
     body["Placement"] = placement
     if dice.random() < 0.5:
         kind = {"Kind": dice.choice(["gpu", "ssd"]), "Value": dice.choice([1, 2])}
@@ -162,10 +164,10 @@ def service(dice: random.Random, name: str) -> str:
     )
 
 
-def of_user(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def of_user(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """A service comes, goes, or is to be another one."""
     name = dice.choice(SERVICES)
-    present = world.services.get(f"service-{name}")
+    present = state.services.get(f"service-{name}")
     if present is None:
         return c.CreateService(id=f"service-{name}", spec=service(dice, name))
     if dice.random() < 0.1:
@@ -185,11 +187,11 @@ def of_user(dice: random.Random, world: Snapshot) -> c.AnyCommand:
     )
 
 
-def of_network(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def of_network(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """A network comes or goes, or a container that is no task joins one or leaves it."""
     name = dice.choice((*NETWORKS, "ingress"))
     key = f"network-{name}"
-    if key not in world.networks:
+    if key not in state.networks:
         given = {
             "small": {"IPAM": {"Config": [{"Subnet": "10.9.0.0/28"}]}},  # both fill up
             "front": {"EnableIPv6": True},
@@ -198,18 +200,18 @@ def of_network(dice: random.Random, world: Snapshot) -> c.AnyCommand:
         }[name]
         raw = {"Name": name, "Driver": "overlay", "Attachable": name != "ingress"} | given
         return c.CreateNetwork(id=key, spec=json.dumps(raw))
-    guest, where = f"guest-{dice.randint(0, 3)}", f"node-{dice.choice(NODES)}"
-    if guest in world.guests:
-        return c.DetachContainer(id=guest, node=world.guests[guest].node_id)
+    standalone, where = f"guest-{dice.randint(0, 3)}", f"node-{dice.choice(NODES)}"
+    if standalone in state.standalone_containers:
+        return c.DetachContainer(id=standalone, node=state.standalone_containers[standalone].node_id)
     if dice.random() < 0.7:
-        return c.AttachContainer(id=guest, node=where, networks=(Attachment(network_id=key),))
+        return c.AttachContainer(id=standalone, node=where, networks=(Attachment(network_id=key),))
     return c.RemoveNetwork(network=key)
 
 
-def of_operator(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def of_operator(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """A node comes or goes, or is to be another one."""
     name = dice.choice(NODES)
-    present = world.nodes.get(f"node-{name}")
+    present = state.nodes.get(f"node-{name}")
     if present is None:
         return c.JoinNode(
             id=f"node-{name}", role=Role.WORKER, address="192.0.2.1", certificate="", hostname=name
@@ -220,8 +222,8 @@ def of_operator(dice: random.Random, world: Snapshot) -> c.AnyCommand:
         return c.SetRole(node=present.id, role=dice.choice(list(Role)))
     if dice.random() < 0.1:
         limit = dice.choice([0, 1, 2, 5])
-        text = cluster(TaskHistoryRetentionLimit=limit).spec
-        return c.UpdateCluster(version=world.cluster.version, spec=text)
+        text = make_cluster(TaskHistoryRetentionLimit=limit).spec
+        return c.UpdateCluster(version=state.cluster.version, spec=text)
     raw = json.loads(present.spec)
     if dice.random() < 0.5:
         raw["Availability"] = dice.choice(["active", "active", "pause", "drain"])
@@ -230,7 +232,7 @@ def of_operator(dice: random.Random, world: Snapshot) -> c.AnyCommand:
     return c.UpdateNode(node=present.id, version=present.version, spec=json.dumps(raw))
 
 
-def of_dispatcher(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def of_dispatcher(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
     """A node is seen, or is not seen any more."""
     name = dice.choice(NODES)
     state = NodeState.READY if dice.random() < 0.8 else dice.choice([NodeState.DISCONNECTED, NodeState.DOWN])
@@ -238,24 +240,24 @@ def of_dispatcher(dice: random.Random, world: Snapshot) -> c.AnyCommand:
     return c.ObserveNode(node=f"node-{name}", state=state, description=about)
 
 
-def of_agent(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def of_agent(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
     """A node's tasks move, every other one as it is to."""
     where = f"node-{dice.choice(NODES)}"
     statuses: list[tuple[str, TaskStatus]] = []
-    for task in world.tasks_on(where):
-        if not is_held(task.status.state) or dice.random() < 0.3:
+    for task in cluster_state.tasks_on(where):
+        if not holds_resources(task.status.state) or dice.random() < 0.3:
             continue
         state = task.desired if task.desired <= TaskState.RUNNING else TaskState.SHUTDOWN
         if dice.random() < 0.5:
             state = dice.choice(FAILING)
-        statuses.append((task.id, TaskStatus(state=state, message=state.word)))
+        statuses.append((task.id, TaskStatus(state=state, message=state.api_name)))
     return c.ReportTasks(node=where, statuses=tuple(statuses))
 
 
-def arrival(dice: random.Random, world: Snapshot) -> c.AnyCommand:
+def arrival(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     kinds = (of_agent, of_user, of_dispatcher, of_operator, of_network)
     [kind] = dice.choices(kinds, weights=(12, 4, 1, 1, 1))
-    return kind(dice, world)
+    return kind(dice, state)
 
 
 # ---------------------------------------------------------------- the stories
@@ -267,9 +269,10 @@ def test_a_memory_changes_no_plan(seed: int) -> None:
     dice = random.Random(seed)
     most = dice.choice([1, 2, 3, 7, 50, 1000])
     nodes = [
-        replace(node(name, labels=labels(dice)), description=description(dice, name)) for name in NODES[:5]
+        replace(make_node(name, labels=labels(dice)), description=description(dice, name))
+        for name in NODES[:5]
     ]
-    leader = Leader(Stage(*nodes, history=dice.choice([0, 1, 2, 5])), most)
+    leader = Leader(PlanHarness(*nodes, history=dice.choice([0, 1, 2, 5])), most)
     for step in range(STEPS):
         for _ in range(dice.choice([0, 1, 1, 2, 4]) if step < BUSY else 0):
             leader.admit(arrival(dice, leader.draft))

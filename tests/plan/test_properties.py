@@ -16,10 +16,10 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from swarmpy.manager.dispatcher.table_cache import Tables
+from swarmpy.manager.dispatcher.table_cache import TableCache
 from swarmpy.model.commands import AttachContainer, DetachContainer, RemoveNetwork
-from swarmpy.model.errors import FailedPrecondition, Refusal
-from swarmpy.model.lifecycle import NodeState, TaskState, may_follow
+from swarmpy.model.errors import ClusterError, FailedPrecondition
+from swarmpy.model.lifecycle import NodeState, TaskState, is_valid_transition
 from swarmpy.model.objects import Attachment, Resource
 from swarmpy.model.specs import VNI_OPTION
 from swarmpy.plan import liveness, reconcile
@@ -29,12 +29,12 @@ from swarmpy.plan.explain import explain
 from swarmpy.plan.network import tables
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.scheduler.filters import needs_of
+from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.state.changes import Delete
 from swarmpy.state.invariants import check, check_transition
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
-from tests.plan.harness import GIB, Stage, node, spec
+from tests.plan.harness import GIB, PlanHarness, make_node, spec
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("small_tables_are_large")]
 
@@ -48,21 +48,21 @@ AGENT_STATES = (
 )  # fmt: skip
 
 
-def shuffled(world: Snapshot) -> Snapshot:
+def shuffled(state: ClusterState) -> ClusterState:
     """The same world, its tables filled in the opposite order."""
 
     def turned(rows):
         return dict(reversed(list(rows.items())))
 
     return replace(
-        world,
+        state,
         **{
-            kind: Table(turned(getattr(world, kind).rows))
-            for kind in ("nodes", "services", "tasks", "networks", "guests")
+            kind: Table(turned(getattr(state, kind).rows))
+            for kind in ("nodes", "services", "tasks", "networks", "standalone_containers")
         },
         indexes={
             name: {key: turned(rows) for key, rows in turned(index).items()}
-            for name, index in world.indexes.items()
+            for name, index in state.indexes.items()
         },
     )
 
@@ -126,29 +126,29 @@ class Cluster(RuleBasedStateMachine):
 
     @initialize(history=st.sampled_from([0, 1, 2, 5]))
     def begin(self, history: int) -> None:
-        nodes = [node(name, labels={"zone": "ab"[place % 2]}, features=("encryption", "ipv6")[: 1 + place % 2],
+        nodes = [make_node(name, labels={"zone": "ab"[place % 2]}, features=("encryption", "ipv6")[: 1 + place % 2],
                       generic=GPUS) for place, name in enumerate(NODES)]  # fmt: skip
-        self.stage = Stage(*nodes, planner=self.lawful, history=history)
+        self.stage = PlanHarness(*nodes, planner=self.lawful, history=history)
         self.planner = reconcile.Planner()
-        self.before = self.told = self.stage.world
-        self.tables = Tables(lambda: self.told)
-        self.stage.ingress()
+        self.before = self.told = self.stage.state
+        self.tables = TableCache(lambda: self.told)
+        self.stage.create_ingress()
         # So small that it fills up.
-        self.stage.network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
-        self.stage.network("front", Attachable=True, EnableIPv6=True)
-        self.stage.network("vault", Options={"encrypted": ""})
+        self.stage.create_network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
+        self.stage.create_network("front", Attachable=True, EnableIPv6=True)
+        self.stage.create_network("vault", Options={"encrypted": ""})
 
-    def lawful(self, now, world):
+    def lawful(self, now, state):
         """The planner under test, with its laws checked on every use."""
-        decided = reconcile.plan(now, world)
-        assert reconcile.plan(now, shuffled(world)) == decided, "order-blind"
-        assert self.planner.plan(now, world) == decided, "the planner with a memory decides alike"
-        assert self.planner.plan(now, world) == decided, "also when nothing came of what it decided"
+        decided = reconcile.plan(now, state)
+        assert reconcile.plan(now, shuffled(state)) == decided, "order-blind"
+        assert self.planner.plan(now, state) == decided, "the planner with a memory decides alike"
+        assert self.planner.plan(now, state) == decided, "also when nothing came of what it decided"
         late = reconcile.Planner()
         for _ in late.prepare(self.before):
             pass
-        assert late.plan(now, world) == decided, "also when it got to know an earlier world in portions"
-        after = world.evolve(decided.changes, world.version + 1, now) if decided.changes else world
+        assert late.plan(now, state) == decided, "also when it got to know an earlier world in portions"
+        after = state.with_changes(decided.changes, state.version + 1, now) if decided.changes else state
         again = reconcile.plan(now, after)
         assert not again.changes, f"not a fixed point: {[c.cause for c in again.changes]}"
         assert decided.wake_at is None or decided.wake_at > now
@@ -158,31 +158,31 @@ class Cluster(RuleBasedStateMachine):
         assert all(change.cause for change in decided.changes)
         keys = [change.key for change in decided.changes]
         assert len(keys) == len(set(keys))
-        self.check_assignments(world, after)
-        self.check_keys(world.cluster.network_keys, after)
+        self.check_assignments(state, after)
+        self.check_keys(state.cluster.network_keys, after)
         self.check_mesh(now, after)
-        self.check_tables(world)
+        self.check_tables(state)
         self.check_tables(after)
         for change in decided.changes:
             if isinstance(change, Delete) and change.kind == "guest":
-                where = after.nodes.get(world.guests[change.id].node_id)
+                where = after.nodes.get(state.standalone_containers[change.id].node_id)
                 assert where is None or where.status.state == NodeState.DOWN, change
             elif isinstance(change, Delete) and "must move" not in change.cause:
-                task = world.tasks[change.id]
+                task = state.tasks[change.id]
                 where = after.nodes.get(task.node_id)
                 assert where is None or where.status.state == NodeState.DOWN or not (
                     TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
                 ), change  # fmt: skip
         # A leader may commit only the first part of a large plan, and plan again at once.
-        part = world.evolve(decided.changes[: len(decided.changes) // 2], world.version + 1, now)
+        part = state.with_changes(decided.changes[: len(decided.changes) // 2], state.version + 1, now)
         rest = reconcile.plan(now, part)
         assert self.planner.plan(now, part) == rest, "also when only a part was committed"
         assert late.plan(now, after) == again, "also when all was"
-        whole = part.evolve(rest.changes, part.version + 1, now)
+        whole = part.with_changes(rest.changes, part.version + 1, now)
         assert not reconcile.plan(now, whole).changes
         assert check(whole) == []
-        assert check_transition(world, whole) == []
-        self.check_parts(now, world, len(decided.changes))
+        assert check_transition(state, whole) == []
+        self.check_parts(now, state, len(decided.changes))
         violations = check(after)
         assert violations == [], violations
         violations = check_transition(self.before, after)
@@ -190,20 +190,20 @@ class Cluster(RuleBasedStateMachine):
         self.before = after
         return decided
 
-    def check_parts(self, now, world, changes):
+    def check_parts(self, now, state, changes):
         """A step may stop after any of its changes, and go on in the next plan."""
-        slow, remembering = world, reconcile.Planner(most=1)
+        slow, remembering = state, reconcile.Planner(limit=1)
         for _ in range(20 * changes + 5):
-            some = reconcile.plan(now, slow, most=1)
+            some = reconcile.plan(now, slow, limit=1)
             assert remembering.plan(now, slow) == some, "the planner with a memory decides alike"
             if not some.changes:
                 assert some.wake_at is None or some.wake_at > now
                 break
-            slow = slow.evolve(some.changes, slow.version + 1, now)
+            slow = slow.with_changes(some.changes, slow.version + 1, now)
             assert check(slow) == []
         else:
             raise AssertionError("never at rest")
-        assert check_transition(world, slow) == []
+        assert check_transition(state, slow) == []
 
     def check_assignments(self, old, new):
         for task in new.tasks:
@@ -211,17 +211,17 @@ class Cluster(RuleBasedStateMachine):
             known = was is not None and was.status.state >= TaskState.ASSIGNED
             if task.status.state == TaskState.ASSIGNED and not known:
                 where = new.nodes[task.node_id]
-                assert constraints.satisfied(task.view.placement.constraints, where)
+                assert constraints.node_matches(task.view.placement.constraints, where)
                 if any(new.networks[place.network_id].view.encrypted for place in task.networks):
                     assert "encryption" in where.description.features
                 most = task.view.placement.max_replicas
-                same = [one for one in new.tasks_on(where.id)
-                        if one.spec_version == task.spec_version and one.service_id == task.service_id
-                        and one.desired <= TaskState.COMPLETE
-                        and TaskState.ASSIGNED <= one.status.state <= TaskState.RUNNING]  # fmt: skip
+                same = [item for item in new.tasks_on(where.id)
+                        if item.spec_version == task.spec_version and item.service_id == task.service_id
+                        and item.desired <= TaskState.COMPLETE
+                        and TaskState.ASSIGNED <= item.status.state <= TaskState.RUNNING]  # fmt: skip
                 assert not most or len(same) <= most
-                got = tuple((one.kind, len(one.names) or one.value) for one in task.generic)
-                assert got == needs_of(task).generic
+                got = tuple((item.kind, len(item.names) or item.value) for item in task.generic)
+                assert got == task_requirements(task).generic
 
     def check_keys(self, was, after):
         """Whoever heard of the change and whoever did not can read each other."""
@@ -230,66 +230,68 @@ class Cluster(RuleBasedStateMachine):
             assert len(ring.keys) == 3
             assert len({key.secret for key in ring.keys}) == 3
         if was.keys:
-            assert {was.sending, ring.sending} <= {key.number for key in was.keys} & {
+            assert {was.primary_key_number, ring.primary_key_number} <= {key.number for key in was.keys} & {
                 key.number for key in ring.keys
             }
-            assert set(was.keys) & set(ring.keys) >= {key for key in was.keys if key.number == ring.sending}
+            assert set(was.keys) & set(ring.keys) >= {
+                key for key in was.keys if key.number == ring.primary_key_number
+            }
         for network in after.networks:
-            assert bool(tables.table(after, network).keys) == network.view.encrypted
+            assert bool(tables.build_table(after, network).keys) == network.view.encrypted
 
     def check_mesh(self, now, after):
         """Who is ready takes part in the routing mesh, who is gone does not; by IPv6 where kernels have it, and
         nowhere else."""
         ingress = after.ingress_network()
-        mesh = [one for one in after.nodes if one.ingress]
+        mesh = [node for node in after.nodes if node.ingress]
         if ingress:
-            assert all(one.ingress for one in after.nodes if one.status.state == NodeState.READY)
+            assert all(node.ingress for node in after.nodes if node.status.state == NodeState.READY)
         assert ingress or not mesh
-        for one in mesh:
-            gone = one.status.state == NodeState.DOWN and now - one.status.since >= liveness.ORPHAN_AFTER
-            assert not gone, one
-        six = {one.id for one in mesh if "ipv6" in one.description.features}
-        assert {one.id for one in mesh if any(":" in address for address in one.ingress)} == six
-        for one in tables.table(after, ingress).endpoints if ingress else ():
-            assert [":" in address for address in one.addresses] == [
+        for item in mesh:
+            gone = item.status.state == NodeState.DOWN and now - item.status.since >= liveness.ORPHAN_TIMEOUT
+            assert not gone, item
+        ipv6 = {entry.id for entry in mesh if "ipv6" in entry.description.features}
+        assert {entry.id for entry in mesh if any(":" in address for address in entry.ingress)} == ipv6
+        for item in tables.build_table(after, ingress).endpoints if ingress else ():
+            assert [":" in address for address in item.addresses] == [
                 False,
-                *([True] if one.node_id in six else []),
+                *([True] if item.node_id in ipv6 else []),
             ]
 
-    def check_tables(self, world):
+    def check_tables(self, state):
         """The leader's memory of tables is what they would be if they were made anew."""
-        self.told = world
-        for network in world.networks:
-            assert self.tables.of(network.id) == tables.table(world, network)
+        self.told = state
+        for network in state.networks:
+            assert self.tables.get(network.id) == tables.build_table(state, network)
 
     # ---- users
 
-    @precondition(lambda self: len(self.stage.world.services) < len(NAMES))
+    @precondition(lambda self: len(self.stage.state.services) < len(NAMES))
     @rule(data=st.data())
     def create(self, data):
-        free = [name for name in NAMES if f"service-{name}" not in self.stage.world.services]
+        free = [name for name in NAMES if f"service-{name}" not in self.stage.state.services]
         name = data.draw(st.sampled_from(free))
         self.stage.create(data.draw(specs(name, is_global=name == "agent")))
 
-    @precondition(lambda self: len(self.stage.world.services))
+    @precondition(lambda self: len(self.stage.state.services))
     @rule(data=st.data())
     def update(self, data):
-        service = data.draw(st.sampled_from(list(self.stage.world.services)))
+        service = data.draw(st.sampled_from(list(self.stage.state.services)))
         self.stage.update(service.id, data.draw(specs(service.name, is_global=service.name == "agent")))
 
-    @precondition(lambda self: len(self.stage.world.services))
+    @precondition(lambda self: len(self.stage.state.services))
     @rule(data=st.data(), replicas=st.integers(0, 6))
     def scale(self, data, replicas):
-        service = data.draw(st.sampled_from(list(self.stage.world.services)))
+        service = data.draw(st.sampled_from(list(self.stage.state.services)))
         raw = json.loads(service.spec)
         if "Replicated" in raw["Mode"]:
             raw["Mode"] = {"Replicated": {"Replicas": replicas}}
             self.stage.update(service.id, json.dumps(raw))
 
-    @precondition(lambda self: len(self.stage.world.services))
+    @precondition(lambda self: len(self.stage.state.services))
     @rule(data=st.data())
     def remove(self, data):
-        self.stage.remove(data.draw(st.sampled_from(list(self.stage.world.services))).id)
+        self.stage.remove(data.draw(st.sampled_from(list(self.stage.state.services))).id)
 
     @rule(
         name=st.sampled_from(NODES), key=st.sampled_from(["g1", "g2", "g3", "g4"]),
@@ -297,23 +299,23 @@ class Cluster(RuleBasedStateMachine):
     )  # fmt: skip
     def attach(self, name, key, nets):
         """A user runs a container in the cluster's networks, or connects one to more of them."""
-        places = tuple(Attachment(network_id=f"network-{one}") for one in nets)
+        places = tuple(Attachment(network_id=f"network-{net}") for net in nets)
         command = AttachContainer(id=key, node=f"node-{name}", name=key, networks=places)
         try:
-            changes, _ = admission.attach(self.stage.now, self.stage.world, command)
-        except Refusal:
+            changes, _ = admission.attach(self.stage.now, self.stage.state, command)
+        except ClusterError:
             return
         self.stage.put(*changes)
         self.stage.plan()
 
-    @precondition(lambda self: len(self.stage.world.guests))
+    @precondition(lambda self: len(self.stage.state.standalone_containers))
     @rule(data=st.data(), nets=st.lists(st.sampled_from(NETWORKS), max_size=1))
     def detach(self, data, nets):
-        guest = data.draw(st.sampled_from(list(self.stage.world.guests)))
+        standalone = data.draw(st.sampled_from(list(self.stage.state.standalone_containers)))
         command = DetachContainer(
-            id=guest.id, node=guest.node_id, networks=tuple(f"network-{one}" for one in nets)
+            id=standalone.id, node=standalone.node_id, networks=tuple(f"network-{net}" for net in nets)
         )
-        changes, _ = admission.detach(self.stage.now, self.stage.world, command)
+        changes, _ = admission.detach(self.stage.now, self.stage.state, command)
         self.stage.put(*changes)
         self.stage.plan()
 
@@ -322,12 +324,12 @@ class Cluster(RuleBasedStateMachine):
     @rule()
     def mesh(self):
         """The ingress network goes when nobody needs it, and comes back."""
-        present = self.stage.world.ingress_network()
+        present = self.stage.state.ingress_network()
         if present is None:
-            self.stage.ingress()
+            self.stage.create_ingress()
             return
         try:
-            changes, _ = networks.remove(self.stage.now, self.stage.world, RemoveNetwork(network=present.id))
+            changes, _ = networks.remove(self.stage.now, self.stage.state, RemoveNetwork(network=present.id))
         except FailedPrecondition:
             return
         self.stage.put(*changes)
@@ -336,87 +338,89 @@ class Cluster(RuleBasedStateMachine):
     @rule()
     def seal(self):
         """An encrypted network comes, or goes."""
-        if "network-sealed" not in self.stage.world.networks:
+        if "network-sealed" not in self.stage.state.networks:
             # Its own VXLAN id: `mesh` brings the ingress network back with the one that it began with.
             options = {"encrypted": "", VNI_OPTION: "5000"}
             with suppress(FailedPrecondition):  # a node has no IPsec
-                self.stage.network("sealed", Options=options, IPAM={"Config": [{"Subnet": "10.8.0.0/24"}]})
+                self.stage.create_network(
+                    "sealed", Options=options, IPAM={"Config": [{"Subnet": "10.8.0.0/24"}]}
+                )
             return
         self.stage.put(Delete("network", "network-sealed"))
         self.stage.plan()
 
     @rule(name=st.sampled_from(NODES), availability=st.sampled_from(["active", "pause", "drain"]))
     def set_availability(self, name, availability):
-        if f"node-{name}" in self.stage.world.nodes:
+        if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, availability=availability)
 
     @rule(name=st.sampled_from(NODES), features=st.sets(st.sampled_from(["encryption", "ipv6"])))
     def boot(self, name, features):
         """A node comes back with another kernel."""
-        if f"node-{name}" in self.stage.world.nodes:
+        if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, about={"features": tuple(sorted(features))})
 
     @rule(name=st.sampled_from(NODES), names=st.sampled_from([("g0", "g1", "g2"), ("g2", "g3"), ()]))
     def refit(self, name, names):
         """A node comes back with other GPUs, or with some that have no names."""
-        if f"node-{name}" in self.stage.world.nodes:
+        if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, about={"generic": (Resource("gpu", 0 if names else 3, names), GPUS[1])})
 
     @rule(name=st.sampled_from(NODES), zone=st.sampled_from(["a", "b", ""]))
     def label(self, name, zone):
-        if f"node-{name}" in self.stage.world.nodes:
+        if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, labels={"zone": zone} if zone else {})
 
     @rule(name=st.sampled_from(NODES), state=st.sampled_from(NodeState))
     def see(self, name, state):
-        present = self.stage.world.nodes.get(f"node-{name}")
+        present = self.stage.state.nodes.get(f"node-{name}")
         if present is not None and not (present.status.state == NodeState.DOWN and state != NodeState.READY):
             self.stage.set_node(name, state=state)
 
     @rule(name=st.sampled_from(NODES[2:]))
     def remove_node(self, name):
-        if f"node-{name}" in self.stage.world.nodes:
+        if f"node-{name}" in self.stage.state.nodes:
             self.stage.remove_node(name)
 
     # ---- agents and time
 
-    @precondition(lambda self: any(task.node_id for task in self.stage.world.tasks))
+    @precondition(lambda self: any(task.node_id for task in self.stage.state.tasks))
     @rule(data=st.data(), state=st.sampled_from(AGENT_STATES))
     def report(self, data, state):
-        task = data.draw(st.sampled_from([task for task in self.stage.world.tasks if task.node_id]))
-        if task.status.state >= TaskState.ASSIGNED and may_follow(task.status.state, state):
+        task = data.draw(st.sampled_from([task for task in self.stage.state.tasks if task.node_id]))
+        if task.status.state >= TaskState.ASSIGNED and is_valid_transition(task.status.state, state):
             self.stage.report(task, state, "task: non-zero exit (1)" if state == TaskState.FAILED else "")
 
     @rule()
     def settle(self):
-        self.stage.agents()
+        self.stage.run_agents()
 
     @rule(seconds=st.sampled_from([0.1, 1, 5, 61, 86_401]))
     def wait(self, seconds):
-        self.stage.pass_time(seconds)
+        self.stage.advance(seconds)
 
     @rule()
     def look(self):
-        world = self.stage.world
-        for service in world.services:
-            explain(world, service.id)
-        for network in world.networks:
-            found = tables.table(world, network)
-            assert len({one.mac for one in found.endpoints}) == len(found.endpoints)
-            assert len({one.number for one in found.nodes}) == len(found.nodes)
-        for service in world.services:
-            progress.progress(world, service)
+        state = self.stage.state
+        for service in state.services:
+            explain(state, service.id)
+        for network in state.networks:
+            found = tables.build_table(state, network)
+            assert len({endpoint.mac for endpoint in found.endpoints}) == len(found.endpoints)
+            assert len({node.number for node in found.nodes}) == len(found.nodes)
+        for service in state.services:
+            progress.compute_progress(state, service)
 
     def teardown(self):
         """When everything is well again, every service gets what it asks for, or a reason."""
         if not hasattr(self, "stage"):
             return
         stage = self.stage
-        for present in list(stage.world.nodes):
+        for present in list(stage.state.nodes):
             name = present.id.removeprefix("node-")
             stage.set_node(name, availability="active", state=NodeState.READY)
         for _ in range(60):
-            stage.agents(rounds=40)
+            stage.run_agents(rounds=40)
             wake = stage.plan().wake_at
             if wake is None or wake - stage.now > 3600 * 10**9:
                 break
@@ -424,13 +428,13 @@ class Cluster(RuleBasedStateMachine):
             stage.plan()
         else:
             raise AssertionError("the cluster never comes to rest")
-        for service in stage.world.services:
+        for service in stage.state.services:
             for task in stage.live(service.id):
                 assert task.status.state == TaskState.RUNNING or task.status.err or self.blocked(task)
 
     def blocked(self, task):
         """Prepared, but waiting for something that waits for room."""
-        return task.desired == TaskState.READY
+        return task.desired_tasks == TaskState.READY
 
 
 TestLaws = Cluster.TestCase

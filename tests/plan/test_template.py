@@ -4,10 +4,18 @@ import pytest
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.specs import ContainerSpec
-from swarmpy.plan.template import Context, NodeFacts, check_container, expand_container, uses_full_syntax
+from swarmpy.plan.template import (
+    NodeContext,
+    TemplateContext,
+    check_container,
+    expand_container,
+    uses_full_syntax,
+)
 
 LABELS = {"team": "a"}
-CONTEXT = Context("s", "web", "0123456789abcdefghijklmno", "web.2.t", "2", NodeFacts("n", "host"), LABELS)
+CONTEXT = TemplateContext(
+    "s", "web", "0123456789abcdefghijklmno", "web.2.t", "2", NodeContext("n", "host"), LABELS
+)
 
 
 def expand(*env):

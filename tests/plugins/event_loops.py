@@ -19,9 +19,9 @@ class _IdleTimeSelector(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if ready := super().select(0):
             return ready
-        began = time.monotonic()
+        started = time.monotonic()
         ready = super().select(timeout)
-        waited = time.monotonic() - began
+        waited = time.monotonic() - started
         self.idle += waited if timeout is None else min(waited, timeout)
         return ready
 

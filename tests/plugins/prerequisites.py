@@ -67,7 +67,7 @@ def _lab() -> str:
     if missing := _root() or _docker_cli():
         return missing
     try:
-        preflight.require()
+        preflight.check_host()
     except LabError as error:
         return str(error)
     return ""

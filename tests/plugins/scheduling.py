@@ -8,7 +8,7 @@ import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
-from swarmpy.lab.processes import patience
+from swarmpy.lab.processes import timeout_scale
 
 LAB_TIMEOUT_FACTOR = 4
 """A lab test's timeout is only meant to end a hang, so it leaves room for a machine that slows down."""
@@ -48,6 +48,6 @@ def _has(item: pytest.Item, marker: str) -> bool:
 
 def _scale_timeout(item: pytest.Item) -> None:
     marker = item.get_closest_marker("timeout")
-    factor = max(patience(), LAB_TIMEOUT_FACTOR if _has(item, "lab") else 1)
+    factor = max(timeout_scale(), LAB_TIMEOUT_FACTOR if _has(item, "lab") else 1)
     if marker is not None and factor > 1:
         item.add_marker(pytest.mark.timeout(marker.args[0] * factor), append=False)

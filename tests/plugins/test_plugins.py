@@ -96,10 +96,10 @@ def test_a_modules_fixture_is_set_up_on_one_worker_only(project) -> None:
 
 @pytest.mark.virtual_time
 async def test_virtual_time_counts_timers_but_not_stalls() -> None:
-    began = virtual_now()
+    started = virtual_now()
     time.sleep(0.2)
     await asyncio.sleep(0.05)
-    assert virtual_now() - began == pytest.approx(0.05, abs=0.005)
+    assert virtual_now() - started == pytest.approx(0.05, abs=0.005)
 
 
 async def test_virtual_time_must_be_asked_for() -> None:

@@ -114,9 +114,9 @@ def _files() -> Iterator[str]:
         path = image.ROOT / name
         if path.is_dir():
             compileall.compile_dir(path, quiet=2)
-        for one in sorted(path.rglob("*")) if path.is_dir() else [path]:
-            if one.is_file() and (one.suffix != ".pyc" or one.name.endswith(_COMPILED)):
-                yield str(one.relative_to(image.ROOT))
+        for item in sorted(path.rglob("*")) if path.is_dir() else [path]:
+            if item.is_file() and (item.suffix != ".pyc" or item.name.endswith(_COMPILED)):
+                yield str(item.relative_to(image.ROOT))
 
 
 def _hold(made: machine.Machine) -> int:
@@ -144,7 +144,7 @@ def _cases(made: machine.Machine, only: str) -> int:
     cases = list(ElementTree.fromstring(found).iter("testcase"))
     print(f"\n{'CASE':<78} {'SECONDS':>8}  RESULT")
     for case in cases:
-        bad = sorted({one.tag for one in case if one.tag in ("failure", "error", "skipped")})
+        bad = sorted({item.tag for item in case if item.tag in ("failure", "error", "skipped")})
         result = " and ".join(bad) or "holds"
         name = case.attrib["name"].removeprefix("test_").replace("_", " ")
         print(f"{name:<78} {float(case.attrib['time']):>8.1f}  {result}")

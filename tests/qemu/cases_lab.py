@@ -18,10 +18,10 @@ import pytest
 from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import SWITCH
-from swarmpy.lab.processes import patience
+from swarmpy.lab.processes import timeout_scale
 from tests.contracts.tap import Tap
-from tests.e2e.cluster import WEB_2, Cluster, until
-from tests.e2e.traffic import answered, get, traffic
+from tests.e2e.cluster import WEB_2, Cluster, wait_until
+from tests.e2e.traffic import http_get, traffic, wait_for_response
 
 pytestmark = pytest.mark.timeout(240)
 PORT = 8080
@@ -34,20 +34,20 @@ add rule inet ill in meta l4proto esp drop"""
 class Stock(Cluster):
     """Looks without command lines, each of which takes seconds there."""
 
-    def tasks(self, service: str, *, asked: str = "m1", state: str = "Running") -> list[dict[str, str]]:
+    def tasks(self, service: str, *, via: str = "m1", state: str = "Running") -> list[dict[str, str]]:
         wanted = quote(json.dumps({"service": [service], "desired-state": ["running"]}))
-        names = {one["ID"]: one["Description"]["Hostname"] for one in self.ask(asked, "/nodes")}
+        names = {item["ID"]: item["Description"]["Hostname"] for item in self.ask(via, "/nodes")}
         return [
-            {"ID": one["ID"], "Node": names[one["NodeID"]], "Image": one["Spec"]["ContainerSpec"]["Image"]}
-            for one in self.ask(asked, f"/tasks?filters={wanted}")
-            if one["Status"]["State"] == state.lower()
+            {"ID": item["ID"], "Node": names[item["NodeID"]], "Image": item["Spec"]["ContainerSpec"]["Image"]}
+            for item in self.ask(via, f"/tasks?filters={wanted}")
+            if item["Status"]["State"] == state.lower()
         ]
 
     def containers(self, service: str, node: str) -> dict[str, str]:
         wanted = quote(json.dumps({"label": [f"com.docker.swarm.service.name={service}"]}))
         socket = nodes.engine_socket(self.lab, self.lab.node(node))
         found = json.loads(engine_client.request(socket, "GET", f"/containers/json?filters={wanted}")[1])
-        return {one["Id"]: str(one["Created"]) for one in found}
+        return {item["Id"]: str(item["Created"]) for item in found}
 
     def ask(self, node: str, target: str) -> list[dict]:
         socket = nodes.swarmpy_socket(self.lab, self.lab.node(node))
@@ -66,7 +66,7 @@ class Stock(Cluster):
         socket = nodes.engine_socket(self.lab, self.lab.node(node))
         target = f"/containers/{min(self.containers(service, node))}/json"
         shown = json.loads(engine_client.request(socket, "GET", target)[1])
-        return self.inside(node, "nsenter", "-t", str(shown["State"]["Pid"]), "-n", *command).stdout
+        return self.exec_on(node, "nsenter", "-t", str(shown["State"]["Pid"]), "-n", *command).stdout
 
 
 @pytest.fixture(scope="module")
@@ -83,20 +83,20 @@ def cluster() -> Iterator[Stock]:
         made.create("web", "--network", "front", "-p", f"{PORT}:80", "--mode", "global")
         words = ["--network", "front", "--network", "sealed", "--constraint", "node.role==worker"]
         made.create("both", *words, "--mode", "global")
-        made.await_running("web", 3, seconds=90)
-        made.await_running("both", 2, seconds=90)
-        until(lambda: "host=" in made.run_in("both", "w1", asks(1)), 30, "the name answers")
+        made.wait_running("web", 3, seconds=90)
+        made.wait_running("both", 2, seconds=90)
+        wait_until(lambda: "host=" in made.run_in("both", "w1", asks(1)), 30, "the name answers")
         yield made
     except BaseException:
         for node in MEMBERS:
-            print(node, nodes.log_of(lab, lab.node(node), "daemon").read_text()[-5000:])
+            print(node, nodes.log_path(lab, lab.node(node), "daemon").read_text()[-5000:])
         raise
     finally:
         labs.down("stock", print)
 
 
 def asks(count: int, target: str = "http://web/") -> str:
-    seconds = 5 * patience()
+    seconds = 5 * timeout_scale()
     return f"for i in $(seq {count}); do timeout {seconds:g} wget -qO- {target} || echo FAILED; done"
 
 
@@ -114,7 +114,7 @@ def test_services_are_balanced_by_ipvs_in_the_namespace_of_those_who_use_them(cl
         found = hosts(answers)
         return sorted(map(found.count, set(found))) == [2, 2, 2]
 
-    until(all_serve_in_turn, 30, "all three answer in turn")
+    wait_until(all_serve_in_turn, 30, "all three answer in turn")
     own = re.findall(r"inet ([\d.]+)", cluster.beside("both", "w1", "ip", "-4", "address"))
     assert set(re.findall(r"client=(\S+)", answers)) <= set(own), "the client's own address is seen"
     table = cluster.beside("both", "w1", "ipvsadm", "-Ln")
@@ -137,19 +137,19 @@ def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(clu
         (f"[{node_of('w2').address6}]:{PORT}", node_of("c1").address6),
     ):
         # A node without a processor for a second is silent for the others, who do without it for so long.
-        answers = [answered(cluster, "c1", target)]
+        answers = [wait_for_response(cluster, "c1", target)]
 
         def all_serve(target: str = target, answers: list[str] = answers) -> bool:
-            answers.append(get(cluster, "c1", target))
+            answers.append(http_get(cluster, "c1", target))
             return len(set(hosts("".join(answers)))) == 3
 
-        until(all_serve, 30, f"all three answer at {target}")
+        wait_until(all_serve, 30, f"all three answer at {target}")
         assert "" not in answers, answers
         assert set(re.findall(r"client=(\S+)", "".join(answers))) == {client}, answers
 
 
 def test_an_encrypted_network_shows_nothing_but_esp_between_nodes(cluster: Stock) -> None:
-    switch = f"/proc/{nodes.must_run(cluster.lab, cluster.lab.node(SWITCH)).pid}/ns/net"
+    switch = f"/proc/{nodes.require_running(cluster.lab, cluster.lab.node(SWITCH)).pid}/ns/net"
     tap = Tap(switch, "w1", b"version=1")
     seen = {}
     for service in ("web", "both"):
@@ -170,9 +170,9 @@ def test_an_encrypted_network_shows_nothing_but_esp_between_nodes(cluster: Stock
 
 def task_address(cluster: Stock, service: str, network: str, node: str) -> str:
     """Of the service's task on the node, in that network."""
-    task = next(one for one in cluster.tasks(service) if one["Node"] == node)
-    [whole] = [one for one in cluster.ask("m1", "/tasks") if one["ID"] == task["ID"]]
-    [held] = [one for one in whole["NetworksAttachments"] if one["Network"]["Spec"]["Name"] == network]
+    task = next(task for task in cluster.tasks(service) if task["Node"] == node)
+    [whole] = [item for item in cluster.ask("m1", "/tasks") if item["ID"] == task["ID"]]
+    [held] = [item for item in whole["NetworksAttachments"] if item["Network"]["Spec"]["Name"] == network]
     return str(held["Addresses"][0]).partition("/")[0]
 
 
@@ -182,7 +182,7 @@ def test_the_balancer_of_a_running_node_is_switched_and_no_call_fails(cluster: S
     def switched(balancer: str, sign: str) -> None:
         cluster.kill("w1", "daemon")
         nodes.start_daemon(replace(cluster.lab, balancer=balancer), cluster.lab.node("w1"))
-        until(
+        wait_until(
             lambda: sign in cluster.beside("both", "w1", "nft", "list", "ruleset"),
             60, f"{balancer} balances",
         )  # fmt: skip
@@ -201,10 +201,10 @@ def test_the_balancer_of_a_running_node_is_switched_and_no_call_fails(cluster: S
         return len(set(hosts(cluster.run_in("both", "w1", asks(6, target))))) == 3
 
     switched("nftables", "numgen")
-    until(all_serve, 30, "nftables balances over all three")
+    wait_until(all_serve, 30, "nftables balances over all three")
     switched("ipvs", "mark set")
     assert has_services()
-    until(all_serve, 30, "IPVS balances over all three")
+    wait_until(all_serve, 30, "IPVS balances over all three")
     assert cluster.containers("both", "w1") == before
     answers = cluster.run_in("both", "w1", "kill $(cat /tmp/asking); cat /tmp/answers")
     print(f"answered: {len(hosts(answers))}, failed: {answers.count('FAILED')}")
@@ -222,8 +222,8 @@ def test_no_request_fails_from_outside_or_inside_while_a_service_is_updated(clus
             running = cluster.tasks("web")
             return len(running) == 3 and all(task["Image"].startswith(WEB_2) for task in running)
 
-        until(updated, 120, "all tasks run the new image")
-        until(
+        wait_until(updated, 120, "all tasks run the new image")
+        wait_until(
             lambda: "version=2" in cluster.run_in("both", "w1", "tail -n 1 /tmp/answers"),
             30,
             "new ones answer",
@@ -231,7 +231,7 @@ def test_no_request_fails_from_outside_or_inside_while_a_service_is_updated(clus
     answers = cluster.run_in("both", "w1", "kill $(cat /tmp/asking); cat /tmp/answers")
     print(load.result)
     print(f"inside: answered: {len(hosts(answers))}, failed: {answers.count('FAILED')}")
-    load.none_failed(least=40)
+    load.assert_no_failures(min_requests=40)
     assert set(load.result["seen"]["version"]) == {"1", "2"}
     assert "FAILED" not in answers, answers
 
@@ -244,25 +244,25 @@ def test_the_doctor_finds_nothing(cluster: Stock) -> None:
         said.append(done.stdout + done.stderr)
         return done.returncode == 0
 
-    until(well, 60, "the doctor finds nothing")
+    wait_until(well, 60, "the doctor finds nothing")
     print(said[-1])
 
 
 def test_the_doctor_names_who_is_not_reached_by_an_encrypted_network(cluster: Stock) -> None:
-    cluster.inside("w2", "nft", BLOCK)
+    cluster.exec_on("w2", "nft", BLOCK)
     try:
         done = cluster.swarmpy("net", "doctor", "sealed", "--format", "json", check=False)
         print(done.stdout)
-        problems = [one for one in json.loads(done.stdout)["findings"] if one["kind"] == "problem"]
-        assert {one["network"] for one in problems} == {"sealed"}
-        assert all("w2" in one["node"] + one["what"] for one in problems)
+        problems = [item for item in json.loads(done.stdout)["findings"] if item["kind"] == "problem"]
+        assert {problem["network"] for problem in problems} == {"sealed"}
+        assert all("w2" in problem["node"] + problem["what"] for problem in problems)
         assert "ESP (IP protocol 50)" in problems[0]["help"]
     finally:
-        cluster.inside("w2", "nft", "delete", "table", "inet", "ill")
+        cluster.exec_on("w2", "nft", "delete", "table", "inet", "ill")
 
 
 def test_the_daemons_logged_no_error(cluster: Stock) -> None:
     for name in MEMBERS:
-        log = nodes.log_of(cluster.lab, cluster.lab.node(name), "daemon").read_text()
+        log = nodes.log_path(cluster.lab, cluster.lab.node(name), "daemon").read_text()
         print(name, log)
         assert "Traceback" not in log

@@ -21,8 +21,8 @@ import pytest
 
 from swarmpy.adapters.ipvs import kernel
 from swarmpy.lab import cgroups, engine_client, images, preflight
-from swarmpy.lab.processes import patience
-from tests.e2e.cluster import until
+from swarmpy.lab.processes import timeout_scale
+from tests.e2e.cluster import wait_until
 
 pytestmark = pytest.mark.timeout(240)
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -52,7 +52,7 @@ ExecStart=/usr/bin/env swarmpy daemon --balancer {balancer}
 
 def run(*words: str, check: bool = True) -> str:
     """What a program printed."""
-    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60 * patience())
+    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60 * timeout_scale())
     assert not check or done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
     return done.stdout
 
@@ -68,7 +68,7 @@ def engine(target: str, **filters: str) -> Any:
 def running(service: str) -> dict[str, str]:
     """Containers of the service: id -> when each was started."""
     found = engine("/containers/json", label=f"com.docker.swarm.service.name={service}")
-    return {one["Id"]: engine(f"/containers/{one['Id']}/json")["State"]["StartedAt"] for one in found}
+    return {item["Id"]: engine(f"/containers/{item['Id']}/json")["State"]["StartedAt"] for item in found}
 
 
 def knows(before: dict[str, str]) -> bool:
@@ -87,14 +87,23 @@ def process(service: str) -> str:
 def get() -> str:
     """One request from outside; "" where it failed."""
     words = ["ip", "netns", "exec", "outside", "/opt/venv/bin/python", "-c", ASK]
-    return run(*words, DOOR, str(PORT), str(5 * patience()), check=False)
+    return run(*words, DOOR, str(PORT), str(5 * timeout_scale()), check=False)
 
 
 @contextmanager
 def requests() -> Iterator[dict[str, Any]]:
     """Requests from outside for the length of the block, all of which are answered."""
-    words = ["ip", "netns", "exec", "outside", "swarmpy-load", "--until-eof", "--rate", str(40 / patience())]
-    words += ["--timeout", str(5 * patience()), f"{DOOR}:{PORT}"]
+    words = [
+        "ip",
+        "netns",
+        "exec",
+        "outside",
+        "swarmpy-load",
+        "--until-eof",
+        "--rate",
+        str(40 / timeout_scale()),
+    ]
+    words += ["--timeout", str(5 * timeout_scale()), f"{DOOR}:{PORT}"]
     pipe = subprocess.PIPE
     process = subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True)
     assert process.stdout is not None
@@ -103,7 +112,7 @@ def requests() -> Iterator[dict[str, Any]]:
     try:
         yield result
     finally:
-        out, _ = process.communicate(timeout=60 * patience())
+        out, _ = process.communicate(timeout=60 * timeout_scale())
     result.update(json.loads(out.splitlines()[-1]))
     print(result)
     assert result["sent"] >= 10, result
@@ -125,7 +134,7 @@ def answers() -> bool:
     except (OSError, http.client.HTTPException):
         return False
     nodes = json.loads(body) if status == 200 else []
-    return [(one["Status"]["State"], one["ManagerStatus"].get("Leader")) for one in nodes] == [
+    return [(node["Status"]["State"], node["ManagerStatus"].get("Leader")) for node in nodes] == [
         ("ready", True)
     ]
 
@@ -163,9 +172,9 @@ def units() -> Iterator[None]:
 
 
 def balance_with(balancer: str) -> None:
-    folder = UNITS / "swarmpy.service.d"
-    folder.mkdir(exist_ok=True)
-    (folder / "balancer.conf").write_text(DROP_IN.format(balancer=balancer))
+    directory = UNITS / "swarmpy.service.d"
+    directory.mkdir(exist_ok=True)
+    (directory / "balancer.conf").write_text(DROP_IN.format(balancer=balancer))
     run("systemctl", "daemon-reload")
 
 
@@ -173,7 +182,7 @@ def test_this_is_a_stock_kernel_with_systemd_and_control_groups_of_version_2_onl
     release = Path("/proc/sys/kernel/osrelease").read_text().strip()
     assert Path("/boot", f"vmlinuz-{release}").exists(), release
     assert Path("/proc/1/comm").read_text().strip() == "systemd"
-    assert [one.version for one in cgroups.hierarchies()] == [2]
+    assert [hierarchy.version for hierarchy in cgroups.list_hierarchies()] == [2]
     assert not Path("/proc/net/ip_vs").exists(), "IPVS is not loaded beforehand"
 
 
@@ -183,16 +192,16 @@ def test_the_engine_starts_as_a_unit_and_uses_them() -> None:
     print({key: shown[key] for key in ("ServerVersion", "CgroupDriver", "CgroupVersion", "KernelVersion")})
     assert (shown["CgroupDriver"], shown["CgroupVersion"]) == ("systemd", "2")
     archive = Path("/tmp/images.tar")
-    archive.write_bytes(images.archive(preflight.busybox()))
+    archive.write_bytes(images.build_archive(preflight.find_busybox()))
     run("docker", "load", "-i", str(archive))
 
 
 def test_the_daemon_starts_as_a_unit_and_a_cluster_begins() -> None:
     balance_with("ipvs")
     run("systemctl", "start", "swarmpy")
-    until(DAEMON.exists, 30, "the daemon's socket is there")
+    wait_until(DAEMON.exists, 30, "the daemon's socket is there")
     run("swarmpy", "init", "--advertise-addr", ADDRESS, "--dispatcher-heartbeat", HEARTBEAT)
-    until(answers, 30, "the node is Ready")
+    wait_until(answers, 30, "the node is Ready")
     print(run("journalctl", "-u", "swarmpy", "-o", "cat", "--no-pager"))
 
 
@@ -200,15 +209,15 @@ def test_a_service_is_published_and_calls_itself_through_ipvs() -> None:
     run("swarmpy", "network", "create", "-d", "overlay", "front")
     words = ["service", "create", "-d", "--network", "front", "--no-resolve-image"]
     run("swarmpy", *words, "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", "web:1")
-    until(lambda: len(running("web")) == 2, 60, "all run")
-    until(get, 30, "the port answers")
+    wait_until(lambda: len(running("web")) == 2, 60, "all run")
+    wait_until(get, 30, "the port answers")
     hosts = set()
     for _ in range(4):
         answer = get()
         hosts.add(answer.split("host=")[1].split()[0])
         assert f"client={OUTSIDE}" in answer
     assert len(hosts) == 2
-    until(lambda: "host=" in called(), 30, "the name answers inside")
+    wait_until(lambda: "host=" in called(), 30, "the name answers inside")
     table = beside("ipvsadm", "-Ln")
     print(table)
     assert re.search(r"^FWM +\d+ rr$", table, re.MULTILINE), table
@@ -221,7 +230,7 @@ def beside(*words: str) -> str:
 
 def called() -> str:
     """One request from inside the network."""
-    words = ["timeout", str(int(5 * patience())), "wget", "-qO-", "http://web/"]
+    words = ["timeout", str(int(5 * timeout_scale())), "wget", "-qO-", "http://web/"]
     return run("docker", "exec", min(running("web")), *words, check=False)
 
 
@@ -229,8 +238,8 @@ def test_restarting_the_daemon_touches_no_container_and_no_request() -> None:
     before, old, names = running("web"), pid("swarmpy"), sorted(NETNS.iterdir())
     with requests():
         run("systemctl", "restart", "swarmpy")
-        until(answers, 60, "the node is Ready again")
-        until(called, 60, "the name answers inside")
+        wait_until(answers, 60, "the node is Ready again")
+        wait_until(called, 60, "the name answers inside")
     assert pid("swarmpy") != old
     assert running("web") == before
     assert sorted(NETNS.iterdir()) == names
@@ -241,8 +250,8 @@ def test_a_killed_daemon_is_started_by_systemd_and_touches_nothing() -> None:
     before, old = running("web"), pid("swarmpy")
     with requests():
         run("kill", "-9", old)
-        until(lambda: active("swarmpy") and pid("swarmpy") not in ("0", old), 30, "systemd starts it")
-        until(answers, 60, "the node is Ready again")
+        wait_until(lambda: active("swarmpy") and pid("swarmpy") not in ("0", old), 30, "systemd starts it")
+        wait_until(answers, 60, "the node is Ready again")
     assert running("web") == before
     assert called()
 
@@ -251,14 +260,14 @@ def test_restarting_and_stopping_the_engine_touches_no_container_and_no_request(
     before = running("web")
     with requests():
         run("systemctl", "restart", "docker")
-        until(lambda: knows(before), 60, "the Engine knows its containers")
+        wait_until(lambda: knows(before), 60, "the Engine knows its containers")
         run("systemctl", "stop", "docker.socket", "docker")
         assert not active("docker")
-        until(answers, 60, "the daemon goes on")
+        wait_until(answers, 60, "the daemon goes on")
         run("systemctl", "start", "docker")
-    until(lambda: answers() and knows(before), 60, "all as before")
+    wait_until(lambda: answers() and knows(before), 60, "all as before")
     run("swarmpy", "service", "scale", "-d", "web=3")
-    until(lambda: len(running("web")) == 3, 60, "one more runs")
+    wait_until(lambda: len(running("web")) == 3, 60, "one more runs")
     assert before.items() <= running("web").items()
 
 
@@ -267,7 +276,7 @@ def test_switching_the_unit_to_the_other_balancer_fails_no_request() -> None:
     balance_with("nftables")
     with requests():
         run("systemctl", "restart", "swarmpy")
-        until(lambda: "numgen" in beside("nft", "list", "ruleset"), 60, "nftables balances")
+        wait_until(lambda: "numgen" in beside("nft", "list", "ruleset"), 60, "nftables balances")
     assert called()
     assert running("web") == before
 
@@ -280,9 +289,9 @@ def test_the_daemon_logged_no_error() -> None:
 
 def test_leaving_leaves_nothing_on_the_machine() -> None:
     run("swarmpy", "leave", "--force")
-    until(lambda: not engine("/containers/json"), 60, "no container is left")
-    until(lambda: "swarmpy" not in run("nft", "list", "ruleset"), 60, "no rule is left")
-    until(lambda: [one.name for one in NETNS.iterdir()] == ["outside"], 60, "no namespace is left")
+    wait_until(lambda: not engine("/containers/json"), 60, "no container is left")
+    wait_until(lambda: "swarmpy" not in run("nft", "list", "ruleset"), 60, "no rule is left")
+    wait_until(lambda: [item.name for item in NETNS.iterdir()] == ["outside"], 60, "no namespace is left")
     assert active("swarmpy")
     assert "swarmpy.standin" not in run("ps", "-eo", "args"), "nobody answers names any more"
     assert not run("ip", "-o", "link", "show", "type", "vxlan")
@@ -300,5 +309,5 @@ def test_uninstalling_takes_it_off_the_machine() -> None:
 
 
 def test_ipvs_is_asked_for_as_the_kernel_has_it() -> None:
-    kernel.load()
+    kernel.load_modules()
     assert Path("/proc/net/ip_vs").exists()

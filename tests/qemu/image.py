@@ -34,23 +34,23 @@ _PYTHON = (3, 11)
 class Image:
     """A folder with a disk, its kernel and initial file system, and the key that opens the machine."""
 
-    folder: Path
+    directory: Path
 
     @property
     def disk(self) -> Path:
-        return self.folder / "disk"
+        return self.directory / "disk"
 
     @property
     def kernel(self) -> Path:
-        return self.folder / "kernel"
+        return self.directory / "kernel"
 
     @property
     def initrd(self) -> Path:
-        return self.folder / "initrd"
+        return self.directory / "initrd"
 
     @property
     def key(self) -> Path:
-        return self.folder / "key"
+        return self.directory / "key"
 
 
 def cache() -> Path:

@@ -84,10 +84,10 @@ class Machine:
             "-o", "ServerAliveCountMax=10", "root@127.0.0.1", command,
         ]  # fmt: skip
 
-    def bring(self, folder: Path, names: Iterable[str]) -> None:
+    def bring(self, directory: Path, names: Iterable[str]) -> None:
         """Copy files of `folder`, with their paths below it, to PLACE."""
         pack = subprocess.Popen(
-            ["tar", "-C", str(folder), "--null", "-T", "-", "-cf", "-"],
+            ["tar", "-C", str(directory), "--null", "-T", "-", "-cf", "-"],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         )  # fmt: skip
         assert pack.stdin is not None
@@ -100,20 +100,20 @@ class Machine:
     def await_boot(self) -> float:
         """Wait until commands can be run; seconds since the start. Raises MachineError with the console's
         last words."""
-        began = time.monotonic()
+        started = time.monotonic()
         while True:
             if self._process.poll() is not None:
                 raise MachineError(f"the machine ended while it booted: {self._last_words()}")
             try:
                 self.run("true", deadline=60)
             except MachineError:
-                if time.monotonic() - began > _BOOT_SECONDS:
+                if time.monotonic() - started > _BOOT_SECONDS:
                     raise MachineError(
                         f"the machine did not boot within {_BOOT_SECONDS:g} s: {self._last_words()}"
                     ) from None
                 time.sleep(0.5)
             else:
-                return time.monotonic() - began
+                return time.monotonic() - started
 
     def _last_words(self) -> str:
         return self._console.read_text(errors="replace").strip()[-2000:] or "(nothing on its console)"

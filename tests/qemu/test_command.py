@@ -38,8 +38,8 @@ def test_a_machine_that_ends_while_it_boots_is_told_from_one_that_runs(tmp_path:
 
 
 def test_all_cases_it_names_are_there() -> None:
-    assert [one for one in command.CASES if not (image.ROOT / one).is_file()] == []
-    found = {f"tests/qemu/{one.name}" for one in (image.ROOT / "tests" / "qemu").glob("cases_*.py")}
+    assert [case for case in command.CASES if not (image.ROOT / case).is_file()] == []
+    found = {f"tests/qemu/{item.name}" for item in (image.ROOT / "tests" / "qemu").glob("cases_*.py")}
     assert found <= set(command.CASES)
 
 

@@ -39,7 +39,7 @@ def batches(total: int, *, size: int, default: int) -> list:
     ]
 
 
-def assert_clean(world: str, seeds: range) -> None:
+def assert_clean(state: str, seeds: range) -> None:
     """Every seed ran, and none broke an invariant."""
-    output = simulate("--world", world, "--seeds", span(seeds))
+    output = simulate("--world", state, "--seeds", span(seeds))
     assert [seed for seed in seeds if f"seed {seed}: ok " not in output] == [], output

@@ -25,14 +25,14 @@ SAMPLE = ("no-fsync", "stale-read", "drained-keeps", "no-drain", "updates-at-onc
 )
 @pytest.mark.slow
 def test_planted_bugs_are_caught(bug: Bug) -> None:
-    options = ["--world", bug.world, "--seeds", span(range(bug.seeds)), "--bug", bug.name, "--first"]
+    options = ["--world", bug.scenario, "--seeds", span(range(bug.max_seeds)), "--bug", bug.name, "--first"]
     if bug.faults is not None:
         options += ["--faults", ",".join(bug.faults)]
     output = simulate(*options, expect=BROKEN)
     caught = re.search(r"^seed (\d+): BROKEN ", output, re.MULTILINE)
-    assert caught, f"not caught in {bug.seeds} seeds:\n{output}"
+    assert caught, f"not caught in {bug.max_seeds} seeds:\n{output}"
     if bug.faults is not None:  # the suite runs the same seeds, but with other faults
-        without = run_seed(bug.world, int(caught[1]), faults=bug.faults)
+        without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
 
 

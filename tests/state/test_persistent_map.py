@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from swarmpy.model.objects import Node
 from swarmpy.state import persistent_map, table
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.persistent_map import Rows, done, edited
-from swarmpy.state.snapshot import Snapshot
-from swarmpy.state.table import Table, differing
+from swarmpy.state.persistent_map import PersistentMap, begin_edit, finish_edit
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import Table, changed_ids
 
 KEYS = st.sampled_from([f"k{number}" for number in range(40)])
 MOVES = st.lists(
@@ -23,8 +23,8 @@ MOVES = st.lists(
 def small_ones_are_large():
     """The machinery for large mappings, on small ones."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(persistent_map, "LARGE", 6)
-        patch.setattr(persistent_map, "SHARE", 2)
+        patch.setattr(persistent_map, "MIN_SHARED_SIZE", 6)
+        patch.setattr(persistent_map, "COMPACTION_RATIO", 2)
         yield
 
 
@@ -34,7 +34,7 @@ def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edi
     shared, plain, history = dict(first), dict(first), []
     for moves in edits:
         history.append((shared, dict(plain)))
-        edit = edited(shared)
+        edit = begin_edit(shared)
         for what, key, value in moves:
             if what == "set":
                 edit[key] = plain[key] = value
@@ -43,7 +43,7 @@ def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edi
             else:
                 list(shared.values())  # merges it: nobody may notice
             assert (edit.get(key), key in edit) == (plain.get(key), key in plain)
-        shared = done(edit)
+        shared = finish_edit(edit)
         for key in (f"k{number}" for number in range(40)):
             assert (shared.get(key), key in shared) == (plain.get(key), key in plain)
             assert shared.get(key, -1) == plain.get(key, -1)
@@ -58,18 +58,18 @@ def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edi
 
 def test_a_large_mapping_is_not_copied_for_a_small_change():
     big = {f"n{number}": number for number in range(100)}
-    edit = edited(big)
+    edit = begin_edit(big)
     edit["more"] = 1
-    after = done(edit)
-    assert isinstance(after, Rows)
-    assert after.parts() == (big, {"more": 1})
+    after = finish_edit(edit)
+    assert isinstance(after, PersistentMap)
+    assert after.layers() == (big, {"more": 1})
     assert after["more"] == 1
     with pytest.raises(KeyError):
         after["none"]
-    edit = edited(after)
+    edit = begin_edit(after)
     edit.pop("n1")
     with pytest.raises(KeyError):
-        done(edit)["n1"]
+        finish_edit(edit)["n1"]
 
 
 NAMES = st.sampled_from([f"n{number}" for number in range(12)])
@@ -82,31 +82,31 @@ CHANGES = st.lists(st.one_of(
 @given(st.lists(st.tuples(st.integers(0, 50), CHANGES), min_size=1, max_size=50), st.data())
 def test_whatever_differs_between_two_worlds_is_said(story, data):
     """Worlds branch: drafts of plans, and what was committed instead."""
-    worlds = [Snapshot()]
+    states = [ClusterState()]
     for back, changes in story:
-        worlds.append(worlds[max(0, len(worlds) - 1 - back)].evolve(changes, at=len(worlds)))
+        states.append(states[max(0, len(states) - 1 - back)].with_changes(changes, at=len(states)))
     for _ in range(5):
-        old, new = (data.draw(st.sampled_from(worlds)).nodes for _ in range(2))
-        said = differing(old, new)
+        old, new = (data.draw(st.sampled_from(states)).nodes for _ in range(2))
+        said = changed_ids(old, new)
         assert {key for key in {*old.rows, *new.rows} if old.rows.get(key) is not new.rows.get(key)} <= said
         touched = {change.key[1] for _, changes in story for change in changes}
         assert said <= touched
 
 
 def test_a_close_relative_is_not_looked_through():
-    before = Snapshot().evolve([Put(Node(id=f"n{number}")) for number in range(50)])
-    draft = before.evolve([Put(Node(id="n1"))]).evolve([Delete("node", "n2")])
-    after = before.evolve([Put(Node(id="n3"))])
-    assert differing(draft.nodes, after.nodes) == {"n1", "n2", "n3"}
-    assert differing(after.nodes, after.nodes) == set()
+    before = ClusterState().with_changes([Put(Node(id=f"n{number}")) for number in range(50)])
+    draft = before.with_changes([Put(Node(id="n1"))]).with_changes([Delete("node", "n2")])
+    after = before.with_changes([Put(Node(id="n3"))])
+    assert changed_ids(draft.nodes, after.nodes) == {"n1", "n2", "n3"}
+    assert changed_ids(after.nodes, after.nodes) == set()
 
 
 def test_strangers_are_looked_through():
-    before = Snapshot().evolve([Put(Node(id=f"n{number}")) for number in range(5)]).nodes
-    assert differing(before, Table(dict(before.rows))) == set()
-    assert differing(before, Table({**before.rows, "n1": Node(id="n1")})) == {"n1"}
-    assert differing(Table(), before) == set(before.rows)
+    before = ClusterState().with_changes([Put(Node(id=f"n{number}")) for number in range(5)]).nodes
+    assert changed_ids(before, Table(dict(before.rows))) == set()
+    assert changed_ids(before, Table({**before.rows, "n1": Node(id="n1")})) == {"n1"}
+    assert changed_ids(Table(), before) == set(before.rows)
     later = before
-    for _ in range(table.TRAIL + 1):
-        later = later.changed(later.rows, ["n0"])
-    assert differing(before, later) == set()
+    for _ in range(table.MAX_HISTORY + 1):
+        later = later.with_rows(later.rows, ["n0"])
+    assert changed_ids(before, later) == set()

@@ -10,11 +10,11 @@ from swarmpy.model import codec
 from swarmpy.model.codec import CodecError
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, Node, Service, Task, TaskStatus, Vip
-from swarmpy.state.changes import Batch, Delete, Put, Request
+from swarmpy.state.changes import Batch, Delete, Put, RequestRecord
 from swarmpy.state.invariants import check
-from swarmpy.state.request_cache import KEPT, PART
-from swarmpy.state.serialization import MARK, MOST, ImagePart, load, pieces, save
-from swarmpy.state.snapshot import Snapshot, apply
+from swarmpy.state.request_cache import CHUNK_SIZE, MAX_REQUESTS
+from swarmpy.state.serialization import MAGIC, MAX_CHUNK_OBJECTS, SnapshotChunk, load, save, split_chunks
+from swarmpy.state.snapshot import ClusterState, apply
 
 IDS = st.sampled_from([f"id{number}" for number in range(6)])
 
@@ -29,7 +29,7 @@ def objects(draw):
         return Node(id=f"n-{key}")
     if kind == "service":
         # One name per id, as admission sees to.
-        vips = tuple(Vip(one, "10.0.0.2/24") for one in draw(st.sets(st.sampled_from("xyz"), max_size=2)))
+        vips = tuple(Vip(item, "10.0.0.2/24") for item in draw(st.sets(st.sampled_from("xyz"), max_size=2)))
         name = f"{draw(st.sampled_from(['web', 'WEB', 'db']))}-{key}"
         return Service(id=f"s-{key}", spec="{}", name=name, vips=vips)
     # A task's service, slot and node are fixed; its node is set once.
@@ -50,108 +50,108 @@ CHANGES = st.lists(st.one_of(
 BATCHES = st.lists(CHANGES, max_size=8)
 
 
-def run(batches, world=None):
-    world = world or Snapshot()
+def run(batches, state=None):
+    state = state or ClusterState()
     for place, changes in enumerate(batches):
-        batch = Batch(based_on=world.version, at=1000 + place, changes=tuple(changes))
-        world, accepted = apply(world, batch, world.version + 2)
+        batch = Batch(based_on=state.version, at=1000 + place, changes=tuple(changes))
+        state, accepted = apply(state, batch, state.version + 2)
         assert accepted
-    return world
+    return state
 
 
 @settings(max_examples=150, deadline=None)
 @given(BATCHES)
 def test_apply_is_deterministic_and_images_round_trip(batches):
-    world = run(batches)
-    assert save(run(batches)) == save(world)
-    again = load(save(world))
-    assert again == world
-    assert save(again) == save(world)
+    state = run(batches)
+    assert save(run(batches)) == save(state)
+    again = load(save(state))
+    assert again == state
+    assert save(again) == save(state)
 
 
 @settings(max_examples=150, deadline=None)
 @given(BATCHES, CHANGES)
 def test_indexes_equal_their_recomputation_and_nothing_old_changes(batches, more):
-    world = run(batches)
-    image = save(world)
-    after = run([more], world)
-    assert save(world) == image
-    for one in (world, after):
-        assert [violation for violation in check(one) if violation.name == "indexes"] == []
-        fresh = load(save(one))
-        assert one.indexes == fresh.indexes
+    state = run(batches)
+    image = save(state)
+    after = run([more], state)
+    assert save(state) == image
+    for item in (state, after):
+        assert [violation for violation in check(item) if violation.name == "indexes"] == []
+        fresh = load(save(item))
+        assert item.indexes == fresh.indexes
 
 
 @settings(max_examples=100, deadline=None)
 @given(BATCHES, CHANGES)
 def test_a_draft_differs_from_the_commit_only_in_its_version(batches, more):
-    world = run(batches)
-    draft = world.evolve(more, at=5000)
-    assert draft.version == world.version
-    committed = world.evolve(more, world.version + 1, 5000)
+    state = run(batches)
+    draft = state.with_changes(more, at=5000)
+    assert draft.version == state.version
+    committed = state.with_changes(more, state.version + 1, 5000)
     assert set(draft.tasks.rows) == set(committed.tasks.rows)
     assert list(draft.services) == list(committed.services)
 
 
 def test_a_batch_for_another_world_changes_nothing():
-    world = run([[Put(Node(id="n"))]])
-    stale = Batch(based_on=world.version - 1, at=9999, changes=(Delete("node", "n"),))
-    assert apply(world, stale, 50) == (world, False)
+    state = run([[Put(Node(id="n"))]])
+    stale = Batch(based_on=state.version - 1, at=9999, changes=(Delete("node", "n"),))
+    assert apply(state, stale, 50) == (state, False)
 
 
 def test_versions_and_times():
-    world = run([[Put(Node(id="n"))], [Put(Node(id="n", manager_address="a:1"))]])
-    node = world.nodes["n"]
+    state = run([[Put(Node(id="n"))], [Put(Node(id="n", manager_address="a:1"))]])
+    node = state.nodes["n"]
     assert (node.version, node.created_at, node.updated_at) == (4, 1000, 1001)
-    back = Batch(based_on=world.version, at=5, changes=(Put(Node(id="m")),))
-    after, _ = apply(world, back, 9)
+    back = Batch(based_on=state.version, at=5, changes=(Put(Node(id="m")),))
+    after, _ = apply(state, back, 9)
     assert after.at == 1001
 
 
 def test_what_did_not_change_is_shared():
     first = Task(id="a", service_id="s", service_name="web", node_id="n")
     other = Task(id="b", service_id="r", service_name="db", node_id="m")
-    world = run([[Put(first), Put(other)]])
-    after = run([[Put(first)]], world)
-    assert after.bucket("r") is world.bucket("r")
-    assert after.bucket("s") is not world.bucket("s")
-    assert after.bucket_on("m") is world.bucket_on("m")
-    assert after.nodes is world.nodes
+    state = run([[Put(first), Put(other)]])
+    after = run([[Put(first)]], state)
+    assert after.task_map_of("r") is state.task_map_of("r")
+    assert after.task_map_of("s") is not state.task_map_of("s")
+    assert after.task_map_on("m") is state.task_map_on("m")
+    assert after.nodes is state.nodes
 
 
 def test_names_ignore_case_and_are_free_after_removal():
-    world = run([[Put(Service(id="s", name="Web", spec="{}"))]])
-    assert world.service_named("wEB").id == "s"
-    assert run([[Delete("service", "s")]], world).service_named("web") is None
-    renamed = run([[Put(Service(id="s", name="shop", spec="{}"))]], world)
+    state = run([[Put(Service(id="s", name="Web", spec="{}"))]])
+    assert state.service_named("wEB").id == "s"
+    assert run([[Delete("service", "s")]], state).service_named("web") is None
+    renamed = run([[Put(Service(id="s", name="shop", spec="{}"))]], state)
     assert renamed.service_named("web") is None
-    taken = run([[Delete("service", "s"), Put(Service(id="t", name="web", spec="{}"))]], world)
+    taken = run([[Delete("service", "s"), Put(Service(id="t", name="web", spec="{}"))]], state)
     assert taken.service_named("web").id == "t"
 
 
 @pytest.mark.parametrize("each", [1, 7, 1000])
 def test_requests_are_remembered_up_to_a_bound(each):
-    world = loaded = Snapshot()
-    for start in range(0, KEPT + 2 * PART, each):
-        requests = tuple(Request(f"r{number}", "x", 1) for number in range(start, start + each))
-        batch = Batch(based_on=world.version, at=1, changes=(), requests=requests)
-        world, _ = apply(world, batch, world.version + 1)
+    state = loaded = ClusterState()
+    for start in range(0, MAX_REQUESTS + 2 * CHUNK_SIZE, each):
+        requests = tuple(RequestRecord(f"r{number}", "x", 1) for number in range(start, start + each))
+        batch = Batch(based_on=state.version, at=1, changes=(), requests=requests)
+        state, _ = apply(state, batch, state.version + 1)
         loaded, _ = apply(load(save(loaded)) if start % 900 < each else loaded, batch, loaded.version + 1)
-    assert KEPT <= len(world.requests) <= KEPT + PART
+    assert MAX_REQUESTS <= len(state.requests) <= MAX_REQUESTS + CHUNK_SIZE
     last = start + each - 1
-    assert world.requests.get(f"r{last}")
-    assert world.requests.get(f"r{last - KEPT + 1}")
-    assert world.requests.get("r0") is None
-    assert loaded.requests == world.requests, "who came from a snapshot remembers the same ones"
+    assert state.requests.get(f"r{last}")
+    assert state.requests.get(f"r{last - MAX_REQUESTS + 1}")
+    assert state.requests.get("r0") is None
+    assert loaded.requests == state.requests, "who came from a snapshot remembers the same ones"
 
 
 def test_iteration_is_by_id():
-    world = run([[Put(Node(id="b")), Put(Node(id="a"))]])
-    assert [node.id for node in world.nodes] == ["a", "b"]
-    assert "a" in world.nodes
-    assert len(world.nodes) == 2
-    assert world.object("node", "a") == world.nodes["a"]
-    assert world.object("cluster", "c") is None
+    state = run([[Put(Node(id="b")), Put(Node(id="a"))]])
+    assert [node.id for node in state.nodes] == ["a", "b"]
+    assert "a" in state.nodes
+    assert len(state.nodes) == 2
+    assert state.object("node", "a") == state.nodes["a"]
+    assert state.object("cluster", "c") is None
 
 
 def test_a_wrong_image_is_refused_with_the_path():
@@ -162,26 +162,27 @@ def test_a_wrong_image_is_refused_with_the_path():
 def test_an_image_goes_in_parts_that_are_each_coded_soon():
     """While the codec works nothing else of the process runs: no call has more than so many objects."""
     puts = [
-        Put(Task(id=f"t{number:04}", service_id="s", service_name="web")) for number in range(2 * MOST + 1)
+        Put(Task(id=f"t{number:04}", service_id="s", service_name="web"))
+        for number in range(2 * MAX_CHUNK_OBJECTS + 1)
     ]
-    world = run([[Put(Cluster(id="c")), *puts]])
-    image = save(world)
-    parts = [codec.decode(ImagePart, piece) for piece in pieces(memoryview(image))]
-    assert [len(part.tasks) for part in parts] == [0, MOST, MOST, 1]
-    assert load(image) == world
+    state = run([[Put(Cluster(id="c")), *puts]])
+    image = save(state)
+    parts = [codec.decode(SnapshotChunk, piece) for piece in split_chunks(memoryview(image))]
+    assert [len(part.tasks) for part in parts] == [0, MAX_CHUNK_OBJECTS, MAX_CHUNK_OBJECTS, 1]
+    assert load(image) == state
 
 
 def test_an_image_of_one_piece_from_before_is_read():
-    world = run([[Put(Cluster(id="c")), Put(Node(id="n")), Put(Service(id="s", name="web", spec="{}"))]])
-    whole = ImagePart(version=world.version, at=world.at, cluster=world.cluster, nodes=tuple(world.nodes),
-                      services=tuple(world.services))  # fmt: skip
-    assert load(codec.encode(whole)) == world
+    state = run([[Put(Cluster(id="c")), Put(Node(id="n")), Put(Service(id="s", name="web", spec="{}"))]])
+    whole = SnapshotChunk(version=state.version, at=state.at, cluster=state.cluster, nodes=tuple(state.nodes),
+                      services=tuple(state.services))  # fmt: skip
+    assert load(codec.encode(whole)) == state
 
 
 def test_an_image_that_is_cut_short_is_refused():
     image = bytes(save(run([[Put(Cluster(id="c")), Put(Node(id="n"))]])))
     ends = [at for at in range(len(image)) if not raises(image[:at])]
-    first = len(MARK) + 4 + int.from_bytes(image[4:8], "big")
+    first = len(MAGIC) + 4 + int.from_bytes(image[4:8], "big")
     assert ends == [first], "only a part less is an image, too: whoever keeps images keeps their lengths"
 
 

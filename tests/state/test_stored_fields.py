@@ -15,13 +15,13 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from swarmpy.model.codec import Whole
-from swarmpy.model.objects import Description, PortStatus, Resource, TaskStatus
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects import NodeDescription, PortStatus, Resource, TaskStatus
 from swarmpy.state.changes import Batch
-from swarmpy.state.serialization import ImagePart
+from swarmpy.state.serialization import SnapshotChunk
 
 KEPT = Path(__file__).with_name("kept.txt")
-SAID = {Description, TaskStatus, PortStatus, Resource}
+SAID = {NodeDescription, TaskStatus, PortStatus, Resource}
 """What nodes say, and say again to each new leader: a field that is left out comes back."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")
 
@@ -39,12 +39,12 @@ def types(*roots: type) -> list[type]:
             for name in kind.__struct_fields__:
                 visit(getattr(kind, name))
         elif isinstance(kind, tuple):
-            for one in kind:
-                visit(one)
+            for item in kind:
+                visit(item)
 
     for root in roots:
         visit(inspect.type_info(root))
-    return sorted(found, key=lambda one: one.__name__)
+    return sorted(found, key=lambda item: item.__name__)
 
 
 def spelled(annotation: Any) -> str:
@@ -57,7 +57,7 @@ def spelled(annotation: Any) -> str:
 def lines(kind: type) -> Iterator[str]:
     """Its fields or members, as they are kept."""
     if issubclass(kind, enum.Enum):
-        yield from (f"{kind.__name__}.{one.name} = {one.value!r}" for one in kind)
+        yield from (f"{kind.__name__}.{item.name} = {item.value!r}" for item in kind)
         return
     words = {
         name: word
@@ -78,7 +78,7 @@ def lines(kind: type) -> Iterator[str]:
 
 
 def test_what_was_kept_once_is_read_for_ever() -> None:
-    now = [line for kind in types(Batch, ImagePart) for line in lines(kind)]
+    now = [line for kind in types(Batch, SnapshotChunk) for line in lines(kind)]
     first, *later = KEPT.read_text().split("# ")[1:]
     before = [line for section in (first, *later) for line in section.splitlines()[1:] if line]
     assert set(before) - set(now) == set(), "logs and snapshots hold these: they cannot go or change"
@@ -94,8 +94,8 @@ def test_what_was_kept_once_is_read_for_ever() -> None:
 
 
 def test_all_that_managers_decide_is_read_whole_or_not_at_all() -> None:
-    structs = {one for one in types(Batch, ImagePart) if issubclass(one, msgspec.Struct)}
-    loose = {one for one in structs if not one.__struct_config__.forbid_unknown_fields}
+    structs = {item for item in types(Batch, SnapshotChunk) if issubclass(item, msgspec.Struct)}
+    loose = {struct for struct in structs if not struct.__struct_config__.forbid_unknown_fields}
     assert loose == SAID
-    assert {one for one in structs - SAID if not one.__struct_config__.omit_defaults} == set()
-    assert Whole not in structs
+    assert {item for item in structs - SAID if not item.__struct_config__.omit_defaults} == set()
+    assert StrictStruct not in structs

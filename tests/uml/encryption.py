@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.adapters.linux import ipsec, netlink
-from swarmpy.adapters.linux.ipsec import KernelCipher
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.ipsec import KernelIpsec
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.lab.processes import patience
-from swarmpy.ports import CipherTable, Link, Neighbour, Secret
+from swarmpy.lab.processes import timeout_scale
+from swarmpy.ports import IpsecKey, IpsecTable, Link, Neighbor
 from tests.contracts.crash_points import die_everywhere
 from tests.contracts.netlab import Lab, ip
 from tests.contracts.spoofer import process, send
@@ -44,7 +44,7 @@ class Node:
         self.space = lab.space(f"n{number}")
         lab.plug(self.space, "eth0", "under", f"{self.address}/24")
         self.overlay = KernelOverlay(f"/run/netns{number}", self.space)
-        self.cipher = KernelCipher(self.space)
+        self.cipher = KernelIpsec(self.space)
 
     def mac(self, vni: int, number: int) -> str:
         return f"02:00:00:00:{vni & 255:02x}:{number + 1:02x}"
@@ -56,20 +56,20 @@ class Node:
                 gateways=(f"{INSIDE[vni][self.number]}/24",), bridge_mac=self.mac(vni, self.number),
             ))  # fmt: skip
             other = 1 - self.number
-            await self.overlay.forward(
-                f"net{vni}", [Neighbour(self.mac(vni, other), self.peer, (INSIDE[vni][other],))], []
+            await self.overlay.update_neighbors(
+                f"net{vni}", [Neighbor(self.mac(vni, other), self.peer, (INSIDE[vni][other],))], []
             )
 
     def room(self, vni: int) -> str:
         return self.overlay.namespace(f"net{vni}")
 
-    def table(self, *numbers: int, sending: int = 0) -> CipherTable:
-        secrets = tuple(Secret(number, bytes([number]) * 32) for number in numbers)
-        return CipherTable(self.address, SEALED, (self.peer,), sending, secrets)
+    def table(self, *numbers: int, sending: int = 0) -> IpsecTable:
+        secrets = tuple(IpsecKey(number, bytes([number]) * 32) for number in numbers)
+        return IpsecTable(self.address, SEALED, (self.peer,), sending, secrets)
 
 
 def udp(space: str, address: str, port: int = 7000) -> socket.socket:
-    made = inside(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    made = run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
     made.bind((address, port))
     made.settimeout(5)
     return made
@@ -107,21 +107,21 @@ def asked(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
 
 def frame(node: Node, word: bytes) -> bytes:
     """A VXLAN packet that brings the node's echo a datagram, as if the other node had sent it."""
-    source, target = (socket.inet_aton(INSIDE[SECRET][one]) for one in (1 - node.number, node.number))
+    source, target = (socket.inet_aton(INSIDE[SECRET][item]) for item in (1 - node.number, node.number))
     datagram = struct.pack("!HHHH", 7000, 7001, 8 + len(word), 0) + word
     head = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(datagram), 1, 0, 64, 17, 0, source, target)
     total = sum(struct.unpack("!10H", head))
     total = (total & 0xFFFF) + (total >> 16)
     head = head[:10] + struct.pack("!H", 0xFFFF - ((total & 0xFFFF) + (total >> 16))) + head[12:]
     macs = b"".join(
-        bytes.fromhex(node.mac(SECRET, one).replace(":", "")) for one in (node.number, 1 - node.number)
+        bytes.fromhex(node.mac(SECRET, item).replace(":", "")) for item in (node.number, 1 - node.number)
     )
     return struct.pack("!II", 0x08000000, SECRET << 8) + macs + b"\x08\x00" + head + datagram
 
 
 def raw_esp(space: str, target: str, source: str, payload: bytes) -> None:
     """An ESP packet of anybody's."""
-    with inside(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as made:
+    with run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as made:
         head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(payload), 1, 0, 64, 50, 0)
         made.sendto(head + socket.inet_aton(source) + socket.inet_aton(target) + payload, (target, 0))
 
@@ -131,7 +131,7 @@ def statistics(space: str) -> dict[str, int]:
         with open("/proc/thread-self/net/xfrm_stat") as file:
             return file.read()
 
-    return {name: int(count) for name, count in map(str.split, inside(space, read).splitlines())}
+    return {name: int(count) for name, count in map(str.split, run_in_netns(space, read).splitlines())}
 
 
 def shell(space: str, command: str) -> str:
@@ -156,7 +156,7 @@ class Stream(threading.Thread):
             self.sent += 1
             if self.sent % 8 == 0:
                 self.drain(0.001)
-        self.drain(patience())
+        self.drain(timeout_scale())
 
     def drain(self, wait: float) -> None:
         self.socket.settimeout(wait)
@@ -181,16 +181,18 @@ async def rotations(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
             "wire": tap.take()}  # fmt: skip
 
 
-async def attacks(one: Node, two: Node, stranger: str, echo: Echo, tap: Tap) -> dict[str, Any]:
+async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: Tap) -> dict[str, Any]:
     """What others try against the first node; words that its echo hears."""
     echo.heard.clear()
     before = statistics(one.space)
-    inside(stranger, send, one.address, SEALED, frame(one, b"stranger"))
-    inside(stranger, send, one.address, SEALED, frame(one, b"posing"), two.address)
-    inside(stranger, send, one.address, PLAIN, frame(one, b"other port"))
+    run_in_netns(unauthenticated, send, one.address, SEALED, frame(one, b"stranger"))
+    run_in_netns(unauthenticated, send, one.address, SEALED, frame(one, b"posing"), two.address)
+    run_in_netns(unauthenticated, send, one.address, PLAIN, frame(one, b"other port"))
     spi = bytes.fromhex(shell(one.space, f"ip xfrm state list dst {one.address}").split("spi 0x")[1][:8])
     for source in (STRANGER, two.address):
-        raw_esp(stranger, one.address, source, spi + struct.pack("!I", 7) + frame(one, b"esp") + bytes(18))
+        raw_esp(
+            unauthenticated, one.address, source, spi + struct.pack("!I", 7) + frame(one, b"esp") + bytes(18)
+        )
     asked(two, SECRET)
     after = statistics(one.space)
     heard = [word.decode() for word in echo.heard if word != CANARY]
@@ -248,17 +250,17 @@ async def meddling(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
         seen = await one.cipher.observe() != mark
         tap.take()
         await asyncio.to_thread(asked, one, SECRET, CANARY, 0.2)
-        wire = tap.take()
-        mended = await one.cipher.apply(table) == mark == await one.cipher.observe()
-        found[name] = {"said": said, "seen": seen, "wire": wire, "mended": mended,
+        transport = tap.take()
+        repaired = await one.cipher.apply(table) == mark == await one.cipher.observe()
+        found[name] = {"said": said, "seen": seen, "wire": transport, "mended": repaired,
                        "answers": await asyncio.to_thread(asked, one, SECRET)}  # fmt: skip
     return found
 
 
 async def life(lab: Lab, found: dict[str, Any]) -> None:
     one, two = (Node(lab, number) for number in range(2))
-    stranger = lab.space("stranger")
-    lab.plug(stranger, "eth0", "under", f"{STRANGER}/24")
+    unauthenticated = lab.space("stranger")
+    lab.plug(unauthenticated, "eth0", "under", f"{STRANGER}/24")
     tap = Tap(lab.hub, port_of(lab, 0), CANARY)
     nodes = (one, two)
     found["probe"] = await one.cipher.probe()
@@ -283,7 +285,7 @@ async def life(lab: Lab, found: dict[str, Any]) -> None:
         "too large": await ask(one, SECRET, CANARY.ljust(MTU - 27, b"x"), 0.5), "wire": tap.take(),
     }  # fmt: skip
     found["open"] = {"answers": await ask(one, OPEN), "wire": tap.take()}
-    found["attacks"] = await attacks(one, two, stranger, echoes[SECRET][0], tap)
+    found["attacks"] = await attacks(one, two, unauthenticated, echoes[SECRET][0], tap)
     tap.take()
     found["rotations"] = await rotations(one, two, tap)
     found["restart"] = await restart(one, ask)
@@ -319,7 +321,7 @@ async def cleared(one: Node) -> dict[str, Any]:
 
 async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
     """An agent that starts anew and knows no secrets yet takes away none."""
-    new = KernelCipher(one.space)
+    new = KernelIpsec(one.space)
     held = await one.cipher.observe()
     mark = await new.apply(one.table())
     return {"same": mark == held == await new.observe(), "answers": await ask(one, SECRET)}
@@ -327,20 +329,20 @@ async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
 
 async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
     """Two peers have, by chance, the same index towards the first node, with each secret."""
-    derived, target = ipsec._association, socket.inet_aton(one.address)
+    derived, target = ipsec._derive_association, socket.inet_aton(one.address)
 
     def clashing(secret: bytes, source: bytes, to: bytes) -> ipsec.Association:
         made = derived(secret, source, to)
         return made._replace(spi=b"\x7f" + secret[:3]) if to == target else made
 
-    ipsec._association = clashing
+    ipsec._derive_association = clashing
     try:
         for node in (two, one):
             table = replace(node.table(8, 9, 10, sending=9), peers=(node.peer, STRANGER))
             mark = await node.cipher.apply(table)
         return {"answers": await ask(one, SECRET), "at rest": await one.cipher.observe() == mark}
     finally:
-        ipsec._association = derived
+        ipsec._derive_association = derived
 
 
 async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dict[str, Any]:
@@ -351,28 +353,28 @@ async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dic
     await two.cipher.apply(two.table(8, 9, 10, sending=9))
     mark = await one.cipher.apply(wanted)
     found: dict[str, Any] = {}
-    whole, netlink._BATCH = netlink._BATCH, 1
+    whole, netlink._BATCH_SIZE = netlink._BATCH_SIZE, 1
     tap.take()
     for what, start, end in (("make", None, wanted), ("change", former, wanted), ("clear", wanted, None)):
         for then in (wanted, None):
             outcomes: set[tuple[bool, ...]] = set()
 
             async def after(then=then, changing=what == "change", outcomes=outcomes) -> None:
-                right = await KernelCipher(one.space).observe() == mark
+                right = await KernelIpsec(one.space).observe() == mark
                 served = not (changing or right) or await ask(one, SECRET)
                 await bring(one, then)
-                held = await KernelCipher(one.space).observe()
+                held = await KernelIpsec(one.space).observe()
                 outcomes.add((served, held == mark and await ask(one, SECRET) if then else held == ""))
 
             steps = await die_everywhere(partial(bring, one, start), partial(bring, one, end), after)
             found[f"{what}, {'mend' if then else 'clear'}"] = {"steps": steps, "outcomes": sorted(outcomes)}
-    netlink._BATCH = whole
+    netlink._BATCH_SIZE = whole
     return {"found": found, "wire": tap.take()}
 
 
-async def bring(node: Node, table: CipherTable | None) -> None:
+async def bring(node: Node, table: IpsecTable | None) -> None:
     """An agent's new life makes it so, and ends."""
-    cipher = KernelCipher(node.space)
+    cipher = KernelIpsec(node.space)
     await (cipher.apply(table) if table else cipher.clear())
 
 

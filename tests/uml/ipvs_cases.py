@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.balancer_fallback import Successor
-from swarmpy.adapters.ipvs import IpvsBalancer, diff, kernel, sweep
-from swarmpy.adapters.ipvs.diff import MARK, Step, Verb
-from swarmpy.adapters.ipvs.fwmark_iptables import IptMarks
-from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
+from swarmpy.adapters.balancer_fallback import MigratingBalancer
+from swarmpy.adapters.ipvs import IpvsBalancer, diff, drain_ipvs, kernel
+from swarmpy.adapters.ipvs.diff import MARK, Command, CommandType
+from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import routes
-from swarmpy.adapters.linux.netns import apart, inside
+from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer
-from swarmpy.adapters.nftables.balancer_rules import MARKING, TABLE
-from swarmpy.ports import FabricError, Return, SandboxTable
+from swarmpy.adapters.nftables.balancer_rules import IPVS_MARK_CHAIN, TABLE
+from swarmpy.ports import NetworkError, Return, SandboxTable
 from tests.contracts.netlab import Lab, call, connect, datagrams, dial, say, without_syn_retransmits
 from tests.contracts.test_balancer import (  # noqa: F401  fixtures
     BACKENDS,
@@ -35,7 +35,7 @@ from tests.contracts.test_balancer import (  # noqa: F401  fixtures
 
 
 def services(space: str) -> dict[int, diff.Service]:
-    return inside(space, kernel.services)
+    return run_in_netns(space, kernel.list_services)
 
 
 def connections(space: str) -> diff.Service:
@@ -79,7 +79,7 @@ async def test_a_removed_server_drains_for_as_long_as_it_takes(balancer: IpvsBal
 async def test_idle_connections_are_kept_for_days(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, _, _ = connect(lab.client, VIP, 80)
-    shown = inside(lab.client, Path("/proc/thread-self/net/ip_vs_conn").read_text)
+    shown = run_in_netns(lab.client, Path("/proc/thread-self/net/ip_vs_conn").read_text)
     left = {line.split()[7]: int(line.split()[8]) for line in shown.splitlines()[1:]}
     assert left["ESTABLISHED"] > 4 * 24 * 3600
     made.close()
@@ -100,11 +100,11 @@ async def test_who_comes_from_a_port_used_before_gets_a_server_that_serves(
 
 async def test_a_caller_who_waits_for_a_dead_server_gets_another(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     dead = table("10.50.0.99")
-    inside(lab.client, ip, "neigh", "add", "10.50.0.99", "lladdr", "02:00:00:00:00:99", "dev", "eth0")
+    run_in_netns(lab.client, ip, "neigh", "add", "10.50.0.99", "lladdr", "02:00:00:00:00:99", "dev", "eth0")
     await balancer.apply(lab.client, dead, None)
     waiting = asyncio.create_task(asyncio.to_thread(connect, lab.client, VIP, 80, timeout=20))
     until = time.monotonic() + 10
-    while not connections(lab.client).servers["10.50.0.99"].busy:
+    while not connections(lab.client).servers["10.50.0.99"].connections:
         assert time.monotonic() < until
         await asyncio.sleep(0.01)
     await balancer.apply(lab.client, table(BACKENDS[2]), dead)
@@ -125,25 +125,25 @@ def nft(command: str) -> None:
     subprocess.run(["nft", command], check=True, capture_output=True)
 
 
-def told(*what: Step) -> None:
-    kernel.carry_out(what)
+def told(*what: Command) -> None:
+    kernel.execute(what)
 
 
 def off_and_on() -> None:
     """As the Engine may do while it makes a container."""
     for value in ("1", "0"):
-        routes.set_switch("ipv6/conf/lo/disable_ipv6", value)
+        routes.write_sysctl("ipv6/conf/lo/disable_ipv6", value)
 
 
 TCP, UDP = diff.marks_of(VIP, 1)
 DAMAGE = {
-    "a service removed": lambda: told(Step(Verb.REMOVE_SERVICE, TCP)),
-    "the service of datagrams removed": lambda: told(Step(Verb.REMOVE_SERVICE, UDP)),
-    "a server removed": lambda: told(Step(Verb.REMOVE_SERVER, TCP, BACKENDS[0])),
-    "a server drained": lambda: told(Step(Verb.SET_SERVER, TCP, BACKENDS[0], 0)),
-    "a server preferred": lambda: told(Step(Verb.SET_SERVER, UDP, BACKENDS[0], 7)),
-    "a server added": lambda: told(Step(Verb.ADD_SERVER, UDP, "10.50.0.77", 1)),
-    "a setting": lambda: routes.set_switch("ipv4/vs/expire_nodest_conn", "0"),
+    "a service removed": lambda: told(Command(CommandType.REMOVE_SERVICE, TCP)),
+    "the service of datagrams removed": lambda: told(Command(CommandType.REMOVE_SERVICE, UDP)),
+    "a server removed": lambda: told(Command(CommandType.REMOVE_SERVER, TCP, BACKENDS[0])),
+    "a server drained": lambda: told(Command(CommandType.SET_SERVER, TCP, BACKENDS[0], 0)),
+    "a server preferred": lambda: told(Command(CommandType.SET_SERVER, UDP, BACKENDS[0], 7)),
+    "a server added": lambda: told(Command(CommandType.ADD_SERVER, UDP, "10.50.0.77", 1)),
+    "a setting": lambda: routes.write_sysctl("ipv4/vs/expire_nodest_conn", "0"),
     "the way": lambda: ip("rule", "del", "priority", "20001"),
     "the way of version 6": lambda: ip("-6", "rule", "del", "priority", "20001"),
     "where it goes": lambda: ip("route", "flush", "table", str(MARK)),
@@ -160,18 +160,18 @@ IPT_DAMAGE = {
 NFT_DAMAGE = {
     "rules flushed": lambda: nft(f"flush table {TABLE}"),
     "everything flushed": lambda: nft("flush ruleset"),
-    "the chain emptied": lambda: nft(f"flush chain {TABLE} {MARKING}"),
+    "the chain emptied": lambda: nft(f"flush chain {TABLE} {IPVS_MARK_CHAIN}"),
     "the map emptied": lambda: nft(f"flush map {TABLE} vip4"),
     "an element": lambda: nft(f"delete element {TABLE} vip4 {{ {VIP} }}"),
-    "a rule added": lambda: nft(f"insert rule {TABLE} {MARKING} accept"),
+    "a rule added": lambda: nft(f"insert rule {TABLE} {IPVS_MARK_CHAIN} accept"),
 }
 
 
 def by_nftables() -> bool:
     """Whether marks are made by nftables on this kernel: what the balancer prefers."""
     try:
-        apart(NftMarks().probe)
-    except FabricError:
+        run_in_new_netns(NftMarker().probe)
+    except NetworkError:
         return False
     return True
 
@@ -179,15 +179,15 @@ def by_nftables() -> bool:
 async def test_damage_by_others_is_seen_and_mended(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     wanted = table(*BACKENDS)
     print_of = await balancer.apply(lab.client, wanted, None)
-    inside(lab.client, tables, "-t", "mangle", "-A", "INPUT", "-j", "ACCEPT")
+    run_in_netns(lab.client, tables, "-t", "mangle", "-A", "INPUT", "-j", "ACCEPT")
     assert await balancer.observe(lab.client) == print_of, "others' own rules do not matter"
     for what, damage in (DAMAGE | (NFT_DAMAGE if by_nftables() else IPT_DAMAGE)).items():
-        inside(lab.client, damage)
+        run_in_netns(lab.client, damage)
         assert await balancer.observe(lab.client) != print_of, what
         assert await balancer.apply(lab.client, wanted, wanted) == print_of, what
     assert await balancer.observe(lab.client) == print_of
     assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
-    inside(lab.client, tables, "-t", "mangle", "-F", "INPUT")
+    run_in_netns(lab.client, tables, "-t", "mangle", "-F", "INPUT")
 
 
 async def test_a_change_that_was_cut_short_is_done_again(
@@ -197,24 +197,24 @@ async def test_a_change_that_was_cut_short_is_done_again(
 ) -> None:
     """After each step, as by a crash."""
     first, second = table(*BACKENDS[:2]), table(*BACKENDS[1:])
-    whole = kernel.carry_out
+    whole = kernel.execute
     for cut in range(4):
         await balancer.apply(lab.client, first, None)
         left = [cut]
 
         def short(todo, left=left) -> int:
             todo = list(todo)
-            for one in todo:
+            for item in todo:
                 if not left[0]:
-                    raise FabricError("cut short")
+                    raise NetworkError("cut short")
                 left[0] -= 1
-                whole([one])
+                whole([item])
             return len(todo)
 
-        monkeypatch.setattr(kernel, "carry_out", short)
-        with pytest.raises(FabricError, match="cut short"):
+        monkeypatch.setattr(kernel, "execute", short)
+        with pytest.raises(NetworkError, match="cut short"):
             await balancer.apply(lab.client, second, first)
-        monkeypatch.setattr(kernel, "carry_out", whole)
+        monkeypatch.setattr(kernel, "execute", whole)
         assert set(answers(lab.client, VIP, count=4)) <= set(BACKENDS)
         print_of = await IpvsBalancer().apply(lab.client, second, first)
         assert await IpvsBalancer().observe(lab.client) == print_of
@@ -226,34 +226,34 @@ async def test_a_thousand_services_and_one_change_among_them(
     lab: Lab,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    told: list[Step] = []
-    whole = kernel.carry_out
+    told: list[Command] = []
+    whole = kernel.execute
 
     def counted(todo) -> int:
         todo = list(todo)
         told.extend(todo)
         return whole(todo)
 
-    monkeypatch.setattr(kernel, "carry_out", counted)
+    monkeypatch.setattr(kernel, "execute", counted)
     # services of other namespaces: /proc/net/ip_vs leaves ours out then
     others = SandboxTable(services=big().services[:200])
     await balancer.apply(lab.backends[BACKENDS[1]], others, None)
     told.clear()
-    began = time.monotonic()
+    started = time.monotonic()
     await balancer.apply(lab.client, big(), None)
-    print(f"1,000 services of 10: {time.monotonic() - began:.2f} s")
+    print(f"1,000 services of 10: {time.monotonic() - started:.2f} s")
     assert len(told) == 2 * 1000 * 11
     told.clear()
-    began = time.monotonic()
+    started = time.monotonic()
     print_of = await balancer.apply(lab.client, big(changed=500), big())
-    print(f"one of them changed: {time.monotonic() - began:.2f} s")
-    assert Counter(one.verb for one in told) == {
+    print(f"one of them changed: {time.monotonic() - started:.2f} s")
+    assert Counter(item.kind for item in told) == {
         # ten addresses move by one: nine stay
-        Verb.ADD_SERVER: 2, Verb.SET_SERVER: 1, Verb.REMOVE_SERVER: 1,
+        CommandType.ADD_SERVER: 2, CommandType.SET_SERVER: 1, CommandType.REMOVE_SERVER: 1,
     }  # fmt: skip
-    began = time.monotonic()
+    started = time.monotonic()
     assert await balancer.observe(lab.client) == print_of
-    print(f"looked at: {time.monotonic() - began:.2f} s")
+    print(f"looked at: {time.monotonic() - started:.2f} s")
     assert len(services(lab.client)) == 2000
 
 
@@ -261,8 +261,8 @@ async def test_returns_need_nftables_and_services_work_without(balancer: IpvsBal
     wanted = SandboxTable(
         table(*BACKENDS).services, "10.50.0.21", (Return(1, "02:00:00:00:00:01", "10.50.0.6"),)
     )
-    without = IpvsBalancer((IptMarks,))
-    with pytest.raises(FabricError, match="containers on the ingress network need nftables"):
+    without = IpvsBalancer((IptablesMarker,))
+    with pytest.raises(NetworkError, match="containers on the ingress network need nftables"):
         await without.apply(lab.client, wanted, None)
     assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     await without.clear(lab.client)
@@ -273,11 +273,11 @@ async def test_a_namespace_where_version_6_is_switched_off(balancer: IpvsBalance
     wanted = table(*BACKENDS)
     space = lab.space("four")
     lab.plug(space, "eth0", "br0", "10.50.0.31/24")
-    inside(space, routes.set_switch, "ipv6/conf/all/disable_ipv6", "1")
+    run_in_netns(space, routes.write_sysctl, "ipv6/conf/all/disable_ipv6", "1")
     print_of = await balancer.apply(space, wanted, None)
     assert await balancer.observe(space) == print_of
     assert answers(space, VIP) == dict.fromkeys(BACKENDS, 2)
-    inside(space, routes.set_switch, "ipv6/conf/all/disable_ipv6", "0")
+    run_in_netns(space, routes.write_sysctl, "ipv6/conf/all/disable_ipv6", "0")
     assert await balancer.observe(space) != print_of
     assert await balancer.apply(space, wanted, wanted) == print_of == await balancer.observe(space)
     await balancer.clear(space)
@@ -286,11 +286,13 @@ async def test_a_namespace_where_version_6_is_switched_off(balancer: IpvsBalance
 async def test_what_ipvs_does_not_balance_never_leaves(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     """A protocol that it does not know is answered, or not, by the client's own kernel."""
     await balancer.apply(lab.client, table(BACKENDS[0]), None)
-    with inside(lab.backends[BACKENDS[0]], socket.socket, socket.AF_INET, socket.SOCK_RAW, 253) as heard:
+    with run_in_netns(
+        lab.backends[BACKENDS[0]], socket.socket, socket.AF_INET, socket.SOCK_RAW, 253
+    ) as heard:
         heard.setblocking(False)
-        with inside(lab.client, socket.socket, socket.AF_INET, socket.SOCK_RAW, 253) as sender:
+        with run_in_netns(lab.client, socket.socket, socket.AF_INET, socket.SOCK_RAW, 253) as sender:
             sender.sendto(b"x", (VIP, 0))
-        made, _, _ = inside(lab.client, dial, VIP, 80)  # which went the same way after it
+        made, _, _ = run_in_netns(lab.client, dial, VIP, 80)  # which went the same way after it
         made.close()
         with pytest.raises(BlockingIOError):
             heard.recv(100)
@@ -321,12 +323,12 @@ async def test_another_balancer_takes_over_and_open_connections_go_on(
     sender = datagrams(lab.client, VIP, 80)
     sender.send(b"x")
     assert sender.recv(100).split()[0].decode() in BACKENDS
-    after = Successor(NftBalancer() if nftables else Other(), sweep)
+    after = MigratingBalancer(NftBalancer() if nftables else Other(), drain_ipvs)
     print_of = await after.apply(lab.client, wanted, None)
-    assert not inside(lab.client, kernel.has_any_way)
+    assert not run_in_netns(lab.client, kernel.has_any_routing)
     assert [mark for mark in services(lab.client) if mark & 0x800000] == []
-    assert not any(one.weight for one in connections(lab.client).servers.values())
-    assert nftables or not inside(lab.client, IptMarks().read, lab.client).numbers
+    assert not any(server.weight for server in connections(lab.client).servers.values())
+    assert nftables or not run_in_netns(lab.client, IptablesMarker().read, lab.client).numbers
     for _ in range(3):
         for made, who, _ in opened:
             assert say(made) == who
@@ -342,19 +344,19 @@ async def test_another_balancer_takes_over_and_open_connections_go_on(
         assert time.monotonic() < until
         await asyncio.sleep(0.5)
         assert await after.observe(lab.client) == print_of
-    assert nftables or "swarmpy" not in inside(lab.client, ipvs_rules).lower()
+    assert nftables or "swarmpy" not in run_in_netns(lab.client, ipvs_rules).lower()
 
 
 async def test_a_balancer_that_took_over_clears_all(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, _, _ = connect(lab.client, VIP, 80)
-    after = Successor(NftBalancer() if by_nftables() else Other(), sweep)
+    after = MigratingBalancer(NftBalancer() if by_nftables() else Other(), drain_ipvs)
     await after.apply(lab.client, table(*BACKENDS), None)
     assert services(lab.client)
     await after.clear(lab.client)
     made.close()
     assert not services(lab.client)
-    assert not inside(lab.client, kernel.has_any_way)
+    assert not run_in_netns(lab.client, kernel.has_any_routing)
     await after.clear("/run/netns/none-that-there-is")
 
 
@@ -364,15 +366,15 @@ async def test_a_sweep_that_was_cut_short_is_done_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
-    after = Successor(Other(), sweep)
+    after = MigratingBalancer(Other(), drain_ipvs)
 
     def refused() -> None:
-        raise FabricError("cut short")
+        raise NetworkError("cut short")
 
     with monkeypatch.context() as patched:
-        patched.setattr(kernel, "clear_ways", refused)
+        patched.setattr(kernel, "clear_routing", refused)
         assert await after.apply(lab.client, table(*BACKENDS), None), "it is served all the same"
-        assert inside(lab.client, kernel.has_any_way)
+        assert run_in_netns(lab.client, kernel.has_any_routing)
     await after.observe(lab.client)
     assert not services(lab.client)
-    assert not inside(lab.client, kernel.has_any_way)
+    assert not run_in_netns(lab.client, kernel.has_any_routing)

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer, kernel
-from swarmpy.adapters.ipvs.diff import MARK, Step, Verb
+from swarmpy.adapters.ipvs.diff import MARK, Command, CommandType
 from swarmpy.adapters.linux.netlink import Netlink
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.ports import SandboxTable
 from tests.contracts.netlab import Lab
 from tests.contracts.test_balancer import BACKENDS, balancer, big, lab  # noqa: F401  fixtures
@@ -24,25 +24,25 @@ async def test_services_are_found_though_others_go_while_they_are_listed(
     elsewhere = lab.backends[BACKENDS[1]]
     some = SandboxTable(services=big().services[:200])
     await balancer.apply(lab.client, some, None)
-    marks = inside(lab.client, kernel.services).keys()
+    marks = run_in_netns(lab.client, kernel.list_services).keys()
     assert len(marks) == 400
     receive, part = Netlink._receive, 0
 
     def clear() -> None:
-        kernel.carry_out(Step(Verb.REMOVE_SERVICE, mark) for mark in kernel.services())
+        kernel.execute(Command(CommandType.REMOVE_SERVICE, mark) for mark in kernel.list_services())
 
     def disturbed(self: Netlink) -> Iterator[tuple[int, int, int, bytes]]:
         nonlocal part
         yield from receive(self)
         part += 1
         if part == 1:
-            inside(elsewhere, clear)
+            run_in_netns(elsewhere, clear)
 
     monkeypatch.setattr(Netlink, "_receive", disturbed)
     for expected in ((), marks):
         part = 1
         await balancer.apply(elsewhere, some, None)
         part = 0
-        found = inside(lab.client, kernel.services, expected).keys()
+        found = run_in_netns(lab.client, kernel.list_services, expected).keys()
         assert (found == marks) == bool(expected)
-    assert inside(lab.client, kernel.single, [*marks, MARK | 0x1FFFFF]).keys() == marks
+    assert run_in_netns(lab.client, kernel.get_services, [*marks, MARK | 0x1FFFFF]).keys() == marks

@@ -24,7 +24,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarmpy.lab.processes import patience
+from swarmpy.lab.processes import timeout_scale
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 KERNEL = "linux.uml"
@@ -99,7 +99,7 @@ def run(
     What the command writes to /run/out is found in `files`. Raises MachineError, also when the deadline passes.
     """
     if os.environ.get("SWARMPY_KERNEL") == "here":
-        return _here(command, modules, environment or {}, deadline * patience())
+        return _here(command, modules, environment or {}, deadline * timeout_scale())
     if lacks := missing():
         raise MachineError("User-mode Linux cannot run: " + "; ".join(lacks))
     with tempfile.TemporaryDirectory(prefix="swarmpy-uml-") as place:
@@ -112,7 +112,7 @@ def _here(
     out = Path("/run/out")
     shutil.rmtree(out, ignore_errors=True)
     out.mkdir()
-    began = time.monotonic()
+    started = time.monotonic()
     line = [*(["modprobe", "-a", *modules, "&&"] if modules else []), shlex.join(command)]
     process = subprocess.Popen(
         ["sh", "-c", " ".join(line)], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
@@ -126,9 +126,9 @@ def _here(
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-    files = {one.name: one.read_text(errors="replace") for one in out.iterdir()}
+    files = {item.name: item.read_text(errors="replace") for item in out.iterdir()}
     shutil.rmtree(out)
-    return Done(process.returncode, output, files, time.monotonic() - began)
+    return Done(process.returncode, output, files, time.monotonic() - started)
 
 
 def python(code: str, **more) -> Done:
@@ -221,7 +221,7 @@ def _prepare(place: Path, work: str, memory: str, disk: str = "") -> tuple[list[
 def _boot(place: Path, work: str, deadline: float, memory: str) -> Done:
     command, environment = _prepare(place, work, memory)
     out, console = place / "out", place / "console"
-    began = time.monotonic()
+    started = time.monotonic()
     with console.open("wb") as printed:
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=printed, stderr=subprocess.STDOUT, start_new_session=True,
@@ -235,10 +235,10 @@ def _boot(place: Path, work: str, deadline: float, memory: str) -> Done:
             ) from None
         finally:
             _end(process)
-    files = {one.name: one.read_text(errors="replace") for one in out.iterdir()}
+    files = {item.name: item.read_text(errors="replace") for item in out.iterdir()}
     if "status" not in files:
         raise MachineError(f"User-mode Linux ended before its command did:\n{_shown(out, console)}")
-    return Done(int(files["status"]), _shown(out, console), files, time.monotonic() - began)
+    return Done(int(files["status"]), _shown(out, console), files, time.monotonic() - started)
 
 
 def _wide() -> bool:
@@ -270,7 +270,7 @@ def _wider(place: Path) -> dict[str, str]:
 
 
 def _shown(out: Path, console: Path) -> str:
-    parts = [one.read_text(errors="replace") for one in (console, out / "output") if one.exists()]
+    parts = [item.read_text(errors="replace") for item in (console, out / "output") if item.exists()]
     return "\n".join(part.strip() for part in parts)
 
 

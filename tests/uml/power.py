@@ -39,7 +39,7 @@ MOST = 400
 """Acknowledgements before a cut, at most."""
 
 
-def guest(first: int, *, bulk: bool, unsynced: bool) -> None:
+def standalone(first: int, *, bulk: bool, unsynced: bool) -> None:
     """What runs inside the machine. `unsynced`: fdatasync does nothing, as a bug would have it."""
     if unsynced:
         os.fdatasync = lambda file: None
@@ -58,18 +58,18 @@ def _begun(image: Path, first: int, *, bulk: bool, unsynced: bool) -> Iterator[m
 
 def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
     """So many power cuts on one disk, then one more boot. Raises AssertionError for anything lost or made up."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     acked: set[int] = set()
     sent = opened = 0
-    began = time.monotonic()
+    started = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="swarmpy-power-") as place:
         image = Path(place) / "disk"
         machine.image(image)
         for turn in range(number + 1):
             last = turn == number
             early = not last and turn % 5 == 4
-            acks = 2 if last else chance.randint(2, MOST)
-            seconds = chance.uniform(0, BOOT) if early else OPENING
+            acks = 2 if last else rng.randint(2, MOST)
+            seconds = rng.uniform(0, BOOT) if early else OPENING
             with _begun(image, sent, bulk=turn % 2 == 1, unsynced=unsynced) as begun:
                 lines = watch(begun.voice, 10**9 if early else acks, seconds, begun.cut)
             assert lines or early, f"the log did not open within {OPENING:g} s"
@@ -85,7 +85,7 @@ def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
         "opened": opened,
         "acked": len(acked),
         "lost": 0,
-        "seconds": round(time.monotonic() - began, 1),
+        "seconds": round(time.monotonic() - started, 1),
     }
 
 
@@ -100,7 +100,7 @@ def main() -> None:
     parser.add_argument("--bulk", action="store_true", help=argparse.SUPPRESS)
     asked = parser.parse_args()
     if asked.guest is not None:
-        guest(asked.guest, bulk=asked.bulk, unsynced=asked.unsynced)
+        standalone(asked.guest, bulk=asked.bulk, unsynced=asked.unsynced)
     else:
         from tests.report import RELIABILITY, Report  # not to be had in the machine whose power is cut
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.ports import Balancer, MeshPort
 from tests.contracts import test_mesh as mesh4
 from tests.contracts import test_mesh_ipv6 as mesh6
@@ -47,7 +47,7 @@ MESSAGE = 8000
 def opened(space: str, address: str) -> socket.socket:
     """An SCTP socket of that namespace, for addresses of that version."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    made = inside(space, socket.socket, family, socket.SOCK_STREAM, socket.IPPROTO_SCTP)
+    made = run_in_netns(space, socket.socket, family, socket.SOCK_STREAM, socket.IPPROTO_SCTP)
     made.setblocking(False)
     return made
 
@@ -132,14 +132,14 @@ async def test_associations_through_a_virtual_address(
     async with servers(dict(zip(backends, lab.backends.values(), strict=True))):
         await balancer.apply(lab.client, whole, None)
         found = await asked(lab.client, vip, count=6)
-        assert found == {(one, client): 2 for one in backends}
+        assert found == {(backend, client): 2 for backend in backends}
         kept = await Association.begin(lab.client, vip)
         assert await kept.echoes(MANY)
-        left = table(*(one for one in backends if one != kept.who), vip=vip)
+        left = table(*(backend for backend in backends if backend != kept.who), vip=vip)
         await balancer.apply(lab.client, left, whole)
         assert await kept.echoes(MANY)
         later = await asked(lab.client, vip, count=4)
-        assert later == {(one, client): 2 for one in backends if one != kept.who}
+        assert later == {(backend, client): 2 for backend in backends if backend != kept.who}
         assert await kept.echoes()
         await kept.end()
 
@@ -150,15 +150,15 @@ async def test_associations_through_the_mesh(world: ModuleType) -> None:
     with world.whole() as mesh:
         await world.mend(mesh)
         for node in mesh.nodes:
-            await _apply(node, tuple(_seen_as_the_node(one) for one in node.table.ports))
+            await _apply(node, tuple(_seen_as_the_node(port) for port in node.table.ports))
         backends, (first, *_) = world.BACKENDS, mesh.nodes
         async with servers(dict(zip(backends, mesh.backends, strict=True))):
             for node in mesh.nodes:
                 found = await asked(mesh.outside, node.address, world.PORT, count=4)
-                assert found == {(one, node.own): 2 for one in backends}
+                assert found == {(backend, node.own): 2 for backend in backends}
             kept = await Association.begin(mesh.outside, first.address, world.PORT)
             assert await kept.echoes(MANY)
-            await _apply(first, tuple(_without(one, kept.who) for one in first.table.ports))
+            await _apply(first, tuple(_without(port, kept.who) for port in first.table.ports))
             assert await kept.echoes(MANY)
             found = await asked(mesh.outside, first.address, world.PORT, count=2)
             assert {who for who, _ in found} == set(backends) - {kept.who}
@@ -177,4 +177,4 @@ def _seen_as_the_node(port: MeshPort) -> MeshPort:
 
 
 def _without(port: MeshPort, backend: str) -> MeshPort:
-    return replace(port, backends=tuple(one for one in port.backends if one != backend))
+    return replace(port, backends=tuple(item for item in port.backends if item != backend))

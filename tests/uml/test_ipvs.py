@@ -40,8 +40,8 @@ def outcomes() -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for case in ElementTree.fromstring(done.files["junit.xml"]).iter("testcase"):
         where = case.attrib["classname"].replace(".", "/")
-        bad = [one for one in case if one.tag in ("failure", "error", "skipped")]
-        text = "\n".join(f"{one.tag}: {one.attrib.get('message', '')}\n{one.text or ''}" for one in bad)
+        bad = [item for item in case if item.tag in ("failure", "error", "skipped")]
+        text = "\n".join(f"{item.tag}: {item.attrib.get('message', '')}\n{item.text or ''}" for item in bad)
         found.setdefault(f"{where}.py::{case.attrib['name'].partition('[')[0]}", []).append(text)
     return found
 

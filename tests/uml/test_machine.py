@@ -24,7 +24,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def leftovers(place: Path) -> list[str]:
     """Processes that were started with files of the place, and files."""
-    found = [str(one) for one in place.iterdir()]
+    found = [str(item) for item in place.iterdir()]
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             if str(place).encode() in (process / "cmdline").read_bytes():

@@ -19,18 +19,18 @@ COMMIT = "29c705f"
 STATE = Path(__file__).with_name("state-0.1.0.tar.gz")
 
 
-def check_out(folder: Path) -> tuple[str, ...]:
+def check_out(directory: Path) -> tuple[str, ...]:
     """Unpack the release. Returns the words that make a daemon run it."""
     root = Path(__file__).parents[2]
     archive = subprocess.run(["git", "archive", COMMIT, "swarmpy"], cwd=root, check=True, capture_output=True)
-    folder.mkdir(exist_ok=True)
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return ("env", "-C", str(folder), f"PYTHONPATH={folder}")
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    return ("env", "-C", str(directory), f"PYTHONPATH={directory}")
 
 
 def form(lab: Lab, release: tuple[str, ...]) -> Cluster:
     """Make a cluster of that release on a lab that has none."""
-    lab_cluster.form(lab, print, under=release)
+    lab_cluster.bootstrap(lab, print, wrapper=release)
     return Cluster(lab)
 
 
@@ -46,13 +46,13 @@ def main() -> None:
         cluster.create("web", "--replicas", "2", "--network", "back", "-p", "8080:80", "-e", "A=1")
         cluster.create("agent", "--mode", "global")
         cluster.docker("run", "-d", "--name", "standalone", "--network", "back", "registry:5000/sleeper")
-        cluster.await_running("web", 2)
+        cluster.wait_running("web", 2)
         cluster.swarmpy("service", "update", "-q", "--env-add", "A=2", "web")
         cluster.swarmpy("node", "update", "--label-add", "rack=1", "m1")
         cluster.kill("m1", "daemon")
-        home, data = lab.home(lab.node("m1")) / "swarmpy", io.BytesIO()
+        home, data = lab.node_dir(lab.node("m1")) / "swarmpy", io.BytesIO()
         with tarfile.open(fileobj=data, mode="w:gz") as archive:
-            for path in sorted(one for one in home.rglob("*") if one.is_file()):
+            for path in sorted(item for item in home.rglob("*") if item.is_file()):
                 archive.add(path, str(path.relative_to(home)))
         STATE.write_bytes(data.getvalue())
 

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
-from tests.e2e.cluster import until
+from tests.e2e.cluster import wait_until
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.full]
@@ -14,27 +14,27 @@ pytestmark = [pytest.mark.lab, pytest.mark.full]
 
 @pytest.fixture
 def lab():
-    made = labs.up(f"upgrade-{os.getpid()}", print, managers=3, workers=1, with_cluster=False, ours=True)
+    made = labs.up(f"upgrade-{os.getpid()}", print, managers=3, workers=1, with_cluster=False, owned=True)
     yield made
     labs.down(made.name, print)
 
 
 def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_path):
-    old = release.check_out(lab.folder / "release")
+    old = release.check_out(lab.directory / "release")
     cluster = release.form(lab, old)
     names = cluster.managers + cluster.workers
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
     cluster.create("web", "--replicas", "4", "-p", "8080:80")
-    cluster.await_running("web", 4)
+    cluster.wait_running("web", 4)
     before = {name: cluster.containers("web", name) for name in names}
     (tmp_path / "data").write_text("content")
 
     def replace(name, under=(), version=__version__):
         cluster.kill(name, "daemon")
-        labs.start(lab, lab.node(name), "daemon", under=under)
+        labs.start(lab, lab.node(name), "daemon", wrapper=under)
         asked = "m2" if name == "m1" else "m1"
         shown = ["node", "inspect", name, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}"]
-        until(
+        wait_until(
             lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
         )
 
@@ -46,16 +46,18 @@ def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_pa
     replace("m3")
     cluster.swarmpy("secret", "create", "s", str(tmp_path / "data"))
     cluster.create("user", "--mode", "global", "--secret", "s")
-    assert {row["Node"] for row in cluster.await_running("user", 3)} == set(cluster.managers)
+    assert {row["Node"] for row in cluster.wait_running("user", 3)} == set(cluster.managers)
     assert "upgrade swarmpy on node w1" in cluster.swarmpy("explain", "user").stdout
     assert "upgrade the node first" in cluster.swarmpy("node", "promote", "w1", check=False).stderr
     replace("w1")
-    cluster.await_running("user", 4)
+    cluster.wait_running("user", 4)
 
     follower = next(name for name in ("m2", "m3") if name != cluster.leader())
     replace(follower, old, "0.1.0")
     assert cluster.nodes()[follower]["ManagerStatus"] == "Stalled"
     replace(follower)
-    until(lambda: cluster.nodes()[follower]["ManagerStatus"] in ("Reachable", "Leader"), 30, "it is back")
+    wait_until(
+        lambda: cluster.nodes()[follower]["ManagerStatus"] in ("Reachable", "Leader"), 30, "it is back"
+    )
     assert cluster.swarmpy("secret", "ls", "--format", "{{.Name}}", node=follower).stdout == "s\n"
     assert {name: cluster.containers("web", name) for name in names} == before

@@ -20,10 +20,12 @@ async def test_the_state_directory_of_the_first_release_opens_whole(tmp_path):
     subprocess.run(["tar", "-xzf", STATE, "--no-same-owner", "-C", tmp_path], check=True)
     assert any("snap" in path.name for path in (tmp_path / "raft").iterdir())
     disk, store = FileDisk(tmp_path), Store()
-    member, sealer = record.load(disk), DataKeys.load(disk).sealer()
-    assert NodeIdentity.load(disk, sealer).cert_pem.startswith(b"-----BEGIN CERTIFICATE")
-    wire = FakeWire(Network(1), member.node_id)
-    log = RaftLog(member.node_id, member.advertise, disk, wire, FakeClock(), FakeEntropy(1), store, sealer)
+    member, encryptor = record.load(disk), DataKeys.load(disk).encryptor()
+    assert NodeIdentity.load(disk, encryptor).cert_pem.startswith(b"-----BEGIN CERTIFICATE")
+    transport = FakeWire(Network(1), member.node_id)
+    log = RaftLog(
+        member.node_id, member.advertise, disk, transport, FakeClock(), FakeEntropy(1), store, encryptor
+    )
     await log.start()
     try:
         await leading(log)
@@ -31,18 +33,18 @@ async def test_the_state_directory_of_the_first_release_opens_whole(tmp_path):
         await log.stop()
         disk.close()
 
-    state = store.world
+    state = store.state
     assert (state.cluster.id, state.cluster.feature_level) == (member.cluster_id, 0)
     assert state.nodes[member.node_id].view.labels == {"rack": "1"}
-    assert sorted(one.name for one in state.networks) == ["back", "ingress"]
-    assert [one.name for one in state.guests] == ["standalone"]
+    assert sorted(network.name for network in state.networks) == ["back", "ingress"]
+    assert [container.name for container in state.standalone_containers] == ["standalone"]
     web = state.service_named("web")
     assert web.view.task_template.container.env == ("A=2",)
     assert "A=1" in web.previous_spec
     assert [port.published_port for port in web.ports] == [8080]
-    running = {task.id for task in state.tasks if task.status.state.word == "running"}
+    running = {task.id for task in state.tasks if task.status.state.api_name == "running"}
     assert len(running) == 3
-    assert running <= {one.assigned.id for one in journal.load(disk).tasks}
+    assert running <= {task.assigned.id for task in journal.load(disk).tasks}
     assert set(journal.load_networks(disk).tables) == set(state.networks.rows)
     assert check(state) == []
     assert reconcile.plan(state.at, state).changes == ()

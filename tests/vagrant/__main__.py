@@ -23,17 +23,17 @@ def main(arguments: list[str]) -> int:
         print("make test-vagrant needs root, to build a box and to run libvirtd", file=sys.stderr)
         return 2
     try:
-        folder = box.ensure()
+        directory = box.ensure()
     except (debian.DownloadError, subprocess.CalledProcessError) as error:
         print(f"The box could not be built: {error}", file=sys.stderr)
         return 2
-    driver = "kvm" if kvm_works(folder / "kernel") else "qemu"
+    driver = "kvm" if kvm_works(directory / "kernel") else "qemu"
     print("Using KVM" if driver == "kvm" else "KVM does not work here: the machines are emulated", flush=True)
     with tempfile.TemporaryDirectory(prefix="swarmpy-vagrant-", dir="/var/tmp") as scratch:
         isolated = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         libvirt = ["bash", Path(__file__).with_name("libvirt.sh"), scratch, driver]
         pytest = [sys.executable, "-m", "pytest", "-p", "no:randomly", "-x", "-v", "-s", "--durations=0"]
-        settings = {"LAB_SCRATCH": scratch, "LAB_BOX": str(folder), "LAB_DRIVER": driver}
+        settings = {"LAB_SCRATCH": scratch, "LAB_BOX": str(directory), "LAB_DRIVER": driver}
         command = [*isolated, *libvirt, *pytest, *arguments, "tests/vagrant/cases.py"]
         return subprocess.run(command, cwd=box.ROOT, env=os.environ | settings, check=False).returncode
 

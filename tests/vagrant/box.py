@@ -22,9 +22,9 @@ CACHE = Path.home() / ".cache" / "swarmpy-vagrant"
 
 def ensure() -> Path:
     """The folder with debian.box and its kernels. Raises DownloadError or CalledProcessError."""
-    folder = CACHE / hashlib.sha256(RECIPE.read_bytes() + LOCK.read_bytes()).hexdigest()[:16]
-    if folder.is_dir():
-        return folder
+    directory = CACHE / hashlib.sha256(RECIPE.read_bytes() + LOCK.read_bytes()).hexdigest()[:16]
+    if directory.is_dir():
+        return directory
     shutil.rmtree(CACHE, ignore_errors=True)
     CACHE.mkdir(parents=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as place:
@@ -39,16 +39,16 @@ def ensure() -> Path:
         subprocess.run(
             [*isolated, "sh", RECIPE, built, debian.mirror(), wheels, kernel, _public_key()], check=True
         )
-        built.rename(folder)
-    return folder
+        built.rename(directory)
+    return directory
 
 
-def _wheels(folder: Path) -> Path:
+def _wheels(directory: Path) -> Path:
     """The locked packages, and what pip needs to build swarmpy."""
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", folder]
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", directory]
     subprocess.run([*pip, "--require-hashes", "-r", LOCK], check=True)
     subprocess.run([*pip, "setuptools"], check=True)
-    return folder
+    return directory
 
 
 def _public_key() -> Path:

@@ -43,7 +43,7 @@ def nodes(lab: VagrantLab) -> list[tuple[str, str, str]]:
     """Hostname, state and address of each node; [] while the manager does not answer."""
     found = json.loads(lab.ssh("m1", f"{API}/nodes", check=False) or "[]")
     return sorted(
-        (one["Description"]["Hostname"], one["Status"]["State"], one["Status"]["Addr"]) for one in found
+        (item["Description"]["Hostname"], item["Status"]["State"], item["Status"]["Addr"]) for item in found
     )
 
 
@@ -123,21 +123,24 @@ def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside
         f"--no-resolve-image {IMAGE}",
     )
     vips = {
-        one["Addr"].partition("/")[0]
-        for one in json.loads(lab.ssh("m1", f"{API}/services/web"))["Endpoint"]["VirtualIPs"]
+        item["Addr"].partition("/")[0]
+        for item in json.loads(lab.ssh("m1", f"{API}/services/web"))["Endpoint"]["VirtualIPs"]
     }
     for machine in ADDRESSES:
         find = partial(lab.ssh, machine, "docker ps -q --filter label=com.docker.swarm.service.name=client")
         until(find, f"the client runs on {machine}")
         client = find()
         inside = f"docker exec {client} sh -c"
-        six = partial(
+        ipv6 = partial(
             lab.ssh,
             machine,
             f"{inside} 'for i in 1 2 3 4 5 6; do timeout 20 wget -qO- web; done'",
             check=False,
         )
-        until(lambda six=six: len(set(six().split())) == 6, f"the VIP leads from {machine} to all replicas")
+        until(
+            lambda is_ipv6=ipv6: len(set(is_ipv6().split())) == 6,
+            f"the VIP leads from {machine} to all replicas",
+        )
         assert vips & set(lab.ssh(machine, f"{inside} 'nslookup web'", check=False).split())
         table = lab.ssh(
             machine,
@@ -152,7 +155,7 @@ def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside
 def test_the_doctor_finds_no_error(lab: VagrantLab) -> None:
     for machine in ("m1", OLD_KERNEL):
         found = json.loads(lab.ssh(machine, "swarmpy doctor --format json"))["findings"]
-        assert [one["check"] for one in found if one["status"] != "ok"] == ["clock"], (
+        assert [item["check"] for item in found if item["status"] != "ok"] == ["clock"], (
             "there is no NTP server here"
         )
 

@@ -55,7 +55,7 @@ class VagrantLab:
     def __init__(self, scratch: Path, box: Path, driver: str) -> None:
         self.tree, home = scratch / "swarmpy", scratch / "home"
         self._ssh_config = scratch / "ssh-config"
-        self._began = time.monotonic()
+        self._started = time.monotonic()
         self._environment = os.environ | {
             "VAGRANT_HOME": str(home),
             "VAGRANT_CHECKPOINT_DISABLE": "1",
@@ -83,7 +83,7 @@ class VagrantLab:
             for line in process.stdout:
                 if line.strip() and "Progress: " not in line:
                     lines.append(line)
-                    print(f"[{time.monotonic() - self._began:5.0f} s] {line}", end="", flush=True)
+                    print(f"[{time.monotonic() - self._started:5.0f} s] {line}", end="", flush=True)
         assert process.returncode == 0, f"vagrant {words[0]} exited with {process.returncode}"
         return "".join(lines)
 

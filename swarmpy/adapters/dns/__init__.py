@@ -7,8 +7,13 @@ standin: who answers while the daemon is away. keeper: the daemon's side of it. 
 What belongs here: the protocol and its bounds. What does not: which names exist (the agent's `resolve`).
 """
 
-from swarmpy.adapters.dns.servers import NameServers
-from swarmpy.adapters.dns.supervisor import Keeper
-from swarmpy.adapters.dns.zone import Limits
+from swarmpy.adapters.dns.servers import NetworkDnsServers
+from swarmpy.adapters.dns.supervisor import StandbySupervisor
+from swarmpy.adapters.dns.zone import DnsLimits
 
-__all__ = ["Keeper", "Limits", "NameServers"]
+__all__ = ["DnsLimits", "NetworkDnsServers", "StandbySupervisor"]
+
+# Names that version 0.1.0 exported.
+Keeper = StandbySupervisor
+Limits = DnsLimits
+NameServers = NetworkDnsServers

@@ -5,56 +5,56 @@ What belongs here: keeping and forgetting. What does not: what the answers are.
 
 from __future__ import annotations
 
-from swarmpy.adapters.dns.resolver import Ours
+from swarmpy.adapters.dns.resolver import LocalReply
 
-BYTES = 8 << 20
+MAX_CACHE_BYTES = 8 << 20
 """Kept per network; when it is full all is forgotten, which costs a moment of work."""
-OVERHEAD = 400
-LONGEST = 320
+ENTRY_OVERHEAD = 400
+MAX_PACKET_SIZE = 320
 """Packets that are longer are not kept: a name has at most 255 bytes."""
-CLIENTS = 4096
+MAX_CLIENTS = 4096
 
 
-class Memory:
+class ResponseCache:
     """Answers by (client, packet without its id)."""
 
-    def __init__(self, size: int = BYTES) -> None:
-        self.kept: dict[tuple[str, bytes], Ours] = {}
-        self._size = size
-        self._used = 0
+    def __init__(self, max_bytes: int = MAX_CACHE_BYTES) -> None:
+        self.entries: dict[tuple[str, bytes], LocalReply] = {}
+        self._max_bytes = max_bytes
+        self._used_bytes = 0
 
-    def keep(self, key: tuple[str, bytes], answer: Ours) -> None:
+    def put(self, key: tuple[str, bytes], answer: LocalReply) -> None:
         """Keep it, if it is one that lasts."""
-        if not answer.lasting or len(key[1]) > LONGEST:
+        if not answer.cacheable or len(key[1]) > MAX_PACKET_SIZE:
             return
-        weight = OVERHEAD + len(key[1]) + sum(map(len, answer.bodies))
-        if self._used + weight > self._size:
-            self.forget()
-        self.kept[key] = answer
-        self._used += weight
+        weight = ENTRY_OVERHEAD + len(key[1]) + sum(map(len, answer.bodies))
+        if self._used_bytes + weight > self._max_bytes:
+            self.clear()
+        self.entries[key] = answer
+        self._used_bytes += weight
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Nothing that was kept counts."""
-        self.kept.clear()
-        self._used = 0
+        self.entries.clear()
+        self._used_bytes = 0
 
 
-class Allowance:
+class ClientRateLimiter:
     """How much work each client may cause: a bucket that fills with `rate` units a second, up to `burst`."""
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
         self._buckets: dict[str, list[float]] = {}
 
-    def take(self, client: str, units: float, now: float) -> bool:
+    def allow(self, client: str, cost: float, now: float) -> bool:
         """Whether the client may; if so, it is charged."""
         bucket = self._buckets.get(client)
         if bucket is None:
-            if len(self._buckets) >= CLIENTS:
+            if len(self._buckets) >= MAX_CLIENTS:
                 self._buckets.clear()
             bucket = self._buckets[client] = [self._burst, now]
-        left = min(self._burst, bucket[0] + (now - bucket[1]) * self._rate)
+        tokens = min(self._burst, bucket[0] + (now - bucket[1]) * self._rate)
         bucket[1] = now
-        allowed = left >= units
-        bucket[0] = left - units if allowed else left
+        allowed = tokens >= cost
+        bucket[0] = tokens - cost if allowed else tokens
         return allowed

@@ -13,31 +13,31 @@ from typing import Literal
 
 import msgspec
 
-from swarmpy.adapters.dns.sockets import Pair
+from swarmpy.adapters.dns.sockets import ListenSockets
 from swarmpy.model import codec
 
-LONGEST = 1 << 17
+MAX_MESSAGE_SIZE = 1 << 17
 """Bytes of a message: the list of some thousand networks."""
-MOST = 64
+MAX_SOCKETS = 64
 """Sockets beside one message: two for each address of a network."""
-PATIENCE = 3.0
+REPLY_TIMEOUT = 3.0
 """Seconds until an answer is there; each takes a millisecond."""
 
 
-class Held(msgspec.Struct, frozen=True):
+class Binding(msgspec.Struct, frozen=True):
     """A network's name server: the identity of its namespace, and where it is bound there."""
 
     network_id: str
-    space: tuple[int, int]
+    namespace_id: tuple[int, int] = msgspec.field(name="space")
     addresses: tuple[str, ...]
 
 
-class Call(msgspec.Struct, frozen=True):
+class Request(msgspec.Struct, frozen=True):
     """What the daemon asks. `hold`: keep these sockets (`serve`: and answer there). `take`: give them to me,
     and answer there no longer. `drop`: close them. `list`: which there are. `end`: close all, and end."""
 
-    what: Literal["hold", "take", "drop", "list", "end"]
-    held: Held | None = None
+    action: Literal["hold", "take", "drop", "list", "end"] = msgspec.field(name="what")
+    binding: Binding | None = msgspec.field(default=None, name="held")
     network_id: str = ""
     serve: bool = False
 
@@ -46,41 +46,45 @@ class Reply(msgspec.Struct, frozen=True):
     """`version` is that of the program that answers; `networks` those that it holds."""
 
     version: str = ""
-    networks: tuple[Held, ...] = ()
+    networks: tuple[Binding, ...] = ()
 
 
-def listener(path: str) -> socket.socket:
+def listen(path: str) -> socket.socket:
     """A socket at the path, in place of what is there."""
-    made = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    aside = f"{path}.{os.getpid()}"
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    temp_path = f"{path}.{os.getpid()}"
     try:
-        made.bind(aside)
-        made.listen(8)
-        os.rename(aside, path)
+        sock.bind(temp_path)
+        sock.listen(8)
+        os.rename(temp_path, path)
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
-def send(connection: socket.socket, message: Call | Reply, pairs: Sequence[Pair] = ()) -> None:
+def send(connection: socket.socket, message: Request | Reply, pairs: Sequence[ListenSockets] = ()) -> None:
     """Raises OSError."""
-    descriptors = [one.fileno() for pair in pairs for one in (pair.udp, pair.tcp)]
+    descriptors = [item.fileno() for pair in pairs for item in (pair.udp, pair.tcp)]
     socket.send_fds(connection, [codec.encode(message)], descriptors)
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[socket.socket]]:
     """A message and the sockets beside it; b"" where the other side has gone. Raises OSError."""
-    data, descriptors, _, _ = socket.recv_fds(connection, LONGEST, MOST, socket.MSG_CMSG_CLOEXEC)
-    return data, [socket.socket(fileno=one) for one in descriptors]
+    data, descriptors, _, _ = socket.recv_fds(
+        connection, MAX_MESSAGE_SIZE, MAX_SOCKETS, socket.MSG_CMSG_CLOEXEC
+    )
+    return data, [socket.socket(fileno=descriptor) for descriptor in descriptors]
 
 
-def paired(addresses: Sequence[str], sockets: Sequence[socket.socket]) -> list[Pair]:
+def pair_sockets(addresses: Sequence[str], sockets: Sequence[socket.socket]) -> list[ListenSockets]:
     """The pairs again. Raises OSError, with all closed, where they are not complete."""
     if len(sockets) != 2 * len(addresses):
-        for one in sockets:
-            one.close()
+        for item in sockets:
+            item.close()
         raise OSError(f"{len(sockets)} sockets for {len(addresses)} addresses")
-    for one in sockets:
-        one.setblocking(False)
-    return [Pair(address, *sockets[2 * at : 2 * at + 2]) for at, address in enumerate(addresses)]
+    for item in sockets:
+        item.setblocking(False)
+    return [
+        ListenSockets(address, *sockets[2 * index : 2 * index + 2]) for index, address in enumerate(addresses)
+    ]

@@ -22,12 +22,12 @@ NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED, BADVERS = 0, 1, 2, 3, 4, 
 QR, AA, TC, RD, RA, OPCODE, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x7800, 0x0010
 HEADER = struct.Struct("!HHHHHH")
 RECORD = struct.Struct("!HHIH")
-POINTER = b"\xc0\x0c"
-PLAIN_UDP = 512
-LARGEST_UDP = 1232
+QNAME_POINTER = b"\xc0\x0c"
+DEFAULT_UDP_SIZE = 512
+MAX_UDP_SIZE = 1232
 """More than this may be fragmented on the way, and fragments get lost."""
-LARGEST_TCP = 65535
-LARGEST_QUERY = 2048
+MAX_TCP_SIZE = 65535
+MAX_QUERY_SIZE = 2048
 """A name and its options need less; the work of decoding grows with the length."""
 NEGATIVE_TTL = 5
 """Seconds that a client may remember that there is nothing: a service may come at any time."""
@@ -41,15 +41,15 @@ class Query:
 
     id: bytes
     flags: int
-    question: bytes
+    raw_question: bytes
     name: str
-    kind: int
-    kind_name: str
-    klass: int
-    limit: int
+    qtype: int
+    qtype_name: str
+    qclass: int
+    udp_size: int
     edns: bool = False
-    version: int = 0
-    plain: bool = True
+    edns_version: int = 0
+    cacheable: bool = True
 
 
 def decode(packet: bytes) -> Query | bytes | None:
@@ -57,48 +57,48 @@ def decode(packet: bytes) -> Query | bytes | None:
     answer to a reply could be answered again for ever."""
     if len(packet) < HEADER.size:
         return None
-    _, flags, questions, answers, authorities, additional = HEADER.unpack_from(packet)
+    _, flags, questions, answer_count, authorities, additional = HEADER.unpack_from(packet)
     if flags & QR:
         return None
     if flags & OPCODE:
-        return _bare(packet, flags, NOTIMP)
-    if (questions, answers, authorities) != (1, 0, 0) or additional > 2 or len(packet) > LARGEST_QUERY:
-        return _bare(packet, flags, FORMERR)
+        return _header_only_reply(packet, flags, NOTIMP)
+    if (questions, answer_count, authorities) != (1, 0, 0) or additional > 2 or len(packet) > MAX_QUERY_SIZE:
+        return _header_only_reply(packet, flags, FORMERR)
     try:
-        return _decoded(packet, flags)
+        return _parse_query(packet, flags)
     except (dns.exception.DNSException, ValueError, IndexError, struct.error):
         # The latter three are what dnspython lets through for some malformed options.
-        return _bare(packet, flags, FORMERR)
+        return _header_only_reply(packet, flags, FORMERR)
 
 
-def _decoded(packet: bytes, flags: int) -> Query:
+def _parse_query(packet: bytes, flags: int) -> Query:
     message = dns.message.from_wire(packet)
-    asked = message.question[0]
-    wire = _wire(asked.name)
-    end = HEADER.size + len(wire) + 4
-    question = packet[HEADER.size : end]
-    if question[:-4].lower() != wire.lower():
+    rrset = message.question[0]
+    qname = _encode_name(rrset.name)
+    end = HEADER.size + len(qname) + 4
+    raw_question = packet[HEADER.size : end]
+    if raw_question[:-4].lower() != qname.lower():
         raise ValueError("the name of a question has nothing to point to")
     edns = message.edns >= 0
-    limit = max(PLAIN_UDP, min(message.payload, LARGEST_UDP)) if edns else PLAIN_UDP
+    limit = max(DEFAULT_UDP_SIZE, min(message.payload, MAX_UDP_SIZE)) if edns else DEFAULT_UDP_SIZE
     return Query(
         id=packet[:2],
         flags=flags,
-        question=question,
-        name=asked.name.to_text(omit_final_dot=True).lower() if asked.name != dns.name.root else "",
-        kind=int(asked.rdtype),
-        kind_name=dns.rdatatype.to_text(asked.rdtype),
-        klass=int(asked.rdclass),
-        limit=limit,
+        raw_question=raw_question,
+        name=rrset.name.to_text(omit_final_dot=True).lower() if rrset.name != dns.name.root else "",
+        qtype=int(rrset.rdtype),
+        qtype_name=dns.rdatatype.to_text(rrset.rdtype),
+        qclass=int(rrset.rdclass),
+        udp_size=limit,
         edns=edns,
-        version=max(0, message.edns),
-        plain=not message.options and not message.had_tsig,
+        edns_version=max(0, message.edns),
+        cacheable=not message.options and not message.had_tsig,
     )
 
 
-def _bare(packet: bytes, flags: int, rcode: int) -> bytes:
-    number = int.from_bytes(packet[:2])
-    return HEADER.pack(number, QR | flags & (OPCODE | RD) | RA | rcode, 0, 0, 0, 0)
+def _header_only_reply(packet: bytes, flags: int, rcode: int) -> bytes:
+    query_id = int.from_bytes(packet[:2])
+    return HEADER.pack(query_id, QR | flags & (OPCODE | RD) | RA | rcode, 0, 0, 0, 0)
 
 
 def render(
@@ -110,70 +110,70 @@ def render(
     if rcode in (NOERROR, NXDOMAIN):
         flags |= AA
     # OPT: the size is in place of the class, the upper bits of the code in that of the time to live.
-    opt = b"\0" + RECORD.pack(OPT, LARGEST_UDP, rcode >> 4 << 24, 0) if query.edns else b""
-    room = limit - HEADER.size - len(query.question) - len(opt)
+    opt = b"\0" + RECORD.pack(OPT, MAX_UDP_SIZE, rcode >> 4 << 24, 0) if query.edns else b""
+    space = limit - HEADER.size - len(query.raw_question) - len(opt)
     fitting = len(records)
-    if sum(map(len, records)) > room:
+    if sum(map(len, records)) > space:
         flags |= TC
         fitting = 0
         for record in records:
-            room -= len(record)
-            if room < 0:
+            space -= len(record)
+            if space < 0:
                 break
             fitting += 1
-    authority = _NOTHING if negative else b""
-    head = HEADER.pack(0, flags, 1, fitting, int(negative), int(query.edns))[2:]
-    return b"".join((head, query.question, *records[:fitting], authority, opt))
+    authority = _NEGATIVE_SOA if negative else b""
+    header = HEADER.pack(0, flags, 1, fitting, int(negative), int(query.edns))[2:]
+    return b"".join((header, query.raw_question, *records[:fitting], authority, opt))
 
 
 def address_records(query: Query, addresses: Sequence[str], ttl: int) -> list[bytes]:
     """One record per address of the family that was asked. Raises OSError for what is no address."""
     families = ((A, 4, socket.AF_INET), (AAAA, 16, socket.AF_INET6))
     records = []
-    for kind, size, family in families:
-        if query.kind not in (kind, ANY):
+    for rtype, size, family in families:
+        if query.qtype not in (rtype, ANY):
             continue
-        head = POINTER + RECORD.pack(kind, 1, ttl, size)
-        wanted = [text for text in addresses if (":" in text) == (kind == AAAA)]
-        records += [head + socket.inet_pton(family, text) for text in wanted]
+        header = QNAME_POINTER + RECORD.pack(rtype, 1, ttl, size)
+        wanted = [text for text in addresses if (":" in text) == (rtype == AAAA)]
+        records += [header + socket.inet_pton(family, text) for text in wanted]
     return records
 
 
-def name_record(name: str, ttl: int) -> bytes:
+def ptr_record(name: str, ttl: int) -> bytes:
     """A PTR record. Raises DNSException for what is no name."""
-    data = _wire(dns.name.from_text(name))
-    return POINTER + RECORD.pack(PTR, 1, ttl, len(data)) + data
+    data = _encode_name(dns.name.from_text(name))
+    return QNAME_POINTER + RECORD.pack(PTR, 1, ttl, len(data)) + data
 
 
-def cut(reply: bytes, query: Query, limit: int) -> bytes:
+def fit_reply(reply: bytes, query: Query, limit: int) -> bytes:
     """Another server's reply, with the asker's id; without its records where they do not fit."""
     if len(reply) <= limit:
         return query.id + reply[2:]
     flags = int.from_bytes(reply[2:4]) | TC
-    return query.id + flags.to_bytes(2) + HEADER.pack(0, 0, 1, 0, 0, 0)[4:] + query.question
+    return query.id + flags.to_bytes(2) + HEADER.pack(0, 0, 1, 0, 0, 0)[4:] + query.raw_question
 
 
-def answers(reply: bytes, number: bytes, question: bytes) -> bool:
+def is_reply_to(reply: bytes, query_id: bytes, raw_question: bytes) -> bool:
     """Whether the packet is the reply to the question asked under that id."""
     return (
-        len(reply) >= HEADER.size + len(question)
-        and reply[:2] == number
+        len(reply) >= HEADER.size + len(raw_question)
+        and reply[:2] == query_id
         and int.from_bytes(reply[2:4]) & (QR | OPCODE) == QR
         and reply[4:6] == b"\0\1"
-        and reply[HEADER.size : HEADER.size + len(question)].lower() == question.lower()
+        and reply[HEADER.size : HEADER.size + len(raw_question)].lower() == raw_question.lower()
     )
 
 
-def _wire(name: dns.name.Name) -> bytes:
+def _encode_name(name: dns.name.Name) -> bytes:
     data = name.to_wire()
     assert data is not None  # it is only without a file to write to
     return data
 
 
-def _soa() -> bytes:
+def _soa_record() -> bytes:
     numbers = struct.pack("!IIIII", 1, 3600, 600, 86400, NEGATIVE_TTL)
-    data = _wire(dns.name.from_text("swarmpy.")) + _wire(dns.name.root) + numbers
+    data = _encode_name(dns.name.from_text("swarmpy.")) + _encode_name(dns.name.root) + numbers
     return b"\0" + RECORD.pack(SOA, 1, NEGATIVE_TTL, len(data)) + data
 
 
-_NOTHING = _soa()
+_NEGATIVE_SOA = _soa_record()

@@ -11,35 +11,35 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarmpy.adapters.dns import packets
-from swarmpy.model.dataplane import Answer, Question
-from swarmpy.ports.network import Resolve
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.ports.network import ResolveFunc
 
 log = logging.getLogger(__name__)
 
-TURNS = 16
+MAX_ROTATIONS = 16
 """Different orders of an answer that are made ready, where it will be remembered."""
-TRANSFERS = range(249, 255)
+META_QTYPES = range(249, 255)
 """TKEY to MAILA: transfers of zones and the like, which are no questions about a name."""
 
 
 @dataclass(slots=True)
-class Ours:
+class LocalReply:
     """Our own reply, without the id, in several orders that take turns. `lasting`: the same packet gets the
     same answer until something changes."""
 
     bodies: Sequence[bytes]
-    lasting: bool = False
-    turn: int = 0
+    cacheable: bool = False
+    cursor: int = 0
 
     def next(self) -> bytes:
         """The body whose turn it is."""
-        body = self.bodies[self.turn]
-        self.turn = (self.turn + 1) % len(self.bodies)
+        body = self.bodies[self.cursor]
+        self.cursor = (self.cursor + 1) % len(self.bodies)
         return body
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class ForwardRequest:
     """Another server is to be asked. () is the node's own."""
 
     query: packets.Query
@@ -47,48 +47,50 @@ class Ask:
     limit: int
 
 
-def decide(packet: bytes, network_id: str, client: str, resolve: Resolve, *, tcp: bool) -> Ours | Ask | None:
+def handle_query(
+    packet: bytes, network_id: str, client: str, resolve: ResolveFunc, *, tcp: bool
+) -> LocalReply | ForwardRequest | None:
     """What to say to the packet; None: nothing."""
     query = packets.decode(packet)
     if query is None:
         return None
     if isinstance(query, bytes):
-        return Ours((query[2:],))
-    limit = packets.LARGEST_TCP if tcp else query.limit
-    if query.version > 0:
-        return Ours((packets.render(query, rcode=packets.BADVERS, limit=limit),))
-    if query.klass != 1 or query.kind in TRANSFERS or query.kind in (0, packets.OPT):
-        return Ours((packets.render(query, rcode=packets.REFUSED, limit=limit),))
+        return LocalReply((query[2:],))
+    limit = packets.MAX_TCP_SIZE if tcp else query.udp_size
+    if query.edns_version > 0:
+        return LocalReply((packets.render(query, rcode=packets.BADVERS, limit=limit),))
+    if query.qclass != 1 or query.qtype in META_QTYPES or query.qtype in (0, packets.OPT):
+        return LocalReply((packets.render(query, rcode=packets.REFUSED, limit=limit),))
     try:
-        answer = resolve(Question(network_id, client, query.name, query.kind_name))
+        answer = resolve(DnsQuery(network_id, client, query.name, query.qtype_name))
         if answer.passed:
-            return failure(query, limit)  # after which every Engine's resolver asks the next server
+            return servfail(query, limit)  # after which every Engine's resolver asks the next server
         if answer.forward:
-            return Ask(query, answer.upstream, limit)
-        return _ours(query, answer, limit, turns=1 if tcp else TURNS)
+            return ForwardRequest(query, answer.upstream, limit)
+        return _local_reply(query, answer, limit, rotations=1 if tcp else MAX_ROTATIONS)
     except Exception:
         # Whatever a client asks, the others are served on.
-        log.exception("no answer for %s %s", query.kind_name, query.name)
-        return failure(query, limit)
+        log.exception("no answer for %s %s", query.qtype_name, query.name)
+        return servfail(query, limit)
 
 
-def failure(query: packets.Query, limit: int) -> Ours:
+def servfail(query: packets.Query, limit: int) -> LocalReply:
     """The reply where there is no answer."""
-    return Ours((packets.render(query, rcode=packets.SERVFAIL, limit=limit),))
+    return LocalReply((packets.render(query, rcode=packets.SERVFAIL, limit=limit),))
 
 
-def _ours(query: packets.Query, answer: Answer, limit: int, turns: int) -> Ours:
+def _local_reply(query: packets.Query, answer: DnsAnswer, limit: int, rotations: int) -> LocalReply:
     if answer.refused:
         body = packets.render(query, rcode=packets.NXDOMAIN, limit=limit, negative=True)
-        return Ours((body,), lasting=query.plain)
+        return LocalReply((body,), cacheable=query.cacheable)
     ttl = max(0, min(answer.ttl, 0x7FFFFFFF))
     records = packets.address_records(query, answer.addresses, ttl)
-    if answer.name and query.kind in (packets.PTR, packets.ANY):
-        records.append(packets.name_record(answer.name, ttl))
+    if answer.name and query.qtype in (packets.PTR, packets.ANY):
+        records.append(packets.ptr_record(answer.name, ttl))
     if not records:
-        return Ours((packets.render(query, limit=limit, negative=True),), lasting=query.plain)
+        return LocalReply((packets.render(query, limit=limit, negative=True),), cacheable=query.cacheable)
     random.shuffle(records)
-    turns = min(len(records), turns)
-    starts = [number * len(records) // turns for number in range(turns)]
+    rotations = min(len(records), rotations)
+    starts = [number * len(records) // rotations for number in range(rotations)]
     bodies = [packets.render(query, [*records[at:], *records[:at]], limit=limit) for at in starts]
-    return Ours(bodies, lasting=query.plain)
+    return LocalReply(bodies, cacheable=query.cacheable)

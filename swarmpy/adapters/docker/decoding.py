@@ -13,37 +13,41 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.model.timestamps import instant
-from swarmpy.ports import ContainerSeen, EngineError, EngineGoneError, LogFrame
+from swarmpy.model.timestamps import parse_timestamp
+from swarmpy.ports import EngineError, EngineUnavailableError, LogFrame, ObservedContainer
 
 _EXITED = re.compile(r"Exited \((\d+)\)")
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
-_RETRIES = 3
+_DEFAULT_HEALTH_RETRIES = 3
 """Probes that fail in a row until a container is unhealthy, where its health check does not say it."""
 _STREAMS = {1: "stdout", 2: "stderr"}
-_ENGINE_SAYS = 3
+_SYSTEM_ERR_STREAM = 3
 """The stream in which the Engine says why there is no more output, without a time."""
-_KINDS = {"docker.volumedriver": "Volume", "docker.networkdriver": "Network", "docker.logdriver": "Log"}
+_PLUGIN_KINDS = {
+    "docker.volumedriver": "Volume",
+    "docker.networkdriver": "Network",
+    "docker.logdriver": "Log",
+}
 """What a managed plugin can do, in the words of GET /info."""
 _HEADER = struct.Struct(">BxxxL")
-LONGEST = 16 * ((16 << 10) + 31)
+MAX_TTY_LINE = 16 * ((16 << 10) + 31)
 """Bytes of a terminal's line that are held back until it ends: full-screen programs never end one. The Engine
 keeps it in pieces of 16 KiB, each with a stamp, and none of these is to be cut in two."""
-_AWAY = re.compile(
+_RUNTIME_UNAVAILABLE = re.compile(
     r"code = unavailable|transport is closing|client connection is closing|shutting down|: unavailable\Z",
     re.IGNORECASE,
 )
 """In a 5xx: dockerd answers, but what runs its containers does not, or it is about to go."""
-_PLUGIN = "VolumeDriver."
+_VOLUME_PLUGIN_PREFIX = "VolumeDriver."
 """Then what a volume's plugin asks is away, and the Engine is not: another node may do better."""
-_SPENT = re.compile(r"id already in use|shim\b.*: mkdir .*: file exists")
+_STALE_SHIM = re.compile(r"id already in use|shim\b.*: mkdir .*: file exists")
 """Of a start, after the Engine died in the middle of one: what is left of that is in the way for good."""
-_CLASH = re.compile(
+_SUBNET_CONFLICT = re.compile(
     r"\A(?>.*?cannot program address )(\S+) (?>.*?conflicts with existing route )(?>.*?Dst: )(\S+)", re.DOTALL
 )
 
 
-def reference(image: str) -> tuple[str, str]:
+def split_reference(image: str) -> tuple[str, str]:
     """An image's name, and its tag or digest: "latest" unless it says."""
     name, digest = image.partition("@")[::2]
     if digest:
@@ -52,14 +56,14 @@ def reference(image: str) -> tuple[str, str]:
     return (name, tag) if name and "/" not in tag else (image, "latest")
 
 
-def container_seen(inspected: Mapping[str, Any]) -> ContainerSeen:
+def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
     """A container from GET /containers/ID/json."""
     state = inspected.get("State") or {}
     health = state.get("Health") or {}
     check = (inspected.get("Config") or {}).get("Healthcheck") or {}
     log = health.get("Log") or []
     alive = bool(state.get("Running"))  # of an ended container, the Engine's word on its health is arbitrary
-    return ContainerSeen(
+    return ObservedContainer(
         id=str(inspected["Id"]),
         name=str(inspected.get("Name", "")).lstrip("/"),
         labels=dict((inspected.get("Config") or {}).get("Labels") or {}),
@@ -69,43 +73,43 @@ def container_seen(inspected: Mapping[str, Any]) -> ContainerSeen:
         exit_code=int(state.get("ExitCode") or 0),
         error=str(state.get("Error") or ""),
         oom_killed=bool(state.get("OOMKilled")),
-        health=_health(health, check.get("Retries") or _RETRIES) if alive else "",
+        health=_health_status(health, check.get("Retries") or _DEFAULT_HEALTH_RETRIES) if alive else "",
         health_log=str(log[-1].get("Output") or "") if log and alive else "",
-        started_at=instant(str(state.get("StartedAt") or "")),
-        finished_at=instant(str(state.get("FinishedAt") or "")),
-        ports=_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
-        **_network(inspected.get("NetworkSettings") or {}),
+        started_at=parse_timestamp(str(state.get("StartedAt") or "")),
+        finished_at=parse_timestamp(str(state.get("FinishedAt") or "")),
+        ports=_published_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
+        **_network_fields(inspected.get("NetworkSettings") or {}),
     )
 
 
-def with_managed(info: Mapping[str, Any], plugins: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     """GET /info with the enabled ones of GET /plugins in its lists, by their names there: with the tag."""
     names = {kind: list(known or ()) for kind, known in (info.get("Plugins") or {}).items()}
-    for plugin in sorted(plugins, key=lambda one: str(one["Name"])):  # the Engine has them in any order
+    for plugin in sorted(plugins, key=lambda item: str(item["Name"])):  # the Engine has them in any order
         types = plugin["Config"]["Interface"]["Types"] if plugin["Enabled"] else None
         for interface in types or ():  # "docker.volumedriver/1.0"
-            kind = _KINDS.get(interface.partition("/")[0])
+            kind = _PLUGIN_KINDS.get(interface.partition("/")[0])
             if kind is not None and plugin["Name"] not in names.setdefault(kind, []):
                 names[kind].append(plugin["Name"])
     return {**info, "Plugins": names}
 
 
-def listed_seen(listed: Mapping[str, Any]) -> ContainerSeen:
+def container_from_list(listed: Mapping[str, Any]) -> ObservedContainer:
     """What the entry in GET /containers/json tells of a container: all there is to one that never ran."""
-    said = str(listed.get("Status") or "")
-    code, health = _EXITED.match(said), _HEALTH.search(said)
-    return ContainerSeen(
+    status = str(listed.get("Status") or "")
+    code, health = _EXITED.match(status), _HEALTH.search(status)
+    return ObservedContainer(
         id=str(listed["Id"]),
         name=str((listed.get("Names") or [""])[0]).lstrip("/"),
         labels=dict(listed.get("Labels") or {}),
         state=str(listed.get("State") or ""),
         exit_code=int(code[1]) if code else 0,
-        health=_health({"Status": health[1]}) if health else "",
-        **_network(listed.get("NetworkSettings") or {}),
+        health=_health_status({"Status": health[1]}) if health else "",
+        **_network_fields(listed.get("NetworkSettings") or {}),
     )
 
 
-def _network(settings: Mapping[str, Any]) -> dict[str, Any]:
+def _network_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
     connected = settings.get("Networks") or {}
     options = {name: (one or {}).get("DriverOpts") for name, one in connected.items()}
     return {
@@ -117,18 +121,18 @@ def _network(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _health(health: Mapping[str, Any], retries: int = _RETRIES) -> str:
+def _health_status(health: Mapping[str, Any], retries: int = _DEFAULT_HEALTH_RETRIES) -> str:
     """The Engine also says "unhealthy" while nobody probes (a paused container, or one just unpaused): then
     fewer probes have failed than it takes, and the truth is that it is not known yet. No listing tells."""
-    word = str(health.get("Status") or "")
-    if word == "none":
+    status = str(health.get("Status") or "")
+    if status == "none":
         return ""
-    if word == "unhealthy" and int(health.get("FailingStreak") or 0) < retries:
+    if status == "unhealthy" and int(health.get("FailingStreak") or 0) < retries:
         return "starting"
-    return word
+    return status
 
 
-def _ports(published: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
+def _published_ports(published: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
     found: set[tuple[str, int, int]] = set()
     for key, bindings in published.items():
         target, _, protocol = key.partition("/")
@@ -138,79 +142,79 @@ def _ports(published: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
     return tuple(sorted(found))
 
 
-def refusal(status: int, body: bytes) -> EngineError:
+def decode_error(status: int, body: bytes) -> EngineError:
     """An answer of status 400 or more, as the port's error with the Engine's own sentence."""
     try:
-        sentence = str(json.loads(body)["message"])
+        message = str(json.loads(body)["message"])
     except (ValueError, LookupError, TypeError):
-        sentence = (
+        message = (
             body.decode(errors="replace").strip() or f"the container engine answers with status {status}"
         )
-    if status >= 500 and _PLUGIN not in sentence and _AWAY.search(sentence):
-        return EngineGoneError(sentence)
-    conflict = status == 409 or _SPENT.search(sentence) is not None
-    return EngineError(_plainer(sentence), missing=status == 404, conflict=conflict)
+    if status >= 500 and _VOLUME_PLUGIN_PREFIX not in message and _RUNTIME_UNAVAILABLE.search(message):
+        return EngineUnavailableError(message)
+    conflict = status == 409 or _STALE_SHIM.search(message) is not None
+    return EngineError(_clarify_message(message), missing=status == 404, conflict=conflict)
 
 
-def _plainer(sentence: str) -> str:
+def _clarify_message(message: str) -> str:
     """What the Engine says in a way that helps nobody, in a sentence."""
-    clash = _CLASH.search(sentence)
-    if clash is None:
-        return sentence
+    match = _SUBNET_CONFLICT.search(message)
+    if match is None:
+        return message
     return (
-        f"two networks of the container share addresses ({clash[1]} and {clash[2]}); one of them may be the "
+        f"two networks of the container share addresses ({match[1]} and {match[2]}); one of them may be the "
         "Engine's docker_gwbridge, by which containers reach the outside: make the cluster's network anew "
         "with another --subnet"
     )
 
 
-async def demultiplexed(chunks: AsyncIterator[bytes], stamped: bool) -> AsyncIterator[LogFrame]:
+async def multiplexed_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIterator[LogFrame]:
     """Docker's framed output (8-byte header: stream, length): one LogFrame per frame. Raises EngineError
     with what the Engine says where it cannot read on, such as in a damaged file."""
-    held = bytearray()
+    buffer = bytearray()
     async for chunk in chunks:
-        held += chunk
-        place = 0
-        while len(held) - place >= _HEADER.size:
-            kind, length = _HEADER.unpack_from(held, place)
-            end = place + _HEADER.size + length
-            if len(held) < end:
+        buffer += chunk
+        offset = 0
+        while len(buffer) - offset >= _HEADER.size:
+            kind, length = _HEADER.unpack_from(buffer, offset)
+            end = offset + _HEADER.size + length
+            if len(buffer) < end:
                 break
-            data = bytes(held[place + _HEADER.size : end])
-            if kind == _ENGINE_SAYS:
+            data = bytes(buffer[offset + _HEADER.size : end])
+            if kind == _SYSTEM_ERR_STREAM:
                 raise EngineError(data.decode(errors="replace").strip())
-            yield _frame(_STREAMS.get(kind, "stdout"), data, stamped)
-            place = end
-        del held[:place]
+            yield _log_frame(_STREAMS.get(kind, "stdout"), data, timestamps)
+            offset = end
+        del buffer[:offset]
 
 
-async def lines(chunks: AsyncIterator[bytes], stamped: bool) -> AsyncIterator[LogFrame]:
+async def tty_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIterator[LogFrame]:
     """The raw output of a terminal: no frames; cut into lines so that stamps can be told from text. All
     pieces of a line have the same one."""
     time = ""
-    async for piece in split_lines(chunks, LONGEST):
-        frame = LogFrame("stdout", piece, time) if time else _frame("stdout", piece, stamped)
+    async for piece in split_lines(chunks, MAX_TTY_LINE):
+        frame = LogFrame("stdout", piece, time) if time else _log_frame("stdout", piece, timestamps)
         if frame.time:
             frame = replace(frame, data=frame.data.replace(f"{frame.time} ".encode(), b""))
         time = "" if piece.endswith(b"\n") else frame.time
         yield frame
 
 
-async def split_lines(chunks: AsyncIterator[bytes], longest: float = math.inf) -> AsyncIterator[bytes]:
+async def split_lines(chunks: AsyncIterator[bytes], max_length: float = math.inf) -> AsyncIterator[bytes]:
     """Whole lines, with their ends; at last what remains. One that grows beyond `longest` comes in pieces."""
     rest = b""
     async for chunk in chunks:
-        *whole, rest = (rest + chunk).split(b"\n")
-        for line in whole:
+        *complete, rest = (rest + chunk).split(b"\n")
+        for line in complete:
             yield line + b"\n"
-        while len(rest) > longest:
-            yield rest[: int(longest)]
-            rest = rest[int(longest) :]
+        while len(rest) > max_length:
+            yield rest[: int(max_length)]
+            rest = rest[int(max_length) :]
     if rest:
         yield rest
 
 
-def parsed(line: bytes) -> dict[str, Any]:
+def parse_json_line(line: bytes) -> dict[str, Any]:
     """A line of a JSON stream. Raises ConnectionError where the Engine went in the middle of it."""
     try:
         value = json.loads(line)
@@ -219,8 +223,8 @@ def parsed(line: bytes) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _frame(stream: str, data: bytes, stamped: bool) -> LogFrame:
-    if not stamped:
+def _log_frame(stream: str, data: bytes, timestamps: bool) -> LogFrame:
+    if not timestamps:
         return LogFrame(stream, data)
     stamp, _, text = data.partition(b" ")
     return LogFrame(stream, text, stamp.decode("ascii", "replace"))

@@ -16,34 +16,34 @@ from urllib.parse import quote
 
 from swarmpy.adapters.docker import healthchecks
 from swarmpy.adapters.docker import networks as nets
-from swarmpy.adapters.docker.client import ANSWER, Calls
+from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import (
-    container_seen,
-    demultiplexed,
-    lines,
-    parsed,
-    reference,
+    container_from_inspect,
+    multiplexed_frames,
+    parse_json_line,
     split_lines,
-    with_managed,
+    split_reference,
+    tty_frames,
+    with_managed_plugins,
 )
-from swarmpy.adapters.docker.inspect_cache import Looks
+from swarmpy.adapters.docker.inspect_cache import InspectCache
 from swarmpy.ports import (
-    ContainerSeen,
     EngineError,
     EngineEvent,
-    EngineGoneError,
+    EngineUnavailableError,
     LogFrame,
     LogQuery,
-    NameTakenError,
+    NameConflictError,
+    ObservedContainer,
 )
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
-ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
+EVENT_ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change what ContainerSeen shows; the rest (exec_…, attach, top) is noise."""
 
-PORTION = 64
+LOG_FRAMES_PER_YIELD = 64
 """Frames of output after which others have their turn."""
 
 
@@ -52,34 +52,34 @@ class DockerEngine:
 
     def __init__(self, url: str = "unix:///var/run/docker.sock") -> None:
         self.url = url
-        self.calls = Calls(url)
-        self._making = asyncio.Lock()
-        self._looks, self._guests = Looks(), Looks(whole=True)
+        self.client = DockerClient(url)
+        self._network_lock = asyncio.Lock()
+        self._task_cache, self._standalone_cache = InspectCache(), InspectCache(always_inspect=True)
 
     async def close(self) -> None:
         """Drop all connections; the Engine is connected to again when it is used again."""
-        await self.calls.close()
+        await self.client.close()
 
-    async def _understood(self, asked: Awaitable[T]) -> T:
+    async def _checked(self, request: Awaitable[T]) -> T:
         try:
-            return await asked
+            return await request
         except (LookupError, TypeError, ValueError, AttributeError) as error:
-            said = f"{type(error).__name__}: {error}"
+            detail = f"{type(error).__name__}: {error}"
             raise EngineError(
-                f"the container engine at {self.url} gave an answer that cannot be understood ({said})"
+                f"the container engine at {self.url} gave an answer that cannot be understood ({detail})"
             ) from error
 
     # ------------------------------------------------------------ looking
 
     async def info(self) -> Mapping[str, Any]:
         """GET /info, with the plugins that the Engine manages: it lists them apart from the others."""
-        return await self._understood(self._info())
+        return await self._checked(self._info())
 
     async def _info(self) -> Mapping[str, Any]:
-        info: Mapping[str, Any] = await self.calls.ask("GET", "/info")
+        info: Mapping[str, Any] = await self.client.request("GET", "/info")
         try:
-            return with_managed(info, await self.calls.ask("GET", "/plugins"))
-        except EngineGoneError:
+            return with_managed_plugins(info, await self.client.request("GET", "/plugins"))
+        except EngineUnavailableError:
             raise
         except EngineError as error:  # such as of an Engine that manages none
             logger.debug("the Engine's managed plugins cannot be listed: %s", error)
@@ -87,25 +87,27 @@ class DockerEngine:
 
     async def version(self) -> Mapping[str, Any]:
         """GET /version."""
-        result: Mapping[str, Any] = await self._understood(self.calls.ask("GET", "/version"))
+        result: Mapping[str, Any] = await self._checked(self.client.request("GET", "/version"))
         return result
 
-    async def containers(self, labels: Iterable[str]) -> list[ContainerSeen]:
+    async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
         """Containers that carry every label, running or not."""
-        return await self._understood(self._looks.containers(self.calls, list(labels)))
+        return await self._checked(self._task_cache.containers(self.client, list(labels)))
 
-    async def inspect(self, container_id: str) -> ContainerSeen:
+    async def inspect(self, container_id: str) -> ObservedContainer:
         """One container. Raises EngineError(missing=True)."""
 
-        async def look() -> ContainerSeen:
-            return container_seen(await self.calls.ask("GET", f"/containers/{container_id}/json"))
+        async def fetch() -> ObservedContainer:
+            return container_from_inspect(
+                await self.client.request("GET", f"/containers/{container_id}/json")
+            )
 
-        return await self._understood(look())
+        return await self._checked(fetch())
 
     async def has_image(self, image: str) -> bool:
         """Whether the reference resolves locally."""
         try:
-            await self._understood(self.calls.ask("GET", f"/images/{quote(image, safe='/:@')}/json"))
+            await self._checked(self.client.request("GET", f"/images/{quote(image, safe='/:@')}/json"))
         except EngineError as error:
             if not error.missing:
                 raise
@@ -116,10 +118,10 @@ class DockerEngine:
 
     async def pull(self, image: str, auth: str = "") -> None:
         """Pull. A cancelled pull is ended at the Engine too."""
-        name, tag = reference(image)
+        name, tag = split_reference(image)
         try:
-            await self._understood(self._pull({"fromImage": name, "tag": tag}, auth))
-        except EngineGoneError:
+            await self._checked(self._pull({"fromImage": name, "tag": tag}, auth))
+        except EngineUnavailableError:
             raise
         except EngineError as error:
             if name in str(error):
@@ -128,9 +130,9 @@ class DockerEngine:
 
     async def _pull(self, query: Mapping[str, str], auth: str) -> None:
         headers = {"X-Registry-Auth": auth} if auth else {}
-        async with self.calls.answer("POST", "/images/create", query=query, headers=headers) as response:
+        async with self.client.stream("POST", "/images/create", query=query, headers=headers) as response:
             async for line in split_lines(response.content.iter_any()):
-                progress = parsed(line) if line.strip() else {}
+                progress = parse_json_line(line) if line.strip() else {}
                 if "errorDetail" in progress or "error" in progress:  # the second is deprecated
                     detail = progress.get("errorDetail")
                     message = detail.get("message") if isinstance(detail, dict) else None
@@ -139,18 +141,20 @@ class DockerEngine:
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """POST /containers/create. Raises NameTakenError, and EngineError for any other conflict."""
 
-        async def make() -> str:
+        async def send_create() -> str:
             # For as long as it takes: the Engine fills new volumes first, and says nothing meanwhile.
-            made = await self.calls.ask(
-                "POST", "/containers/create", query={"name": name}, body=config, silence=None, slow=True
+            created = await self.client.request(
+                "POST", "/containers/create", query={"name": name}, body=config, read_timeout=None, slow=True
             )
-            return str(made["Id"])
+            return str(created["Id"])
 
         try:
-            return await self._understood(make())
+            return await self._checked(send_create())
         except EngineError as error:
-            taken = error.conflict and "already in use" in str(error)  # a volume of another driver is none
-            raise (NameTakenError(str(error)) if taken else error) from None
+            name_taken = error.conflict and "already in use" in str(
+                error
+            )  # a volume of another driver is none
+            raise (NameConflictError(str(error)) if name_taken else error) from None
 
     # ------------------------------------------------------------ networks
 
@@ -161,24 +165,24 @@ class DockerEngine:
 
         async def ensure() -> None:
             # The Engine makes two of one name for two who ask at once, and then accepts it from nobody.
-            async with self._making:
-                await nets.ensure(self.calls, name, network_id, config)
+            async with self._network_lock:
+                await nets.ensure(self.client, name, network_id, config)
 
-        await self._understood(self.calls.carry_out(ensure()))
+        await self._checked(self.client.run_shielded(ensure()))
 
     async def networks(self) -> Mapping[str, str]:
         """Networks of ours: cluster-wide id by name."""
 
-        async def look() -> dict[str, str]:
-            found = await nets.known(self.calls, label=nets.NETWORK_LABEL)
-            return {str(one["Name"]): str(one["Labels"][nets.NETWORK_LABEL]) for one in found}
+        async def fetch() -> dict[str, str]:
+            found = await nets.list_networks(self.client, label=nets.NETWORK_LABEL)
+            return {str(item["Name"]): str(item["Labels"][nets.NETWORK_LABEL]) for item in found}
 
-        return await self._understood(look())
+        return await self._checked(fetch())
 
     async def remove_network(self, name: str) -> None:
         """Remove it; missing is fine."""
         try:
-            await nets.remove(self.calls, name)
+            await nets.remove(self.client, name)
         except EngineError as error:
             if not error.missing:
                 raise
@@ -190,95 +194,95 @@ class DockerEngine:
         endpoint = {"DriverOpts": dict(options), "Aliases": list(aliases) or None}
         config = {"Container": container_id, "EndpointConfig": endpoint}
         try:
-            await self.calls.ask("POST", f"/networks/{network}/connect", body=config)
+            await self.client.request("POST", f"/networks/{network}/connect", body=config)
         finally:
-            self._looks.touch(container_id)
+            self._task_cache.invalidate(container_id)
 
     async def disconnect(self, container_id: str, network: str) -> None:
         """Disconnect by force; not connected, or gone, is fine."""
         config = {"Container": container_id, "Force": True}
         try:
-            await self.calls.ask("POST", f"/networks/{network}/disconnect", body=config)
+            await self.client.request("POST", f"/networks/{network}/disconnect", body=config)
         except EngineError as error:
             if not error.missing and "is not connected to" not in str(error):
                 raise
         finally:
-            self._looks.touch(container_id)
+            self._task_cache.invalidate(container_id)
 
-    async def connected(self, *, without: str) -> list[ContainerSeen]:
+    async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
         """Containers on networks of ours that carry no such label."""
-        return await self._understood(nets.connected(self.calls, self._guests, without))
+        return await self._checked(nets.connected_containers(self.client, self._standalone_cache, without))
 
     # ------------------------------------------------------------ running
 
     async def start(self, container_id: str) -> None:
         """Start it; started already is fine."""
         try:
-            await self.calls.ask("POST", f"/containers/{container_id}/start")
+            await self.client.request("POST", f"/containers/{container_id}/start")
         finally:
-            self._looks.touch(container_id)
+            self._task_cache.invalidate(container_id)
 
     async def stop(self, container_id: str, grace_seconds: float) -> None:
         """Stop signal, then SIGKILL after the grace period, which the Engine counts in whole seconds."""
         grace = math.ceil(grace_seconds)
         try:
-            await self.calls.ask(
+            await self.client.request(
                 "POST",
                 f"/containers/{container_id}/stop",
                 query={"t": grace},
-                silence=ANSWER + grace,
+                read_timeout=READ_TIMEOUT + grace,
                 slow=True,
             )
         finally:
-            self._looks.touch(container_id)
+            self._task_cache.invalidate(container_id)
 
     async def remove(self, container_id: str) -> None:
         """Remove by force, with anonymous volumes; missing, or being removed already, is fine."""
         try:
-            await self.calls.ask("DELETE", f"/containers/{container_id}", query={"v": 1, "force": 1})
+            await self.client.request("DELETE", f"/containers/{container_id}", query={"v": 1, "force": 1})
         except EngineError as error:
             if not error.missing and not (error.conflict and "already in progress" in str(error)):
                 raise
         finally:
-            self._looks.touch(container_id)
-        self._looks.forget(container_id)
+            self._task_cache.invalidate(container_id)
+        self._task_cache.remove(container_id)
 
     # ------------------------------------------------------------ streams
 
     async def events(self) -> AsyncIterator[EngineEvent]:
         """Container events from now on. Raises EngineGoneError when the Engine goes."""
-        query = {"filters": json.dumps({"type": ["container"], "event": list(ACTIONS)})}
-        self._looks.begin_stream()
-        probing = asyncio.create_task(self._keep_probed(), name="probes")
+        query = {"filters": json.dumps({"type": ["container"], "event": list(EVENT_ACTIONS)})}
+        self._task_cache.begin_stream()
+        watchdog = asyncio.create_task(self._watch_healthchecks(), name="probes")
         try:
-            async with self.calls.answer("GET", "/events", query=query) as response:
+            async with self.client.stream("GET", "/events", query=query) as response:
                 async for line in split_lines(response.content.iter_any()):
-                    event = parsed(line)
+                    event = parse_json_line(line)
                     actor = event.get("Actor") or {}
                     container_id = str(actor.get("ID", ""))
                     action = str(event.get("Action", "")).partition(":")[0]  # "health_status: healthy"
-                    for looks in (self._looks, self._guests):
-                        looks.touch(container_id)
+                    for cache in (self._task_cache, self._standalone_cache):
+                        cache.invalidate(container_id)
                         if action == "destroy":
-                            looks.forget(container_id)
+                            cache.remove(container_id)
                     yield EngineEvent(action, container_id, actor.get("Attributes") or {})
-                raise self.calls.gone("the event stream ended")
+                raise self.client.gone_error("the event stream ended")
         finally:
-            probing.cancel()
-            self._looks.end_stream()
+            watchdog.cancel()
+            self._task_cache.end_stream()
 
-    async def _keep_probed(self) -> None:
-        seen: healthchecks.Seen = {}
+    async def _watch_healthchecks(self) -> None:
+        last_probes: healthchecks.LastProbes = {}
         while True:
             try:
-                seen = await self._understood(healthchecks.looked(self.calls, seen))
+                last_probes = await self._checked(healthchecks.restart_stalled(self.client, last_probes))
             except EngineError as error:
                 logger.info("whether health checks go on cannot be seen: %s", error)
-            await asyncio.sleep(healthchecks.EVERY)
+            await asyncio.sleep(healthchecks.POLL_INTERVAL)
 
     async def logs(self, container_id: str, query: LogQuery) -> AsyncIterator[LogFrame]:
         """Output frames; with query.follow until the container stops."""
-        asked: dict[str, str | int] = {
+        params: dict[str, str | int] = {
             "stdout": int(query.stdout),
             "stderr": int(query.stderr),
             "follow": int(query.follow),
@@ -286,16 +290,20 @@ class DockerEngine:
             "tail": "all" if query.tail < 0 else query.tail,
         }
         if query.since:
-            asked["since"] = f"{query.since // 10**9}.{query.since % 10**9:09d}"
+            params["since"] = f"{query.since // 10**9}.{query.since % 10**9:09d}"
 
         async def has_terminal() -> bool:
-            return bool((await self.calls.ask("GET", f"/containers/{container_id}/json"))["Config"]["Tty"])
+            return bool(
+                (await self.client.request("GET", f"/containers/{container_id}/json"))["Config"]["Tty"]
+            )
 
-        framing = lines if await self._understood(has_terminal()) else demultiplexed
-        async with self.calls.answer("GET", f"/containers/{container_id}/logs", query=asked) as response:
-            number = 0
+        framing = tty_frames if await self._checked(has_terminal()) else multiplexed_frames
+        async with self.client.stream("GET", f"/containers/{container_id}/logs", query=params) as response:
+            count = 0
             async for frame in framing(response.content.iter_any(), query.timestamps):
                 yield frame
-                number += 1
-                if not number % PORTION:  # thousands may be there already, and nothing else would happen
+                count += 1
+                if (
+                    not count % LOG_FRAMES_PER_YIELD
+                ):  # thousands may be there already, and nothing else would happen
                     await asyncio.sleep(0)

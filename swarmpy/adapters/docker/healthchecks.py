@@ -16,73 +16,83 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
-from swarmpy.adapters.docker.client import Calls
-from swarmpy.adapters.docker.inspect_cache import listing
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.docker.inspect_cache import list_containers
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.ports import EngineError, EngineGoneError
+from swarmpy.ports import EngineError, EngineUnavailableError
 
 logger = logging.getLogger(__name__)
 
-FORGETFUL = range(17, 23)
+AFFECTED_VERSIONS = range(17, 23)
 """Major versions of such Engines."""
-EVERY = 60.0
+POLL_INTERVAL = 60.0
 """Seconds between looks at whether tasks' containers are probed."""
-LATE = 30.0
+OVERDUE_GRACE = 30.0
 """Seconds for which a probe may be overdue: one that hangs takes longer than it may."""
-PROBED = ("starting", "healthy", "unhealthy")
-USUAL = 30 * 10**9
+HEALTH_STATES = ("starting", "healthy", "unhealthy")
+DEFAULT_PERIOD_NS = 30 * 10**9
 """Docker's interval and timeout where a health check does not say, ns."""
-LAST_WORD = 5.0
+UNPAUSE_TIMEOUT = 5.0
 """Seconds that an Engine has to let a container go on while this daemon ends."""
 
-Seen = Mapping[str, tuple[str, float]]
+LastProbes = Mapping[str, tuple[str, float]]
 """When the last probe of each container ended, in the Engine's words, and since when we know that, on the
 monotonic clock: clocks jump, and a machine that slept looks as if nobody had probed for long."""
 
 
-async def looked(calls: Calls, before: Seen) -> Seen:
+async def restart_stalled(client: DockerClient, previous: LastProbes) -> LastProbes:
     """See to it once that the containers of tasks are probed, by what was seen before. Raises EngineError."""
-    version = re.match(r"\d+", str((await calls.ask("GET", "/version")).get("Version")))
-    if version is None or int(version[0]) not in FORGETFUL:
+    version = re.match(r"\d+", str((await client.request("GET", "/version")).get("Version")))
+    if version is None or int(version[0]) not in AFFECTED_VERSIONS:
         return {}
-    listed = await listing(calls, label=[TASK_LABEL], status=["running"], health=list(PROBED))
-    return {one["Id"]: await _seen(calls, one["Id"], before.get(one["Id"], ("", math.inf))) for one in listed}
+    listed = await list_containers(client, label=[TASK_LABEL], status=["running"], health=list(HEALTH_STATES))
+    return {
+        item["Id"]: await _check_container(client, item["Id"], previous.get(item["Id"], ("", math.inf)))
+        for item in listed
+    }
 
 
-async def _seen(calls: Calls, container_id: str, before: tuple[str, float]) -> tuple[str, float]:
+async def _check_container(
+    client: DockerClient, container_id: str, previous: tuple[str, float]
+) -> tuple[str, float]:
     try:
-        inspected = await calls.ask("GET", f"/containers/{container_id}/json")
+        inspected = await client.request("GET", f"/containers/{container_id}/json")
     except EngineError:
-        return before  # it is gone by now, or damaged
+        return previous  # it is gone by now, or damaged
     check = inspected["Config"].get("Healthcheck") or {}
     probes = (inspected["State"].get("Health") or {}).get("Log") or [{"End": "none yet"}]
     ended, now = str(probes[-1]["End"]), time.monotonic()
-    if ended != before[0]:
+    if ended != previous[0]:
         return ended, now
-    if now < before[1] + ((check.get("Interval") or USUAL) + (check.get("Timeout") or USUAL)) / 1e9 + LATE:
-        return before
+    if (
+        now
+        < previous[1]
+        + ((check.get("Interval") or DEFAULT_PERIOD_NS) + (check.get("Timeout") or DEFAULT_PERIOD_NS)) / 1e9
+        + OVERDUE_GRACE
+    ):
+        return previous
     logger.warning("the health check of container %s ended, and begins anew", container_id)
-    await calls.carry_out(_begin_anew(calls, f"/containers/{container_id}"))
+    await client.run_shielded(_restart_healthcheck(client, f"/containers/{container_id}"))
     return ended, math.inf  # once, until it is probed again
 
 
-async def _begin_anew(calls: Calls, path: str) -> None:
+async def _restart_healthcheck(client: DockerClient, path: str) -> None:
     try:
-        with suppress(EngineGoneError):  # it may be paused all the same
-            await calls.ask("POST", path + "/pause")
-        await _let_go_on(calls, path)
+        with suppress(EngineUnavailableError):  # it may be paused all the same
+            await client.request("POST", path + "/pause")
+        await _unpause(client, path)
     except asyncio.CancelledError:  # this daemon ends, and nobody else would do it
         with suppress(EngineError):
-            await calls.ask("POST", path + "/unpause", silence=LAST_WORD)
+            await client.request("POST", path + "/unpause", read_timeout=UNPAUSE_TIMEOUT)
         raise
     except EngineError:
         pass  # somebody else paused it, or it has ended
 
 
-async def _let_go_on(calls: Calls, path: str) -> None:
+async def _unpause(client: DockerClient, path: str) -> None:
     while True:
         try:
-            await calls.ask("POST", path + "/unpause")
+            await client.request("POST", path + "/unpause")
             return
         except EngineError as error:
             if error.missing or "is not paused" in str(error):

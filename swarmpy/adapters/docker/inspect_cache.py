@@ -14,126 +14,139 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.adapters.docker.client import ANSWER, Calls
-from swarmpy.adapters.docker.decoding import container_seen, listed_seen
-from swarmpy.ports import ContainerSeen, EngineError, EngineGoneError
+from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
+from swarmpy.adapters.docker.decoding import container_from_inspect, container_from_list
+from swarmpy.ports import EngineError, EngineUnavailableError, ObservedContainer
 
 logger = logging.getLogger(__name__)
 
-PATIENCE = 5.0
+INSPECT_TIMEOUT = 5.0
 """Seconds for which one container may hold up the look at all of them. The Engine is there: it has just
 listed them."""
-AGAIN, SOON = 60.0, 10.0
+RETRY_INTERVAL, FIRST_RETRY_INTERVAL = 60.0, 10.0
 """Seconds until one that did not answer is asked again; SOON where nothing is known of it but the listing."""
-MANY = 3
+MAX_TIMEOUTS = 3
 """So many in one look that do not answer are the Engine's fault."""
-_ALIVE = ("running", "paused", "restarting")
+_LIVE_STATES = ("running", "paused", "restarting")
 
 
-async def listing(calls: Calls, **filters: list[str]) -> list[Mapping[str, Any]]:
+async def list_containers(client: DockerClient, **filters: list[str]) -> list[Mapping[str, Any]]:
     """All containers, running or not, that match these filters."""
     wanted = json.dumps({kind: values for kind, values in filters.items() if values})
-    found: list[Mapping[str, Any]] = await calls.ask(
+    found: list[Mapping[str, Any]] = await client.request(
         "GET", "/containers/json", query={"all": 1, "filters": wanted}
     )
     return found
 
 
-class Looks:
+class InspectCache:
     """What was seen last counts while the listing and the stream of events both say that nothing changed: a
     node with hundreds of containers is listed every few seconds. `whole`: what is in no listing is needed, of
     whose changes no event tells: each look asks for it, and the last answer has to do where none comes."""
 
-    def __init__(self, *, whole: bool = False) -> None:
-        self._whole = whole
+    def __init__(self, *, always_inspect: bool = False) -> None:
+        self._always_inspect = always_inspect
         self.streams = 0
         """Streams of events that are open: without one, nothing is remembered."""
-        self._known: dict[str, tuple[tuple[str, ...], ContainerSeen]] = {}
-        self._touched: dict[str, int] = {}
-        self._last: dict[str, ContainerSeen] = {}
+        self._cached: dict[str, tuple[tuple[str, ...], ObservedContainer]] = {}
+        self._generations: dict[str, int] = {}
+        self._last_inspected: dict[str, ObservedContainer] = {}
         """What the last inspect said, out of date or not: for those that do not answer any more."""
-        self._silent: dict[str, float] = {}
+        self._timed_out_at: dict[str, float] = {}
         """When a container did not answer, on the monotonic clock."""
 
-    async def containers(self, calls: Calls, labels: list[str]) -> list[ContainerSeen]:
+    async def containers(self, client: DockerClient, labels: list[str]) -> list[ObservedContainer]:
         """Those that carry every label, running or not."""
-        return await self.those(calls, await listing(calls, label=labels))
+        return await self.inspect_listed(client, await list_containers(client, label=labels))
 
-    async def those(self, calls: Calls, listed: list[Mapping[str, Any]]) -> list[ContainerSeen]:
+    async def inspect_listed(
+        self, client: DockerClient, listed: list[Mapping[str, Any]]
+    ) -> list[ObservedContainer]:
         """These and no others, as they were just listed."""
-        found, began = list[ContainerSeen](), time.monotonic()
+        found, started = list[ObservedContainer](), time.monotonic()
         for entry in listed:
-            if (seen := await self._look(calls, entry)) is not None:
-                found.append(seen)
-            if sum(at >= began for at in self._silent.values()) >= MANY:
-                raise calls.gone("it lists containers, and tells no more of them")
-        kept = {seen.id for seen in found}
-        for memory in (self._known, self._last, self._silent):
-            for gone in set(memory) - kept:
-                del memory[gone]
+            if (observed := await self._inspect(client, entry)) is not None:
+                found.append(observed)
+            if sum(at >= started for at in self._timed_out_at.values()) >= MAX_TIMEOUTS:
+                raise client.gone_error("it lists containers, and tells no more of them")
+        present = {container.id for container in found}
+        for table in (self._cached, self._last_inspected, self._timed_out_at):
+            for gone in set(table) - present:
+                del table[gone]
         return found
 
-    async def _look(self, calls: Calls, listed: Mapping[str, Any]) -> ContainerSeen | None:
+    async def _inspect(self, client: DockerClient, listed: Mapping[str, Any]) -> ObservedContainer | None:
         """A listed container, None once it is gone. One that cannot be inspected must not hide the others."""
-        if listed.get("State") == "created" and not self._whole:
-            return listed_seen(listed)  # which says it all; an inspect waits for its start, and that can hang
+        if listed.get("State") == "created" and not self._always_inspect:
+            return container_from_list(
+                listed
+            )  # which says it all; an inspect waits for its start, and that can hang
         container_id, signature = str(listed["Id"]), _signature(listed)
-        known = self._known.get(container_id)
-        if known is not None and self.streams and known[0] == signature:
-            return known[1]
-        silent, last = self._silent.get(container_id), container_id in self._last
-        if silent is not None and time.monotonic() < silent + (AGAIN if last else SOON):
-            return self._recalled(listed)
-        touched = self._touched.get(container_id, 0)
+        cached = self._cached.get(container_id)
+        if cached is not None and self.streams and cached[0] == signature:
+            return cached[1]
+        timed_out_at, inspected_before = (
+            self._timed_out_at.get(container_id),
+            container_id in self._last_inspected,
+        )
+        if timed_out_at is not None and time.monotonic() < timed_out_at + (
+            RETRY_INTERVAL if inspected_before else FIRST_RETRY_INTERVAL
+        ):
+            return self._fallback(listed)
+        generation = self._generations.get(container_id, 0)
         # What became of one that has ended is judged once, and the listing does not tell enough.
-        patience = PATIENCE if last or self._whole or listed.get("State") in _ALIVE else ANSWER
+        timeout = (
+            INSPECT_TIMEOUT
+            if inspected_before or self._always_inspect or listed.get("State") in _LIVE_STATES
+            else READ_TIMEOUT
+        )
         try:
-            answer = await calls.ask("GET", f"/containers/{container_id}/json", silence=patience)
-            seen = container_seen(answer)
-        except EngineGoneError as error:
-            if patience == ANSWER or not isinstance(error.__cause__, TimeoutError):
+            answer = await client.request("GET", f"/containers/{container_id}/json", read_timeout=timeout)
+            observed = container_from_inspect(answer)
+        except EngineUnavailableError as error:
+            if timeout == READ_TIMEOUT or not isinstance(error.__cause__, TimeoutError):
                 raise
-            logger.warning("container %s cannot be inspected in %g s: it is let be", container_id, patience)
-            self._silent[container_id] = time.monotonic()
-            return self._recalled(listed)
+            logger.warning("container %s cannot be inspected in %g s: it is let be", container_id, timeout)
+            self._timed_out_at[container_id] = time.monotonic()
+            return self._fallback(listed)
         except EngineError as error:
             if error.missing:
                 return None
             logger.debug("container %s cannot be inspected: %s", container_id, error)
-            return self._recalled(listed)
-        self._silent.pop(container_id, None)
-        self._last[container_id] = seen
+            return self._fallback(listed)
+        self._timed_out_at.pop(container_id, None)
+        self._last_inspected[container_id] = observed
         # The health of one that was just unpaused has one name for "nobody knows" and for "its probes fail".
-        doubted = seen.health == "starting" and "(unhealthy)" in signature
-        if self.streams and not doubted and self._touched.get(container_id, 0) == touched:
-            self._known[container_id] = (signature, seen)
-        return seen
+        ambiguous = observed.health == "starting" and "(unhealthy)" in signature
+        if self.streams and not ambiguous and self._generations.get(container_id, 0) == generation:
+            self._cached[container_id] = (signature, observed)
+        return observed
 
-    def _recalled(self, listed: Mapping[str, Any]) -> ContainerSeen:
+    def _fallback(self, listed: Mapping[str, Any]) -> ObservedContainer:
         """A container that does not answer: as it was seen last, unless the listing knows better."""
-        told, last = listed_seen(listed), self._last.get(str(listed["Id"]))
+        current, last = container_from_list(listed), self._last_inspected.get(str(listed["Id"]))
         if last is None:
-            return told
-        if self._whole:
-            return _completed(told, last)
-        if last.state != told.state:
-            return replace(told, started_at=last.started_at)
-        return replace(last, health=told.health)
+            return current
+        if self._always_inspect:
+            return _merge_inspected(current, last)
+        if last.state != current.state:
+            return replace(current, started_at=last.started_at)
+        return replace(last, health=current.health)
 
-    def touch(self, container_id: str) -> None:
+    def invalidate(self, container_id: str) -> None:
         """What was seen of it is out of date."""
-        self._touched[container_id] = self._touched.get(container_id, 0) + 1
-        self._known.pop(container_id, None)
-        self._silent.pop(container_id, None)
+        self._generations[container_id] = self._generations.get(container_id, 0) + 1
+        self._cached.pop(container_id, None)
+        self._timed_out_at.pop(container_id, None)
 
-    def forget(self, container_id: str) -> None:
+    def remove(self, container_id: str) -> None:
         """It is gone."""
-        for memory in (self._known, self._touched, self._last, self._silent):
-            memory.pop(container_id, None)
+        for table in (self._cached, self._generations, self._last_inspected, self._timed_out_at):
+            table.pop(container_id, None)
 
     def begin_stream(self) -> None:
         """Events are heard from now on; what was seen before may have changed unheard."""
-        self._known.clear()
+        self._cached.clear()
         self.streams += 1
 
     def end_stream(self) -> None:
@@ -141,14 +154,14 @@ class Looks:
         self.streams -= 1
 
 
-def _completed(told: ContainerSeen, last: ContainerSeen) -> ContainerSeen:
+def _merge_inspected(current: ObservedContainer, last: ObservedContainer) -> ObservedContainer:
     """What was just listed, with what no listing tells. The namespace is another after each start, as the
     endpoints are."""
-    options = {name: last.options[name] for name, _ in told.networks if name in last.options}
-    told = replace(told, options=options, hostname=last.hostname)
-    if (told.state, told.networks) != (last.state, last.networks):
-        return told
-    return replace(told, pid=last.pid, sandbox=last.sandbox, started_at=last.started_at)
+    options = {name: last.options[name] for name, _ in current.networks if name in last.options}
+    current = replace(current, options=options, hostname=last.hostname)
+    if (current.state, current.networks) != (last.state, last.networks):
+        return current
+    return replace(current, pid=last.pid, sandbox=last.sandbox, started_at=last.started_at)
 
 
 def _signature(listed: Mapping[str, Any]) -> tuple[str, ...]:

@@ -10,42 +10,44 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from swarmpy.adapters.docker.client import Calls
-from swarmpy.adapters.docker.inspect_cache import Looks, listing
-from swarmpy.ports import ContainerSeen, EngineError, EngineGoneError
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.docker.inspect_cache import InspectCache, list_containers
+from swarmpy.ports import EngineError, EngineUnavailableError, ObservedContainer
 
 NETWORK_DRIVER = "swarmpy"
 """The network driver's name: that of its socket in the Engine's plugin folder."""
 NETWORK_LABEL = "io.swarmpy.network"
 
 
-async def known(calls: Calls, **filters: str) -> list[Mapping[str, Any]]:
+async def list_networks(client: DockerClient, **filters: str) -> list[Mapping[str, Any]]:
     """The Engine's networks that match: names match by their parts, too."""
     wanted = json.dumps({kind: [text] for kind, text in filters.items()})
-    found: list[Mapping[str, Any]] = await calls.ask("GET", "/networks", query={"filters": wanted})
+    found: list[Mapping[str, Any]] = await client.request("GET", "/networks", query={"filters": wanted})
     return found
 
 
-async def remove(calls: Calls, network: str) -> None:
+async def remove(client: DockerClient, network: str) -> None:
     """Remove it, by its id or name."""
-    await calls.ask("DELETE", f"/networks/{network}")
+    await client.request("DELETE", f"/networks/{network}")
 
 
-async def ensure(calls: Calls, name: str, network_id: str, config: Mapping[str, Any] | None = None) -> None:
+async def ensure(
+    client: DockerClient, name: str, network_id: str, config: Mapping[str, Any] | None = None
+) -> None:
     """Have the network. Without `config` its addresses are ours (null IPAM), and arrive with each endpoint.
     Not to be asked by two at once."""
 
-    async def ours() -> list[str]:
+    async def find_matching() -> list[str]:
         found: list[tuple[str, str]] = []
-        for one in await known(calls, name=name):
-            if one["Name"] != name:
+        for entry in await list_networks(client, name=name):
+            if entry["Name"] != name:
                 continue  # the filter matches parts of names
-            label = (one.get("Labels") or {}).get(NETWORK_LABEL)
+            label = (entry.get("Labels") or {}).get(NETWORK_LABEL)
             if label == network_id:
-                found.append((str(one["Created"]), str(one["Id"])))
+                found.append((str(entry["Created"]), str(entry["Id"])))
                 continue
             if label is not None:
-                await _give_way(calls, name, str(one["Id"]))
+                await _remove_stale(client, name, str(entry["Id"]))
                 continue
             raise EngineError(
                 f"this node's Engine has a network {name} of its own: remove or rename that one, so that "
@@ -54,12 +56,12 @@ async def ensure(calls: Calls, name: str, network_id: str, config: Mapping[str, 
             )
         return [key for _, key in sorted(found)]
 
-    there = await ours()
-    if not there:
+    existing = await find_matching()
+    if not existing:
         if config is not None and "ConfigFrom" in config:
             config = {
                 "Driver": config["Driver"],
-                **await _configuration(calls, config["ConfigFrom"]["Network"]),
+                **await _load_config_network(client, config["ConfigFrom"]["Network"]),
             }
         wanted = {
             "Name": name,
@@ -67,32 +69,32 @@ async def ensure(calls: Calls, name: str, network_id: str, config: Mapping[str, 
             "Labels": {NETWORK_LABEL: network_id},
             "CheckDuplicate": True,
         }
-        await calls.ask("POST", "/networks/create", body=wanted)
-    surplus = len(there) - 1
-    for one in reversed(there):
+        await client.request("POST", "/networks/create", body=wanted)
+    surplus = len(existing) - 1
+    for item in reversed(existing):
         if surplus > 0:
             with suppress(EngineError):  # it is in use: another one must go
-                await remove(calls, one)
+                await remove(client, item)
                 surplus -= 1
 
 
-async def _configuration(calls: Calls, name: str) -> dict[str, Any]:
+async def _load_config_network(client: DockerClient, name: str) -> dict[str, Any]:
     """The settings of a config-only network. They are copied, because the Engine allows no label of ours on a
     network with ConfigFrom."""
-    for one in await known(calls, name=name):
-        if one["Name"] == name and one.get("ConfigOnly"):
-            return {key: one[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in one}
+    for item in await list_networks(client, name=name):
+        if item["Name"] == name and item.get("ConfigOnly"):
+            return {key: item[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in item}
     raise EngineError(
         f"configuration network {name} not found on this node: create it there with "
         "'docker network create --config-only'"
     )
 
 
-async def _give_way(calls: Calls, name: str, key: str) -> None:
+async def _remove_stale(client: DockerClient, name: str, docker_id: str) -> None:
     """Remove the counterpart of a network that was removed from the cluster, for its namesake."""
     try:
-        await remove(calls, key)
-    except EngineGoneError:
+        await remove(client, docker_id)
+    except EngineUnavailableError:
         raise
     except EngineError as error:
         if error.missing:
@@ -104,13 +106,19 @@ async def _give_way(calls: Calls, name: str, key: str) -> None:
         ) from None
 
 
-async def connected(calls: Calls, looks: Looks, without: str) -> list[ContainerSeen]:
+async def connected_containers(
+    client: DockerClient, cache: InspectCache, without: str
+) -> list[ObservedContainer]:
     """Containers on networks of ours that carry no such label. `looks` are whole: whose guest a container is
     stands in no listing."""
-    names = [str(one["Name"]) for one in await known(calls, label=NETWORK_LABEL)]
+    names = [str(item["Name"]) for item in await list_networks(client, label=NETWORK_LABEL)]
     if not names:
         return []
-    listed = [one for one in await listing(calls, network=names) if without not in (one.get("Labels") or {})]
-    found = await looks.those(calls, listed)
+    listed = [
+        item
+        for item in await list_containers(client, network=names)
+        if without not in (item.get("Labels") or {})
+    ]
+    found = await cache.inspect_listed(client, listed)
     # The filter matches beginnings of ids, too.
-    return [one for one in found if any(name in names for name, _ in one.networks)]
+    return [item for item in found if any(name in names for name, _ in item.networks)]

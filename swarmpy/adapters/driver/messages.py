@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.ports.network import FabricError, Joined
+from swarmpy.ports.network import JoinResponse, NetworkError
 
-FIXED: Mapping[str, Mapping[str, Any]] = {
+STATIC_RESPONSES: Mapping[str, Mapping[str, Any]] = {
     "/Plugin.Activate": {"Implements": ["NetworkDriver"]},
     "/NetworkDriver.GetCapabilities": {"Scope": "local", "ConnectivityScope": "local"},
     # A network of the Engine is only a name for us: links and addresses are the Plumber's, per endpoint.
@@ -28,7 +28,7 @@ FIXED: Mapping[str, Mapping[str, Any]] = {
     "/NetworkDriver.RevokeExternalConnectivity": {},
 }
 """Calls that are always answered the same."""
-CONNECTED = 1
+ROUTE_CONNECTED = 1
 """libnetwork's type of a route without a next hop."""
 
 
@@ -36,7 +36,7 @@ class Interface(msgspec.Struct, frozen=True, rename="pascal"):
     """What the Engine decided already: empty with the null address management."""
 
     address: str = ""
-    address_i_pv6: str = msgspec.field(default="", name="AddressIPv6")
+    address_ipv6: str = msgspec.field(default="", name="AddressIPv6")
     mac_address: str = ""
 
 
@@ -61,30 +61,34 @@ class Endpoint(msgspec.Struct, frozen=True):
     id: str = msgspec.field(name="EndpointID")
 
 
-def flat(options: Mapping[str, Any] | None) -> dict[str, str]:
+def driver_options(options: Mapping[str, Any] | None) -> dict[str, str]:
     """The endpoint's DriverOpts among its options: those that are texts."""
     return {key: value for key, value in (options or {}).items() if isinstance(value, str)}
 
 
-def interface_answer(asked: Interface, addresses: Sequence[str], mac: str) -> dict[str, Any]:
+def create_endpoint_response(requested: Interface, addresses: Sequence[str], mac: str) -> dict[str, Any]:
     """The answer to CreateEndpoint. libnetwork takes it as an error when a driver answers what the Engine
     decided itself, even if it is the same; where it differs, the container would get wrong addresses."""
-    given = {"Address": asked.address, "AddressIPv6": asked.address_i_pv6, "MacAddress": asked.mac_address}
-    ours: dict[str, str] = {"MacAddress": mac}
+    given = {
+        "Address": requested.address,
+        "AddressIPv6": requested.address_ipv6,
+        "MacAddress": requested.mac_address,
+    }
+    assigned: dict[str, str] = {"MacAddress": mac}
     for address in addresses:
         version = ipaddress.ip_interface(address).version
-        ours.setdefault("Address" if version == 4 else "AddressIPv6", address)
+        assigned.setdefault("Address" if version == 4 else "AddressIPv6", address)
     for field, value in given.items():
-        if value and not _same(field, value, ours.get(field, "")):
-            expected = ours.get(field) or "none"
-            raise FabricError(
+        if value and not _values_match(field, value, assigned.get(field, "")):
+            expected = assigned.get(field) or "none"
+            raise NetworkError(
                 f"the Engine chose {field} {value} for a container of a swarmpy network, where it must be "
                 f"{expected}: create the network with the IPAM driver 'null', and choose no MAC address"
             )
-    return {"Interface": {field: value for field, value in ours.items() if value and not given[field]}}
+    return {"Interface": {field: value for field, value in assigned.items() if value and not given[field]}}
 
 
-def _same(field: str, one: str, other: str) -> bool:
+def _values_match(field: str, one: str, other: str) -> bool:
     if field == "MacAddress" or not other:
         return one.lower() == other.lower()
     try:
@@ -93,12 +97,14 @@ def _same(field: str, one: str, other: str) -> bool:
         return False
 
 
-def join_answer(joined: Joined) -> dict[str, Any]:
+def join_response(joined: JoinResponse) -> dict[str, Any]:
     """The answer to Join. Without a gateway the Engine adds a link of its own for the way out, unless it is
     told not to."""
-    answer: dict[str, Any] = {"InterfaceName": {"SrcName": joined.link, "DstPrefix": joined.prefix}}
-    if joined.beside:
-        answer["StaticRoutes"] = [{"Destination": one, "RouteType": CONNECTED} for one in joined.beside]
+    response: dict[str, Any] = {"InterfaceName": {"SrcName": joined.link, "DstPrefix": joined.prefix}}
+    if joined.extra_subnets:
+        response["StaticRoutes"] = [
+            {"Destination": subnet, "RouteType": ROUTE_CONNECTED} for subnet in joined.extra_subnets
+        ]
     if joined.isolated:
-        answer["DisableGatewayService"] = True
-    return answer
+        response["DisableGatewayService"] = True
+    return response

@@ -27,18 +27,18 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.adapters.driver import messages
-from swarmpy.ports.network import FabricError, Plugged, Plumber
+from swarmpy.ports.network import EndpointHandler, EndpointRequest, NetworkError
 
 log = logging.getLogger(__name__)
 
 SOCKET = "/run/docker/plugins/swarmpy.sock"
 """Where the Engine looks; the file's name is the driver's."""
-DEADLINE = 20.0
+CALL_TIMEOUT = 20.0
 """Seconds for one call."""
-LOOK = 5.0
+SOCKET_CHECK_INTERVAL = 5.0
 """Seconds between looks whether the socket is still there."""
-BODY = 1 << 20
-REMEMBERED = 4096
+MAX_BODY_SIZE = 1 << 20
+MAX_CACHED_ENDPOINTS = 4096
 """Endpoints whose options are kept; the oldest are forgotten. The Engine joins right after creating."""
 
 T = TypeVar("T")
@@ -46,7 +46,7 @@ Body = dict[str, Any]
 
 
 @dataclass(slots=True)
-class _Turn:
+class _EndpointLock:
     """Whose call for an endpoint is under way, and how many want to be."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -56,13 +56,13 @@ class _Turn:
 class NetworkDriver:
     """Serves one local Engine. Implements the port Driver."""
 
-    def __init__(self, path: str | Path = SOCKET, *, deadline: float = DEADLINE) -> None:
+    def __init__(self, path: str | Path = SOCKET, *, timeout: float = CALL_TIMEOUT) -> None:
         self._path = Path(path)
-        self._deadline = deadline
-        self._plumber: Plumber | None = None
+        self._timeout = timeout
+        self._handler: EndpointHandler | None = None
         self._options: OrderedDict[str, dict[str, str]] = OrderedDict()
-        self._running: set[asyncio.Task[Any]] = set()
-        self._turns: dict[str, _Turn] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._locks: dict[str, _EndpointLock] = {}
         self._runner: web.AppRunner | None = None
         self._inode = (0, 0)
         self._methods: dict[str, Callable[[bytes], Awaitable[Body]]] = {
@@ -74,49 +74,49 @@ class NetworkDriver:
 
     # ------------------------------------------------------------------ the socket
 
-    async def start(self, plumber: Plumber) -> None:
+    async def start(self, handler: EndpointHandler) -> None:
         """Serve; a socket that nobody serves any more is replaced. Raises OSError."""
-        self._plumber = plumber
+        self._handler = handler
         listener = self._listen()
-        app = web.Application(client_max_size=BODY)
+        app = web.Application(client_max_size=MAX_BODY_SIZE)
         app.router.add_route("*", "/{method:.*}", self._handle)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await self._runner.setup()
         await web.SockSite(self._runner, listener).start()
-        staying = asyncio.create_task(self._stay(self._runner), name="driver-socket")
-        self._running.add(staying)
-        staying.add_done_callback(self._finished)
+        watcher = asyncio.create_task(self._watch_socket(self._runner), name="driver-socket")
+        self._tasks.add(watcher)
+        watcher.add_done_callback(self._on_task_done)
 
     def _listen(self) -> socket.socket:
         listener = _listen(self._path)
-        seen = self._path.stat()
-        self._inode = (seen.st_dev, seen.st_ino)
+        stat = self._path.stat()
+        self._inode = (stat.st_dev, stat.st_ino)
         return listener
 
-    async def _stay(self, runner: web.AppRunner) -> None:
+    async def _watch_socket(self, runner: web.AppRunner) -> None:
         """Listen anew where somebody removed the socket: no container could be connected any more. One that
         another driver has put in its place stays."""
-        told = ""
+        last_error = ""
         while True:
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(SOCKET_CHECK_INTERVAL)
             listener = None
             try:
                 if self._path.exists():
                     continue
                 listener = self._listen()
-                for site in runner.sites:
-                    await site.stop()
+                for old_site in runner.sites:
+                    await old_site.stop()
                 await web.SockSite(runner, listener).start()
             except OSError as error:
                 if listener is not None:  # or the next look would take it for served
                     listener.close()
                     self._path.unlink(missing_ok=True)
-                if told != str(error):
+                if last_error != str(error):
                     log.warning("the network driver's socket was removed, and cannot be made anew: %s", error)
-                told = str(error)
+                last_error = str(error)
                 continue
             log.warning("the network driver's socket was removed: there is a new one")
-            told = ""
+            last_error = ""
 
     async def stop(self) -> None:
         """Serve no longer: calls under way are given up, the socket is removed. Idempotent."""
@@ -125,10 +125,10 @@ class NetworkDriver:
         runner, self._runner = self._runner, None
         # A driver that was started after us has replaced the socket: that one stays.
         with contextlib.suppress(FileNotFoundError):
-            seen = self._path.stat()
-            if (seen.st_dev, seen.st_ino) == self._inode:
+            stat = self._path.stat()
+            if (stat.st_dev, stat.st_ino) == self._inode:
                 self._path.unlink()
-        for task in self._running:
+        for task in self._tasks:
             task.cancel()
         await runner.cleanup()
 
@@ -137,34 +137,34 @@ class NetworkDriver:
     async def _handle(self, request: web.Request) -> web.Response:
         if request.method != "POST":
             return _reply({"Err": "only POST is understood here"}, status=405)
-        fixed = messages.FIXED.get(request.path)
+        static = messages.STATIC_RESPONSES.get(request.path)
         method = self._methods.get(request.path)
-        if fixed is None and method is None:
+        if static is None and method is None:
             return _reply({"Err": f"{request.path[1:100]} is not implemented"}, status=404)
         try:
-            async with asyncio.timeout(self._deadline):
+            async with asyncio.timeout(self._timeout):
                 body = await request.read()
         except TimeoutError:
             return _reply({"Err": "the call's body did not arrive in time"})
         except web.HTTPRequestEntityTooLarge:
-            return _reply({"Err": f"the call's body is larger than {BODY} bytes"})
+            return _reply({"Err": f"the call's body is larger than {MAX_BODY_SIZE} bytes"})
         if method is None:
-            return _reply(fixed or {})
-        return _reply(await self._answered(request.path, method, body))
+            return _reply(static or {})
+        return _reply(await self._invoke(request.path, method, body))
 
-    async def answer(self, path: str, body: bytes) -> Body:
+    async def dispatch(self, path: str, body: bytes) -> Body:
         """The answer to one call, however it arrived."""
         method = self._methods.get(path)
         if method is None:
-            return dict(messages.FIXED.get(path, {"Err": f"{path[1:100]} is not implemented"}))
-        return await self._answered(path, method, body)
+            return dict(messages.STATIC_RESPONSES.get(path, {"Err": f"{path[1:100]} is not implemented"}))
+        return await self._invoke(path, method, body)
 
-    async def _answered(self, path: str, method: Callable[[bytes], Awaitable[Body]], body: bytes) -> Body:
+    async def _invoke(self, path: str, method: Callable[[bytes], Awaitable[Body]], body: bytes) -> Body:
         """The answer, or the error in a sentence: nothing that goes wrong may look like a dead driver, which
         the Engine would ask again and again for half a minute."""
         try:
             return await method(body)
-        except FabricError as error:
+        except NetworkError as error:
             log.warning("%s: %s", path[1:], error)
             return {"Err": str(error)}
         except (msgspec.DecodeError, ValueError) as error:
@@ -175,96 +175,100 @@ class NetworkDriver:
 
     async def _create(self, body: bytes) -> Body:
         call = msgspec.json.decode(body, type=messages.CreateEndpoint)
-        endpoint = Plugged(_known(call.id), messages.flat(call.options))
+        endpoint = EndpointRequest(_require_id(call.id), messages.driver_options(call.options))
         self._options.pop(call.id, None)
-        addresses, mac = await self._asked(
-            call.id, lambda: self._plumbed.create(endpoint), "give it addresses"
+        addresses, mac = await self._call_handler(
+            call.id, lambda: self._active_handler.create(endpoint), "give it addresses"
         )
-        answer = messages.interface_answer(call.interface or messages.Interface(), addresses, mac)
+        response = messages.create_endpoint_response(call.interface or messages.Interface(), addresses, mac)
         self._options[call.id] = dict(endpoint.options)
-        while len(self._options) > REMEMBERED:
+        while len(self._options) > MAX_CACHED_ENDPOINTS:
             self._options.popitem(last=False)
-        return answer
+        return response
 
     async def _join(self, body: bytes) -> Body:
         call = msgspec.json.decode(body, type=messages.Join)
-        options = self._options.get(_known(call.id))
+        options = self._options.get(_require_id(call.id))
         if options is None:
-            raise FabricError(
+            raise NetworkError(
                 f"endpoint {call.id[:12]} is not known: swarmpy was restarted since the Engine created it; "
                 "start the container again"
             )
-        plugged = Plugged(call.id, options, call.sandbox)
-        joined = await self._asked(call.id, lambda: self._plumbed.join(plugged), "plug it in", undo=True)
-        return messages.join_answer(joined)
+        plugged = EndpointRequest(call.id, options, call.sandbox)
+        joined = await self._call_handler(
+            call.id, lambda: self._active_handler.join(plugged), "plug it in", undo=True
+        )
+        return messages.join_response(joined)
 
     async def _leave(self, body: bytes) -> Body:
         call = msgspec.json.decode(body, type=messages.Endpoint)
-        key = _known(call.id)
-        await self._asked(key, lambda: self._plumbed.leave(key), "unplug it")
+        key = _require_id(call.id)
+        await self._call_handler(key, lambda: self._active_handler.leave(key), "unplug it")
         return {}
 
     async def _delete(self, body: bytes) -> Body:
         """Unplugs too: the Engine deletes without leaving where the joining failed."""
-        answer = await self._leave(body)
+        response = await self._leave(body)
         self._options.pop(msgspec.json.decode(body, type=messages.Endpoint).id, None)
-        return answer
+        return response
 
     @property
-    def _plumbed(self) -> Plumber:
-        assert self._plumber is not None
-        return self._plumber
+    def _active_handler(self) -> EndpointHandler:
+        assert self._handler is not None
+        return self._handler
 
     # ------------------------------------------------------------------ bounds
 
-    async def _asked(
-        self, endpoint_id: str, work: Callable[[], Awaitable[T]], what: str, *, undo: bool = False
+    async def _call_handler(
+        self, endpoint_id: str, func: Callable[[], Awaitable[T]], operation: str, *, undo: bool = False
     ) -> T:
         """The Plumber's answer within the deadline. Calls for one endpoint run one after the other. Work that
         does not even heed its cancellation is left alone; with `undo`, it is undone should it ever succeed.
         """
-        task = asyncio.ensure_future(self._in_turn(endpoint_id, work))
-        self._running.add(task)
-        task.add_done_callback(self._finished)
-        done, _ = await asyncio.wait({task}, timeout=self._deadline)
+        task = asyncio.ensure_future(self._run_locked(endpoint_id, func))
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+        done, _ = await asyncio.wait({task}, timeout=self._timeout)
         if done:
             if task.cancelled():
-                raise FabricError("swarmpy is stopping: start the container again when it is back")
+                raise NetworkError("swarmpy is stopping: start the container again when it is back")
             return task.result()
         task.cancel()
         if undo:
-            task.add_done_callback(lambda late: self._undo(endpoint_id, late))
-        raise FabricError(
-            f"swarmpy could not {what} within {self._deadline:g} s (endpoint {endpoint_id[:12]}); "
+            task.add_done_callback(lambda late_task: self._undo_late_join(endpoint_id, late_task))
+        raise NetworkError(
+            f"swarmpy could not {operation} within {self._timeout:g} s (endpoint {endpoint_id[:12]}); "
             "its log tells what it waits for"
         )
 
-    async def _in_turn(self, endpoint_id: str, work: Callable[[], Awaitable[T]]) -> T:
-        turn = self._turns.setdefault(endpoint_id, _Turn())
-        turn.users += 1
+    async def _run_locked(self, endpoint_id: str, func: Callable[[], Awaitable[T]]) -> T:
+        entry = self._locks.setdefault(endpoint_id, _EndpointLock())
+        entry.users += 1
         try:
-            async with turn.lock:
-                return await work()
+            async with entry.lock:
+                return await func()
         finally:
-            turn.users -= 1
-            if not turn.users:
-                self._turns.pop(endpoint_id, None)
+            entry.users -= 1
+            if not entry.users:
+                self._locks.pop(endpoint_id, None)
 
-    def _finished(self, task: asyncio.Task[Any]) -> None:
-        self._running.discard(task)
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
         if not task.cancelled():
             task.exception()  # asked for, so that one nobody waits for any more is not reported as lost
 
-    def _undo(self, endpoint_id: str, late: asyncio.Task[Any]) -> None:
-        if late.cancelled() or late.exception() is not None:
+    def _undo_late_join(self, endpoint_id: str, late_task: asyncio.Task[Any]) -> None:
+        if late_task.cancelled() or late_task.exception() is not None:
             return
         log.warning("endpoint %s was plugged in after its deadline: unplugged", endpoint_id[:12])
-        task = asyncio.ensure_future(self._in_turn(endpoint_id, lambda: self._plumbed.leave(endpoint_id)))
-        self._running.add(task)
-        task.add_done_callback(self._finished)
+        task = asyncio.ensure_future(
+            self._run_locked(endpoint_id, lambda: self._active_handler.leave(endpoint_id))
+        )
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
 
 
-def _known(endpoint_id: str) -> str:
+def _require_id(endpoint_id: str) -> str:
     if not endpoint_id:
         raise ValueError("EndpointID is empty")
     return endpoint_id
@@ -284,25 +288,25 @@ def _listen(path: Path) -> socket.socket:
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     if path.exists() and not path.is_socket():
         raise FileExistsError(errno.EEXIST, "it is not a socket: remove it", str(path))
-    if path.is_socket() and _served(path):
+    if path.is_socket() and _is_served(path):
         raise OSError(errno.EADDRINUSE, "another swarmpy serves it", str(path))
-    aside = path.with_name(f".{path.name}.{os.getpid()}")
-    aside.unlink(missing_ok=True)
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listener.setblocking(False)
-        listener.bind(str(aside))
-        aside.chmod(0o600)
+        listener.bind(str(temporary))
+        temporary.chmod(0o600)
         listener.listen(128)
-        aside.replace(path)
+        temporary.replace(path)
     except OSError:
         listener.close()
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
     return listener
 
 
-def _served(path: Path) -> bool:
+def _is_served(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(1.0)
         try:

@@ -7,6 +7,9 @@ which services there are, and who serves them (plan, agent); the routing mesh (n
 from __future__ import annotations
 
 from swarmpy.adapters.ipvs.balancer import IpvsBalancer
-from swarmpy.adapters.ipvs.cleanup import sweep
+from swarmpy.adapters.ipvs.cleanup import drain_ipvs
 
-__all__ = ["IpvsBalancer", "sweep"]
+__all__ = ["IpvsBalancer", "drain_ipvs"]
+
+# Names that version 0.1.0 exported.
+sweep = drain_ipvs

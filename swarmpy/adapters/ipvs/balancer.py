@@ -17,12 +17,12 @@ from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.ipvs import diff, kernel
-from swarmpy.adapters.ipvs.fwmark import Marks
-from swarmpy.adapters.ipvs.fwmark_iptables import IptMarks
-from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
+from swarmpy.adapters.ipvs.fwmark import PacketMarker
+from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import conntrack
-from swarmpy.adapters.linux.netns import apart, inside
-from swarmpy.ports import FabricError, SandboxTable
+from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
+from swarmpy.ports import NetworkError, SandboxTable
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
@@ -33,128 +33,134 @@ class IpvsBalancer:
 
     name = "ipvs"
 
-    def __init__(self, ways: tuple[type[Marks], ...] = (NftMarks, IptMarks)) -> None:
-        self._ways = ways
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+    def __init__(self, marker_types: tuple[type[PacketMarker], ...] = (NftMarker, IptablesMarker)) -> None:
+        self._marker_types = marker_types
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def probe(self) -> bool:
         """Whether the kernel can do it, tried in a namespace made for that. What is missing is in the log."""
         try:
-            await asyncio.to_thread(apart, self._try)
-        except FabricError as error:
+            await asyncio.to_thread(run_in_new_netns, self._probe)
+        except NetworkError as error:
             logger.warning("connections to services cannot be balanced with IPVS here: %s", error)
             return False
         return True
 
-    def _try(self) -> None:
-        kernel.load()
-        kernel.set_up()
-        self._way()
+    def _probe(self) -> None:
+        kernel.load_modules()
+        kernel.configure()
+        self._marker()
         numbers = {"192.0.2.1": 1, "2001:db8::1": 2}
-        wanted = {"192.0.2.1": ("192.0.2.2",), "2001:db8::1": ("2001:db8::2",)}
-        kernel.carry_out(diff.changes({}, wanted, numbers, ""))
+        desired = {"192.0.2.1": ("192.0.2.2",), "2001:db8::1": ("2001:db8::2",)}
+        kernel.execute(diff.plan_commands({}, desired, numbers, ""))
 
-    def _way(self) -> Marks:
-        return _first_that_works(self._ways)
+    def _marker(self) -> PacketMarker:
+        return _select_marker(self._marker_types)
 
     async def observe(self, sandbox: str) -> str:
         """Fingerprint of what the kernel has."""
-        return await self._in_turn(sandbox, self._seen, sandbox)
+        return await self._run_locked(sandbox, self._observe, sandbox)
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         """Make the sandbox as the table says. `before` is not needed: the kernel is read."""
-        return await self._in_turn(sandbox, self._apply, sandbox, table)
+        return await self._run_locked(sandbox, self._apply, sandbox, table)
 
     async def clear(self, sandbox: str) -> None:
         """Remove everything of ours from the sandbox."""
         if await asyncio.to_thread(os.path.exists, sandbox):
-            await self._in_turn(sandbox, self._clear, sandbox)
+            await self._run_locked(sandbox, self._clear, sandbox)
 
-    async def _in_turn(self, sandbox: str, work: Callable[..., T], *arguments: object) -> T:
-        async with self._turns.setdefault(sandbox, asyncio.Lock()):
-            return await asyncio.to_thread(inside, sandbox, work, *arguments)
+    async def _run_locked(self, sandbox: str, func: Callable[..., T], *args: object) -> T:
+        async with self._locks.setdefault(sandbox, asyncio.Lock()):
+            return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
     def _apply(self, sandbox: str, table: SandboxTable) -> str:
-        way, wanted = self._way(), diff.backends_of(table)
-        kernel.set_up()
-        held = way.read(sandbox)
-        known = diff.unflagged(held.numbers)
-        services, numbers = _numbered(wanted, known, _swept(known))
-        moved = _moved(services, known, wanted)
-        staying, going = diff.parted(diff.changes(services, wanted, numbers, sandbox), numbers)
+        marker, desired = self._marker(), diff.backends_of(table)
+        kernel.configure()
+        current = marker.read(sandbox)
+        known = diff.without_flags(current.numbers)
+        services, numbers = _allocate_numbers(desired, known, _remove_drained(known))
+        changed = _changed_vips(services, known, desired)
+        updates, removals = diff.partition_commands(
+            diff.plan_commands(services, desired, numbers, sandbox), numbers
+        )
         # Servers are there before packets arrive, and stay until none arrives any more.
-        kernel.carry_out(staying)
+        kernel.execute(updates)
         try:
-            way.write(sandbox, table, diff.flagged(numbers, wanted), held)
+            marker.write(sandbox, table, diff.with_flags(numbers, desired), current)
         finally:
-            kernel.carry_out(going)
-            if moved:
-                conntrack.cut(lambda flow: flow.target in moved and flow.backend not in moved[flow.target])
-        return diff.digest(way.label(table), wanted)
+            kernel.execute(removals)
+            if changed:
+                conntrack.delete_flows(
+                    lambda flow: flow.target in changed and flow.backend not in changed[flow.target]
+                )
+        return diff.digest(marker.label(table), desired)
 
-    def _seen(self, sandbox: str) -> str:
-        held = self._way().read(sandbox)
-        numbers = diff.unflagged(held.numbers)
-        serving = diff.serving(_swept(numbers), numbers)
-        if not held.label or serving is None or not kernel.is_set_up():
+    def _observe(self, sandbox: str) -> str:
+        current = self._marker().read(sandbox)
+        numbers = diff.without_flags(current.numbers)
+        active = diff.active_backends(_remove_drained(numbers), numbers)
+        if not current.label or active is None or not kernel.is_configured():
             return ""
-        return diff.digest(held.label, serving)
+        return diff.digest(current.label, active)
 
     def _clear(self, sandbox: str) -> None:
-        way = self._way()
-        marks = _marks(diff.unflagged(way.read(sandbox).numbers))
-        way.clear(sandbox)
-        kernel.clear_ways()
-        kernel.carry_out(diff.Step(diff.Verb.REMOVE_SERVICE, mark) for mark in kernel.services(marks))
+        marker = self._marker()
+        marks = _marks(diff.without_flags(marker.read(sandbox).numbers))
+        marker.clear(sandbox)
+        kernel.clear_routing()
+        kernel.execute(
+            diff.Command(diff.CommandType.REMOVE_SERVICE, mark) for mark in kernel.list_services(marks)
+        )
 
 
 @cache
-def _first_that_works(ways: tuple[type[Marks], ...]) -> Marks:
+def _select_marker(marker_types: tuple[type[PacketMarker], ...]) -> PacketMarker:
     """The first way of marking that works here; refusals are not remembered."""
-    refusals = []
-    for make in ways:
-        way = make()
+    errors = []
+    for marker_type in marker_types:
+        marker = marker_type()
         try:
-            apart(way.probe)
-        except FabricError as error:
-            refusals.append(str(error).splitlines()[0])
-            logger.warning("packets cannot be marked for IPVS by %s: %s", make.__name__, refusals[-1])
+            run_in_new_netns(marker.probe)
+        except NetworkError as error:
+            errors.append(str(error).splitlines()[0])
+            logger.warning("packets cannot be marked for IPVS by %s: %s", marker_type.__name__, errors[-1])
         else:
-            return way
-    raise FabricError("packets cannot be marked for IPVS: " + "; ".join(refusals))
+            return marker
+    raise NetworkError("packets cannot be marked for IPVS: " + "; ".join(errors))
 
 
-def _swept(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:
+def _remove_drained(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:
     """Services, after those were removed that have drained."""
     live = _marks(numbers)
-    services = kernel.services(live)
-    return kernel.services(live) if kernel.carry_out(diff.drained(services, live)) else services
+    services = kernel.list_services(live)
+    return kernel.list_services(live) if kernel.execute(diff.remove_drained(services, live)) else services
 
 
 def _marks(numbers: Mapping[str, int]) -> list[int]:
     return [mark for vip, number in numbers.items() for mark in diff.marks_of(vip, number)]
 
 
-def _numbered(
-    wanted: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, diff.Service]
+def _allocate_numbers(
+    desired: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, diff.Service]
 ) -> tuple[Mapping[int, diff.Service], dict[str, int]]:
     """The services, and the number of each virtual address. One that still drains has a number, too, and may
     be missing in the kernel's list: whether a number is free is asked for before it is given away."""
     while True:
-        numbers = diff.numbered(wanted, known, services)
-        hidden = kernel.single(mark for mark in _marks(numbers) if mark not in services)
-        if not hidden:
+        numbers = diff.assign_numbers(desired, known, services)
+        unlisted = kernel.get_services(mark for mark in _marks(numbers) if mark not in services)
+        if not unlisted:
             return services, numbers
-        services = {**services, **hidden}
+        services = {**services, **unlisted}
 
 
-def _moved(
-    services: Mapping[int, diff.Service], numbers: Mapping[str, int], wanted: Mapping[str, tuple[str, ...]]
+def _changed_vips(
+    services: Mapping[int, diff.Service], numbers: Mapping[str, int], desired: Mapping[str, tuple[str, ...]]
 ) -> dict[str, tuple[str, ...]]:
     """Virtual addresses that are new, have lost backends or went, and where their flows may go."""
     found = {}
-    for vip, backends in wanted.items():
+    for vip, backends in desired.items():
         service = services.get(diff.marks_of(vip, numbers[vip])[1]) if vip in numbers else None
         if service is None or not service.servers.keys() <= set(backends):
             found[vip] = backends
-    return found | {vip: () for vip in numbers if vip not in wanted}
+    return found | {vip: () for vip in numbers if vip not in desired}

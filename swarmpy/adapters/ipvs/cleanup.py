@@ -13,28 +13,32 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from swarmpy.adapters.ipvs import diff, kernel
-from swarmpy.adapters.ipvs.fwmark_iptables import IptMarks
+from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
 from swarmpy.adapters.linux import conntrack
 
 
-def sweep(vips: Collection[str] = (), *, patient: bool = True) -> bool:
+def drain_ipvs(vips: Collection[str] = (), *, graceful: bool = True) -> bool:
     """Take away what is ours of IPVS in the thread's namespace; whether something is left, because
     connections are open (not `patient`: they end). `vips` are the virtual addresses of the other balancer:
     datagrams that went to them by IPVS go by that one from now on. Raises FabricError."""
     if not kernel.is_loaded():
         return False
-    services = kernel.services()
-    if not services and not kernel.has_any_way():
+    services = kernel.list_services()
+    if not services and not kernel.has_any_routing():
         return False
-    if not patient or kernel.has_any_way() or any(diff.takes_new(one) for one in services.values()):
-        IptMarks().clear("")
-        kernel.carry_out(diff.changes(services, {}, {}, ""))
-        moved = {diff.plain(vip) for vip in vips}
-        conntrack.cut(lambda flow: flow.target in moved)
-        kernel.clear_ways()  # comes last: as long as one is there, all of this is done again
-        services = kernel.services()
-    if patient:
-        kernel.carry_out(diff.drained(services, ()))
+    if (
+        not graceful
+        or kernel.has_any_routing()
+        or any(diff.accepts_connections(service) for service in services.values())
+    ):
+        IptablesMarker().clear("")
+        kernel.execute(diff.plan_commands(services, {}, {}, ""))
+        migrated = {diff.normalize_address(vip) for vip in vips}
+        conntrack.delete_flows(lambda flow: flow.target in migrated)
+        kernel.clear_routing()  # comes last: as long as one is there, all of this is done again
+        services = kernel.list_services()
+    if graceful:
+        kernel.execute(diff.remove_drained(services, ()))
     else:
-        kernel.carry_out(diff.Step(diff.Verb.REMOVE_SERVICE, mark) for mark in services)
-    return bool(kernel.services())
+        kernel.execute(diff.Command(diff.CommandType.REMOVE_SERVICE, mark) for mark in services)
+    return bool(kernel.list_services())

@@ -14,14 +14,23 @@ import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from swarmpy.adapters.ipvs.diff import EMPTY, MARK, MASK, backends_of, is_empty, marks_of, number_in, plain
-from swarmpy.adapters.ipvs.fwmark import Held
+from swarmpy.adapters.ipvs.diff import (
+    MARK,
+    MASK,
+    NO_BACKENDS,
+    backends_of,
+    flagged_number_of,
+    has_no_backends,
+    marks_of,
+    normalize_address,
+)
+from swarmpy.adapters.ipvs.fwmark import MarkState
 from swarmpy.adapters.nftables.fingerprint import digest
-from swarmpy.ports import FabricError, SandboxTable
+from swarmpy.ports import NetworkError, SandboxTable
 
 _CHAIN = "SWARMPY"
 _JUMP = f"-A OUTPUT -j {_CHAIN}"
-_RULE = re.compile(
+_RULE_RE = re.compile(
     rf"-A {_CHAIN} -d (\S+?)/(?:32|128) (?:! -p udp|-m conntrack --ctstate NEW) "
     r"-j MARK --set-xmark 0x([0-9a-f]+)/0xffffffff"
 )
@@ -30,45 +39,47 @@ _FAMILIES = {
     "4": ("iptables", "icmp", "icmp-port-unreachable"),
     "6": ("ip6tables", "ipv6-icmp", "icmp6-port-unreachable"),
 }
-_NAMES = {
+_TABLE_NAME_FILES = {
     "4": Path("/proc/thread-self/net/ip_tables_names"),
     "6": Path("/proc/thread-self/net/ip6_tables_names"),
 }
 _TABLES = ("mangle", "nat", "filter")
 
 
-class IptMarks:
+class IptablesMarker:
     """Rules of iptables. A namespace has none for an IP version of which it has no virtual address."""
 
     def probe(self) -> None:
         """Load every kind of rule."""
         for family, vip in (("4", "192.0.2.1"), ("6", "2001:db8::1")):
-            _write(family, {vip: 1 | EMPTY}, [])
+            _write(family, {vip: 1 | NO_BACKENDS}, [])
 
-    def read(self, sandbox: str) -> Held:
+    def read(self, sandbox: str) -> MarkState:
         """What there is, of both families."""
         numbers: dict[str, int] = {}
         intact = True
-        shown = {family: _ours(family) for family in _FAMILIES}
-        for family, lines in shown.items():
-            found = _numbers(lines)
+        saved = {family: _read_rules(family) for family in _FAMILIES}
+        for family, lines in saved.items():
+            found = _parse_numbers(lines)
             numbers |= found
-            intact = intact and lines == _rules(family, found)
-        empty = {vip: is_empty(one) for vip, one in numbers.items()}
-        return Held(numbers, _label(empty) if intact else "", shown=shown)
+            intact = intact and lines == _expected_lines(family, found)
+        empty = {vip: has_no_backends(one) for vip, one in numbers.items()}
+        return MarkState(numbers, _label(empty) if intact else "", saved_rules=saved)
 
     def label(self, table: SandboxTable) -> str:
         """Digest of the virtual addresses, and which of them nobody serves."""
         return _label({vip: not backends for vip, backends in backends_of(table).items()})
 
-    def write(self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], held: Held) -> None:
+    def write(
+        self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
+    ) -> None:
         """One transaction for each family and table."""
-        if held.label != self.label(table) or held.numbers != numbers:
+        if current.label != self.label(table) or current.numbers != numbers:
             for family in _FAMILIES:
-                mine = {vip: one for vip, one in numbers.items() if (":" in vip) == (family == "6")}
-                _write(family, mine, held.shown.get(family, ()))
+                family_numbers = {vip: one for vip, one in numbers.items() if (":" in vip) == (family == "6")}
+                _write(family, family_numbers, current.saved_rules.get(family, ()))
         if table.returns:
-            raise FabricError(
+            raise NetworkError(
                 "containers on the ingress network need nftables, which this kernel lacks: it has IPVS only; "
                 "use a kernel with nf_tables, or keep services with published ports off this node"
             )
@@ -76,24 +87,26 @@ class IptMarks:
     def clear(self, sandbox: str) -> None:
         """Remove them."""
         for family in _FAMILIES:
-            _write(family, {}, _ours(family))
+            _write(family, {}, _read_rules(family))
 
 
-def _numbers(shown: Iterable[str]) -> dict[str, int]:
+def _parse_numbers(saved: Iterable[str]) -> dict[str, int]:
     numbers: dict[str, int] = {}
-    for vip, mark in _RULE.findall("\n".join(shown)):
-        numbers[plain(vip)] = number_in(int(mark, 16)) | numbers.get(plain(vip), 0)
+    for vip, mark in _RULE_RE.findall("\n".join(saved)):
+        numbers[normalize_address(vip)] = flagged_number_of(int(mark, 16)) | numbers.get(
+            normalize_address(vip), 0
+        )
     return numbers
 
 
-def _write(family: str, numbers: Mapping[str, int], shown: Sequence[str]) -> None:
+def _write(family: str, numbers: Mapping[str, int], saved: Sequence[str]) -> None:
     """Make the rules of the family so, from what is shown."""
-    if list(shown) == _rules(family, numbers):
+    if list(saved) == _expected_lines(family, numbers):
         return
     lines = []
-    for table, rules in _by_table(family, numbers):
-        held = _part(shown, table)
-        jumps = [line for line in held if line.startswith("-A OUTPUT ")]
+    for table, rules in _rules_by_table(family, numbers):
+        current = _table_lines(saved, table)
+        jumps = [line for line in current if line.startswith("-A OUTPUT ")]
         lines += [f"*{table}", f":{_CHAIN} - [0:0]"]
         if numbers:
             lines += [*rules, *(() if jumps == [_JUMP] else [f"-D {line[3:]}" for line in jumps])]
@@ -101,71 +114,76 @@ def _write(family: str, numbers: Mapping[str, int], shown: Sequence[str]) -> Non
         else:
             lines += [*(f"-D {line[3:]}" for line in jumps), f"-X {_CHAIN}"]
         lines.append("COMMIT")
-    _call(family, "restore", ["--noflush", "-w", "5"], "\n".join(lines) + "\n")
+    _run_iptables(family, "restore", ["--noflush", "-w", "5"], "\n".join(lines) + "\n")
 
 
-def _part(shown: Sequence[str], table: str) -> Sequence[str]:
-    if f"*{table}" not in shown:
+def _table_lines(saved: Sequence[str], table: str) -> Sequence[str]:
+    if f"*{table}" not in saved:
         return ()
-    start = shown.index(f"*{table}") + 1
-    rest = shown[start:]
+    start = saved.index(f"*{table}") + 1
+    rest = saved[start:]
     return rest[: next((index for index, line in enumerate(rest) if line.startswith("*")), len(rest))]
 
 
-def _rules(family: str, numbers: Mapping[str, int]) -> list[str]:
+def _expected_lines(family: str, numbers: Mapping[str, int]) -> list[str]:
     """All our lines, as they are shown."""
     if not numbers:
         return []
     lines = []
-    for table, rules in sorted(_by_table(family, numbers)):
+    for table, rules in sorted(_rules_by_table(family, numbers)):
         lines += [f"*{table}", f":{_CHAIN} - [0:0]", _JUMP, *rules]
     return lines
 
 
-def _by_table(family: str, numbers: Mapping[str, int]) -> list[tuple[str, list[str]]]:
-    ours, empty = f"-m mark --mark {MARK:#x}/{MASK:#x}", f"-m mark --mark {MARK | EMPTY:#x}/{MASK | EMPTY:#x}"
+def _rules_by_table(family: str, numbers: Mapping[str, int]) -> list[tuple[str, list[str]]]:
+    marked, empty = (
+        f"-m mark --mark {MARK:#x}/{MASK:#x}",
+        f"-m mark --mark {MARK | NO_BACKENDS:#x}/{MASK | NO_BACKENDS:#x}",
+    )
     # what IPVS sends elsewhere passes here once more, and is routed anew: by its new address alone
-    marking = [f"-A {_CHAIN} {ours} -j MARK --set-xmark 0x0/0xffffffff"]
-    for vip, one in sorted(numbers.items(), key=lambda item: item[1] & ~EMPTY):
-        connections, datagrams = marks_of(vip, one & ~EMPTY)
-        to = f"-A {_CHAIN} -d {vip}/{128 if ':' in vip else 32}"
-        marking += [f"{to} -p udp -j MARK --set-xmark {datagrams:#x}/0xffffffff",
-                    f"{to} ! -p udp -j MARK --set-xmark {connections:#x}/0xffffffff"]  # fmt: skip
-        if is_empty(one):
+    marking = [f"-A {_CHAIN} {marked} -j MARK --set-xmark 0x0/0xffffffff"]
+    for vip, one in sorted(numbers.items(), key=lambda item: item[1] & ~NO_BACKENDS):
+        connections, datagrams = marks_of(vip, one & ~NO_BACKENDS)
+        prefix = f"-A {_CHAIN} -d {vip}/{128 if ':' in vip else 32}"
+        marking += [f"{prefix} -p udp -j MARK --set-xmark {datagrams:#x}/0xffffffff",
+                    f"{prefix} ! -p udp -j MARK --set-xmark {connections:#x}/0xffffffff"]  # fmt: skip
+        if has_no_backends(one):
             new = "-m conntrack --ctstate NEW"
-            marking.append(f"{to} {new} -j MARK --set-xmark {connections | EMPTY:#x}/0xffffffff")
+            marking.append(f"{prefix} {new} -j MARK --set-xmark {connections | NO_BACKENDS:#x}/0xffffffff")
     echo, unreachable = _FAMILIES[family][1:]
-    refused = [f"-A {_CHAIN} -p tcp {empty} -j REJECT --reject-with tcp-reset",
+    rejects = [f"-A {_CHAIN} -p tcp {empty} -j REJECT --reject-with tcp-reset",
                f"-A {_CHAIN} {empty} -j REJECT --reject-with {unreachable}"]  # fmt: skip
-    answered = [f"-A {_CHAIN} -p {echo} {ours} -j REDIRECT"]
-    return [("mangle", marking), ("nat", answered), ("filter", refused)]
+    redirects = [f"-A {_CHAIN} -p {echo} {marked} -j REDIRECT"]
+    return [("mangle", marking), ("nat", redirects), ("filter", rejects)]
 
 
 def _label(empty: Mapping[str, bool]) -> str:
     return digest(sorted(empty.items()))
 
 
-def _ours(family: str) -> list[str]:
+def _read_rules(family: str) -> list[str]:
     """Our lines of the kernel's rules, by table, counters apart. Raises FabricError."""
-    shown: dict[str, list[str]] = {}
+    saved: dict[str, list[str]] = {}
     table = ""
-    if _NAMES[family].exists() and not set(_NAMES[family].read_text().split()) & set(_TABLES):
+    if _TABLE_NAME_FILES[family].exists() and not set(_TABLE_NAME_FILES[family].read_text().split()) & set(
+        _TABLES
+    ):
         return []  # no table was ever used here: no program needs to be started
-    for line in _call(family, "save", []).splitlines():
+    for line in _run_iptables(family, "save", []).splitlines():
         if line.startswith("*"):
             table = line
         elif table[1:] in _TABLES and _CHAIN in line:
-            shown.setdefault(table, [table]).append(re.sub(r"\[\d+:\d+\]", "[0:0]", line))
-    return [line for _, lines in sorted(shown.items()) for line in lines]
+            saved.setdefault(table, [table]).append(re.sub(r"\[\d+:\d+\]", "[0:0]", line))
+    return [line for _, lines in sorted(saved.items()) for line in lines]
 
 
-def _call(family: str, what: str, options: list[str], text: str = "") -> str:
+def _run_iptables(family: str, action: str, options: list[str], text: str = "") -> str:
     base = _FAMILIES[family][0]
-    names = (f"{base}-legacy-{what}", f"{base}-{what}")
+    names = (f"{base}-legacy-{action}", f"{base}-{action}")
     program = next((found for name in names if (found := shutil.which(name, path=_PATH))), None)
     if program is None:
-        raise FabricError(f"{names[0]} was not found; install iptables: apt-get install iptables")
-    done = subprocess.run([program, *options], input=text, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise FabricError(f"{base} refused: {done.stderr.strip()[:300]}")
-    return done.stdout
+        raise NetworkError(f"{names[0]} was not found; install iptables: apt-get install iptables")
+    result = subprocess.run([program, *options], input=text, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise NetworkError(f"{base} refused: {result.stderr.strip()[:300]}")
+    return result.stdout

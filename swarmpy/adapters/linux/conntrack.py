@@ -24,7 +24,7 @@ from swarmpy.adapters.linux.netlink import Message, Netlink, attributes, nested
 _GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE = 1, 2, 3, 12, 18
 _SEEN_REPLY = 0x2
-_STREAMS = (b"\x06", b"\x84")
+_STREAM_PROTOCOLS = (b"\x06", b"\x84")
 """TCP and SCTP."""
 
 
@@ -42,50 +42,50 @@ class Flow:
     key: bytes = field(repr=False)
 
 
-def cut(condition: Callable[[Flow], bool]) -> int:
+def delete_flows(predicate: Callable[[Flow], bool]) -> int:
     """Delete the flows for which the condition holds, but not lasting ones; how many. Raises FabricError."""
-    if routes.switch("netfilter/nf_conntrack_count") == "0":
+    if routes.read_sysctl("netfilter/nf_conntrack_count") == "0":
         return 0  # else the kernel looks through the flows of all namespaces to find none
-    with Netlink(netlink.NETFILTER) as kernel:
-        doomed: list[Message] = []
+    with Netlink(netlink.NETFILTER) as nl:
+        deletions: list[Message] = []
         # of both families: the kernel walks all its flows each time
-        for answer in kernel.dump(_GET, bytes(4)):
-            flow = _flow(answer)
-            if flow is not None and condition(flow):
-                doomed.append(Message(_DELETE, 0, flow.key))
-        kernel.execute(doomed, "deleting flows to a backend that went", ignore=(errno.ENOENT,))
-        return len(doomed)
+        for reply in nl.dump(_GET, bytes(4)):
+            flow = _parse_flow(reply)
+            if flow is not None and predicate(flow):
+                deletions.append(Message(_DELETE, 0, flow.key))
+        nl.execute(deletions, "deleting flows to a backend that went", ignore=(errno.ENOENT,))
+        return len(deletions)
 
 
-def _flow(body: bytes) -> Flow | None:
+def _parse_flow(body: bytes) -> Flow | None:
     """None also for connections that have their own end: they go on as they are. A busy node has a hundred
     thousand of them, most of which are over already, so no more of them is read than that."""
-    parts = attributes(body[4:])
-    if _ORIGINAL not in parts or _REPLY not in parts:
+    attrs = attributes(body[4:])
+    if _ORIGINAL not in attrs or _REPLY not in attrs:
         return None
-    answered = parts.get(_STATUS, b"\0")[-1] & _SEEN_REPLY
-    if answered and attributes(attributes(parts[_ORIGINAL]).get(2, b"")).get(1) in _STREAMS:
+    seen_reply = attrs.get(_STATUS, b"\0")[-1] & _SEEN_REPLY
+    if seen_reply and attributes(attributes(attrs[_ORIGINAL]).get(2, b"")).get(1) in _STREAM_PROTOCOLS:
         return None
-    protocol, source, target, port, _ = _tuple(parts[_ORIGINAL])
-    _, backend, _, _, backend_port = _tuple(parts[_REPLY])
-    key = struct.pack("=BBH", body[0], 0, 0) + nested(_ORIGINAL, parts[_ORIGINAL])
+    protocol, source, target, port, _ = _parse_tuple(attrs[_ORIGINAL])
+    _, backend, _, _, backend_port = _parse_tuple(attrs[_REPLY])
+    key = struct.pack("=BBH", body[0], 0, 0) + nested(_ORIGINAL, attrs[_ORIGINAL])
     for kind in (_ID, _ZONE):
-        if kind in parts:
-            key += netlink.attribute(kind, parts[kind])
+        if kind in attrs:
+            key += netlink.attribute(kind, attrs[kind])
     return Flow(protocol, source, target, port, backend, backend_port, key)
 
 
-def _tuple(data: bytes) -> tuple[int, str, str, int, int]:
+def _parse_tuple(data: bytes) -> tuple[int, str, str, int, int]:
     """(protocol, source, target, target's port, source's port)."""
-    parts = attributes(data)
-    where, what = attributes(parts.get(1, b"")), attributes(parts.get(2, b""))
-    source = where.get(1) or where.get(3) or b""
-    target = where.get(2) or where.get(4) or b""
+    attrs = attributes(data)
+    ip_attrs, proto_attrs = attributes(attrs.get(1, b"")), attributes(attrs.get(2, b""))
+    source = ip_attrs.get(1) or ip_attrs.get(3) or b""
+    target = ip_attrs.get(2) or ip_attrs.get(4) or b""
     return (
-        int.from_bytes(what.get(1, b"")), _text(source), _text(target),
-        int.from_bytes(what.get(3, b"")), int.from_bytes(what.get(2, b"")),
+        int.from_bytes(proto_attrs.get(1, b"")), _format_address(source), _format_address(target),
+        int.from_bytes(proto_attrs.get(3, b"")), int.from_bytes(proto_attrs.get(2, b"")),
     )  # fmt: skip
 
 
-def _text(address: bytes) -> str:
+def _format_address(address: bytes) -> str:
     return str(ipaddress.ip_address(address)) if address else ""

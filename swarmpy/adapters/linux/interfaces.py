@@ -22,7 +22,7 @@ def has_address(address: str) -> bool:
     return True
 
 
-def address_towards(host: str) -> str:
+def source_address_for(host: str) -> str:
     """The IP address of this machine that the other one sees; "" without a route to it. Nothing is sent."""
     try:
         with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
@@ -41,11 +41,11 @@ def interfaces() -> list[tuple[str, str]]:
 
     Netlink sockets of pyroute2 bring an event loop of their own, which cannot run inside a running one.
     """
-    with ThreadPoolExecutor(max_workers=1) as thread:
-        return thread.submit(_ask).result()
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        return pool.submit(_dump_addresses).result()
 
 
-def _ask() -> list[tuple[str, str]]:
+def _dump_addresses() -> list[tuple[str, str]]:
     with iproute("listing the addresses of this machine") as netlink:
         names = {link["index"]: link.get_attr("IFLA_IFNAME") for link in netlink.get_links()}
         found: list[tuple[str, str]] = []

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def iproute(what: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute, None, None]:
+def iproute(operation: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute, None, None]:
     """Open an IPRoute in the calling thread's network namespace, and close it afterwards.
 
     Call this on a worker thread: IPRoute runs its own event loop, which cannot start inside a running one.
@@ -32,4 +32,4 @@ def iproute(what: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute, No
             yield ip
     except pyroute2.NetlinkError as error:
         if error.code not in ignore:
-            raise NetlinkError(error.code, what) from None
+            raise NetlinkError(error.code, operation) from None

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 # Protocol families (NETLINK_*)
 ROUTE, XFRM, NETFILTER, GENERIC = 0, 6, 12, 16
@@ -40,28 +40,28 @@ ATTRIBUTE_HEADER = struct.Struct("=HH")
 _NLA_F_NESTED, _NLA_TYPE_MASK = 0x8000, 0x3FFF
 _NLMSGERR_ATTR_MSG = 1
 
-_BATCH = 200
+_BATCH_SIZE = 200
 """Messages per `send`. Their ACKs fit the receive buffer even if it could not be enlarged."""
 _RECEIVE_BUFFER = 4 << 20
 _TIMEOUT = 10.0
 """Seconds. Replies are already queued when `send` returns, so this expires only if something is broken."""
 _DUMP_ATTEMPTS = 20
-_READING = "reading the kernel's network tables"
+_READ_OPERATION = "reading the kernel's network tables"
 
 
-class NetlinkError(OSError, FabricError):
+class NetlinkError(OSError, NetworkError):
     """A netlink request failed.
 
     Callers can handle it by `errno`, or let it propagate through a port as a FabricError. `strerror` includes
     the kernel's extended ACK message, if there is one.
     """
 
-    def __init__(self, code: int, what: str, detail: str = "") -> None:
+    def __init__(self, code: int, operation: str, detail: str = "") -> None:
         super().__init__(code, os.strerror(code) + (f" ({detail})" if detail else ""))
-        self._what = what
+        self._operation = operation
 
     def __str__(self) -> str:
-        return f"the kernel refused {self._what}: {self.strerror}"
+        return f"the kernel refused {self._operation}: {self.strerror}"
 
 
 class Message(NamedTuple):
@@ -134,7 +134,7 @@ def read_uint(payload: bytes | None) -> int:
     return int.from_bytes(payload or b"", sys.byteorder)
 
 
-def _read_error(kind: int, flags: int, body: bytes, what: str) -> NetlinkError | None:
+def _read_error(kind: int, flags: int, body: bytes, operation: str) -> NetlinkError | None:
     """Decode NLMSG_ERROR or NLMSG_DONE. Return None if it reports success."""
     code = -int.from_bytes(body[:4], sys.byteorder, signed=True)
     if code == 0:
@@ -142,7 +142,7 @@ def _read_error(kind: int, flags: int, body: bytes, what: str) -> NetlinkError |
     # NLMSG_ERROR echoes the request's header after the code (but not its body: NETLINK_CAP_ACK).
     offset = 4 + (_HEADER.size if kind == _ERROR else 0)
     extended = attributes(body, offset) if flags & _ACK_TLVS else {}
-    return NetlinkError(code, what, read_string(extended.get(_NLMSGERR_ATTR_MSG, b"")))
+    return NetlinkError(code, operation, read_string(extended.get(_NLMSGERR_ATTR_MSG, b"")))
 
 
 # ---------------------------------------------------------------- sockets
@@ -182,7 +182,7 @@ class Netlink:
         reply, flags, payload = next(self._replies())
         if reply != _ERROR:
             return payload
-        error = _read_error(reply, flags, payload, _READING)
+        error = _read_error(reply, flags, payload, _READ_OPERATION)
         if error and error.errno not in ignore:
             raise error
         return None
@@ -201,24 +201,26 @@ class Netlink:
                 return bodies
         if best_effort:
             return bodies
-        raise FabricError("the kernel's network tables change faster than they can be read; try again")
+        raise NetworkError("the kernel's network tables change faster than they can be read; try again")
 
     def execute(
-        self, messages: Sequence[Message], what: str = "a request", *, ignore: Collection[int] = ()
+        self, messages: Sequence[Message], operation: str = "a request", *, ignore: Collection[int] = ()
     ) -> None:
         """Send all messages, then raise the first error. `what` names the operation in the error message."""
-        for error in self.bulk([one._replace(flags=one.flags | ACK) for one in messages], what):
+        for error in self.bulk(
+            [message._replace(flags=message.flags | ACK) for message in messages], operation
+        ):
             if error.errno not in ignore:
                 raise error
 
-    def bulk(self, messages: Sequence[Message], what: str = "a request") -> list[NetlinkError]:
+    def bulk(self, messages: Sequence[Message], operation: str = "a request") -> list[NetlinkError]:
         """Send all messages in batches, and return the errors of those that the kernel rejected, in order."""
         errors: list[NetlinkError] = []
-        for start in range(0, len(messages), _BATCH):
-            errors += self._send_batch(messages[start : start + _BATCH], what)
+        for start in range(0, len(messages), _BATCH_SIZE):
+            errors += self._send_batch(messages[start : start + _BATCH_SIZE], operation)
         return errors
 
-    def _send_batch(self, messages: Sequence[Message], what: str) -> list[NetlinkError]:
+    def _send_batch(self, messages: Sequence[Message], operation: str) -> list[NetlinkError]:
         """The kernel always reports errors and replies in order, so only the last message needs an ACK."""
         first, last = self._sequence + 1, messages[-1]
         self._send([*messages[:-1], last._replace(flags=last.flags | ACK)])
@@ -227,7 +229,7 @@ class Netlink:
             for reply, flags, sequence, payload in self._receive():
                 if reply != _ERROR or sequence < first:
                     continue
-                if error := _read_error(reply, flags, payload, what):
+                if error := _read_error(reply, flags, payload, operation):
                     errors.append(error)
                 if sequence == self._sequence:
                     return errors
@@ -242,7 +244,7 @@ class Netlink:
             if reply in (_ERROR, _DONE):
                 break
             bodies.append(payload)
-        error = _read_error(reply, flags, payload, _READING)
+        error = _read_error(reply, flags, payload, _READ_OPERATION)
         if error is None or error.errno in ignore:
             return bodies, not all_flags & _DUMP_INTR
         if error.errno == errno.EINTR:

@@ -21,72 +21,72 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 T = TypeVar("T")
 
-FOLDER = "/run/netns"
-OWN = "/proc/self/ns/net"
+NETNS_DIR = "/run/netns"
+PROCESS_NETNS = "/proc/self/ns/net"
 """The process's own namespace: that of its main thread."""
-_HERE = "/proc/thread-self/ns/net"
-_NEWNET = 0x40000000
-_BIND, _REC, _SHARED = 0x1000, 0x4000, 1 << 20
-_DETACH = 2
+_THREAD_NETNS = "/proc/thread-self/ns/net"
+_CLONE_NEWNET = 0x40000000
+_MS_BIND, _MS_REC, _MS_SHARED = 0x1000, 0x4000, 1 << 20
+_MNT_DETACH = 2
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def _call(name: str, *args: int | bytes | None) -> None:
+def _libc_call(name: str, *args: int | bytes | None) -> None:
     if getattr(_libc, name)(*args) != 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
 
 
 def _mount(source: str, target: str, kind: str, flags: int) -> None:
-    _call("mount", source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), None)  # type: ignore[arg-type]  # ctypes takes its own integers too
+    _libc_call("mount", source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), None)  # type: ignore[arg-type]  # ctypes takes its own integers too
 
 
 # ---------------------------------------------------------------- running a function in a namespace
 
 
-def inside(path: str, work: Callable[..., T], *arguments: Any) -> T:
+def run_in_netns(path: str, func: Callable[..., T], *args: Any) -> T:
     """What `work` returns (or raises) in that namespace. Raises FabricError where there is no such namespace.
 
     The thread goes there and comes back; the first one, of whose namespace /proc/self speaks and which runs
     the loop, has another one go. No other work finds itself in a foreign namespace.
     """
     if threading.current_thread() is threading.main_thread():
-        return _run(lambda: _enter(path), work, arguments)
-    home = os.open(_HERE, os.O_RDONLY | os.O_CLOEXEC)
+        return _run_in_thread(lambda: _enter(path), func, args)
+    host_ns = os.open(_THREAD_NETNS, os.O_RDONLY | os.O_CLOEXEC)
     try:
         _enter(path)
         try:
-            return work(*arguments)
+            return func(*args)
         finally:
-            if _libc.setns(home, _NEWNET):
+            if _libc.setns(host_ns, _CLONE_NEWNET):
                 os.abort()  # cannot be; but all that this thread did from now on would be done elsewhere
     finally:
-        os.close(home)
+        os.close(host_ns)
 
 
-def aside(home: int, job: Callable[[], T]) -> T:
+def run_in_netns_fd(host_ns: int, job: Callable[[], T]) -> T:
     """Run `job` on a short-lived thread in the namespace with the file descriptor `home`."""
-    return _run(lambda: _call("setns", home, _NEWNET), job, ())
+    return _run_in_thread(lambda: _libc_call("setns", host_ns, _CLONE_NEWNET), job, ())
 
 
-def apart(work: Callable[..., T], *arguments: Any) -> T:
+def run_in_new_netns(func: Callable[..., T], *args: Any) -> T:
     """What `work` returns in a new, empty namespace, which ends with it."""
-    return _run(_leave, work, arguments)
+    return _run_in_thread(_unshare, func, args)
 
 
-def _run(move: Callable[[], None], work: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+def _run_in_thread(enter: Callable[[], None], func: Callable[..., T], args: tuple[Any, ...]) -> T:
     results: list[T] = []
     failures: list[BaseException] = []
 
     def body() -> None:
         try:
-            move()
-            results.append(work(*arguments))
+            enter()
+            results.append(func(*args))
         except BaseException as error:
             failures.append(error)
 
@@ -100,30 +100,30 @@ def _run(move: Callable[[], None], work: Callable[..., T], arguments: tuple[Any,
 
 def _enter(path: str) -> None:
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:
-        raise FabricError(f"the network namespace {path} cannot be opened: {error.strerror}") from None
+        raise NetworkError(f"the network namespace {path} cannot be opened: {error.strerror}") from None
     try:
-        _call("setns", handle, _NEWNET)
+        _libc_call("setns", fd, _CLONE_NEWNET)
     except OSError as error:
-        raise FabricError(
+        raise NetworkError(
             f"the network namespace {path} cannot be entered: {error.strerror}; this needs root"
         ) from None
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def _leave() -> None:
+def _unshare() -> None:
     try:
-        _call("unshare", _NEWNET)
+        _libc_call("unshare", _CLONE_NEWNET)
     except OSError as error:
-        raise FabricError(f"a network namespace cannot be made: {error.strerror}; this needs root") from None
+        raise NetworkError(f"a network namespace cannot be made: {error.strerror}; this needs root") from None
 
 
 # ---------------------------------------------------------------- named namespaces
 
 
-def ends_with_us(folder: str = FOLDER) -> bool:
+def mounts_are_slave(directory: str = NETNS_DIR) -> bool:
     """Whether names that this process gives to namespaces end with it: its mounts follow those of the
     machine, but are not those."""
     with suppress(OSError):  # a machine in a container may have such mounts itself, and may not say
@@ -132,39 +132,39 @@ def ends_with_us(folder: str = FOLDER) -> bool:
     best, fields = "", ""
     with open("/proc/self/mountinfo") as mounts:
         for line in mounts:
-            left = line.partition(" - ")[0].split()
-            point = left[4].rstrip("/") + "/"
-            if (folder + "/").startswith(point) and len(point) >= len(best):
-                best, fields = point, " ".join(left[6:])
+            mount_fields = line.partition(" - ")[0].split()
+            mount_point = mount_fields[4].rstrip("/") + "/"
+            if (directory + "/").startswith(mount_point) and len(mount_point) >= len(best):
+                best, fields = mount_point, " ".join(mount_fields[6:])
     return "master:" in fields
 
 
-class Spaces:
+class NetnsManager:
     """The namespaces in one folder, seen from a home. For use in a Worker's thread only."""
 
-    def __init__(self, folder: str, home: str, step: Callable[[str], None]) -> None:
-        self.folder = Path(folder)
-        self.home = os.open(home, os.O_RDONLY | os.O_CLOEXEC)
-        self._step = step
+    def __init__(self, folder: str, host_ns: str, on_step: Callable[[str], None]) -> None:
+        self.directory = Path(folder)
+        self.host_fd = os.open(host_ns, os.O_RDONLY | os.O_CLOEXEC)
+        self._on_step = on_step
 
     def close(self) -> None:
         """Let the home go."""
-        os.close(self.home)
+        os.close(self.host_fd)
 
     def path(self, name: str) -> str:
         """Where the namespace is mounted."""
-        return str(self.folder / name)
+        return str(self.directory / name)
 
     def names(self, prefix: str) -> list[str]:
         """All names with the prefix, also of files on which nothing is mounted."""
         with suppress(FileNotFoundError):
-            return sorted(name for name in os.listdir(self.folder) if name.startswith(prefix))
+            return sorted(name for name in os.listdir(self.directory) if name.startswith(prefix))
         return []
 
     def exists(self, name: str) -> bool:
         """Whether a namespace has this name."""
         with suppress(FileNotFoundError):
-            return os.stat(self.path(name)).st_dev == os.stat(OWN).st_dev
+            return os.stat(self.path(name)).st_dev == os.stat(PROCESS_NETNS).st_dev
         return False
 
     @contextmanager
@@ -177,84 +177,84 @@ class Spaces:
             os.close(descriptor)
 
     @contextmanager
-    def inside(self, descriptor: int) -> Generator[None, None, None]:
+    def entered(self, descriptor: int) -> Generator[None, None, None]:
         """The calling thread is inside, and afterwards at home again."""
-        _call("setns", descriptor, _NEWNET)
+        _libc_call("setns", descriptor, _CLONE_NEWNET)
         try:
             yield
         finally:
-            self.go_home()
+            self.return_to_host()
 
     @contextmanager
-    def fresh(self) -> Generator[None, None, None]:
+    def temporary(self) -> Generator[None, None, None]:
         """The calling thread is inside a new namespace that has no name and ends when it leaves."""
-        _call("unshare", _NEWNET)
+        _libc_call("unshare", _CLONE_NEWNET)
         try:
             yield
         finally:
-            self.go_home()
+            self.return_to_host()
 
-    def go_home(self) -> None:
+    def return_to_host(self) -> None:
         """Enter the home; free where the thread is there already."""
-        here, home = os.stat(_HERE), os.fstat(self.home)
-        if (here.st_ino, here.st_dev) != (home.st_ino, home.st_dev):
-            _call("setns", self.home, _NEWNET)
+        current, host_ns = os.stat(_THREAD_NETNS), os.fstat(self.host_fd)
+        if (current.st_ino, current.st_dev) != (host_ns.st_ino, host_ns.st_dev):
+            _libc_call("setns", self.host_fd, _CLONE_NEWNET)
 
-    def create(self, name: str, furnish: Callable[[], None]) -> None:
+    def create(self, name: str, initialize: Callable[[], None]) -> None:
         """Make a namespace. It gets its name once `furnish` (run inside) is through, so that what has a name
         always has its identity too."""
-        self._share()
+        self._make_shared()
         path = self.path(name)
-        with self.fresh():
-            furnish()
-            self._step("name")
+        with self.temporary():
+            initialize()
+            self._on_step("name")
             os.close(os.open(path, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o444))
             try:
-                self._step("mount")
-                _mount(_HERE, path, "none", _BIND)
+                self._on_step("mount")
+                _mount(_THREAD_NETNS, path, "none", _MS_BIND)
             except BaseException:
                 os.unlink(path)
                 raise
 
-    def _share(self) -> None:
+    def _make_shared(self) -> None:
         """Mounts in the folder are to be seen, and to end, in all mount namespaces: as `ip netns` does it."""
-        folder = str(self.folder)
-        self.folder.mkdir(mode=0o755, parents=True, exist_ok=True)
+        directory = str(self.directory)
+        self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         try:
-            _mount("", folder, "none", _SHARED | _REC)
+            _mount("", directory, "none", _MS_SHARED | _MS_REC)
         except OSError:
-            _mount(folder, folder, "none", _BIND | _REC)
-            _mount("", folder, "none", _SHARED | _REC)
+            _mount(directory, directory, "none", _MS_BIND | _MS_REC)
+            _mount("", directory, "none", _MS_SHARED | _MS_REC)
 
     def delete(self, name: str) -> None:
         """Take the name away; the namespace ends with its last user. Missing is fine."""
         path = self.path(name)
         while self.exists(name):
-            _call("umount2", path.encode(), _DETACH)
-        self._step("unlink")
+            _libc_call("umount2", path.encode(), _MNT_DETACH)
+        self._on_step("unlink")
         with suppress(FileNotFoundError):
             os.unlink(path)
 
 
-class Worker:
+class NetnsWorker:
     """One thread for everything that enters namespaces, one job after the other. A thread that could not come
     home is replaced before anything else is done."""
 
-    def __init__(self, spaces: Spaces) -> None:
-        self._spaces = spaces
+    def __init__(self, namespaces: NetnsManager) -> None:
+        self._namespaces = namespaces
         self._pool = _pool()
 
     async def run(self, job: Callable[[], T]) -> T:
         """The job's result. A cancelled caller leaves the job to end by itself."""
-        return await asyncio.get_running_loop().run_in_executor(self._pool, self._guarded, job)
+        return await asyncio.get_running_loop().run_in_executor(self._pool, self._run_from_host, job)
 
-    def _guarded(self, job: Callable[[], T]) -> T:
+    def _run_from_host(self, job: Callable[[], T]) -> T:
         try:
-            self._spaces.go_home()
+            self._namespaces.return_to_host()
             return job()
         finally:
             try:
-                self._spaces.go_home()
+                self._namespaces.return_to_host()
             except OSError:
                 self._pool.shutdown(wait=False)
                 self._pool = _pool()

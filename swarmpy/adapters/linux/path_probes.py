@@ -20,128 +20,128 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from subprocess import DEVNULL
 
-from swarmpy.adapters.linux.descriptors import readable
-from swarmpy.adapters.linux.netns import inside
+from swarmpy.adapters.linux.descriptors import wait_readable
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import conflicts
-from swarmpy.adapters.overlay.naming import TUNNEL
-from swarmpy.ports import FabricError, Station
+from swarmpy.adapters.overlay.naming import VXLAN
+from swarmpy.ports import L2Endpoint, NetworkError
 
-_LOCK = "2"
+_XTABLES_WAIT = "2"
 """Seconds to wait while somebody else changes the rules."""
-_TRY = 0.3
+_RETRY_INTERVAL = 0.3
 """Seconds between two attempts."""
-_ETHERNET, _IPV4, _ICMP = 14, 0x0800, 1
-_HEADS = 28
-_EVERYTHING = 3
-_ATTACH_FILTER = 26
-_ONLY_ECHOES = (  # BPF: IPv4 that carries ICMP; a busy network must not drown who listens for four packets
+_ETH_HLEN, _IPV4, _ICMP = 14, 0x0800, 1
+_IP_ICMP_HLEN = 28
+_ETH_P_ALL = 3
+_SO_ATTACH_FILTER = 26
+_ICMP_FILTER = (  # BPF: IPv4 that carries ICMP; a busy network must not drown who listens for four packets
     (0x28, 0, 0, 12), (0x15, 0, 3, _IPV4), (0x30, 0, 0, 23), (0x15, 0, 1, _ICMP), (0x06, 0, 0, 0xFFFF),
     (0x06, 0, 0, 0),
 )  # fmt: skip
 
 
-class KernelTrials:
+class KernelPathProber:
     """ports.Trials."""
 
-    async def across(
-        self, namespace: str, here: Station, there: Sequence[Station], size: int, patience: float
-    ) -> frozenset[Station]:
+    async def probe_overlay(
+        self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
+    ) -> frozenset[L2Endpoint]:
         """Who answers a packet of `size` bytes out of the namespace over its VXLAN device."""
-        return await _aside(_across, namespace, here, tuple(there), size, patience)
+        return await _run_probe(_ping, namespace, source, tuple(targets), size, timeout)
 
-    async def answers(
-        self, namespace: str, addresses: Sequence[str], name: str, patience: float
+    async def probe_dns(
+        self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
         """Which of the name servers answer a question for the name."""
-        return await _aside(_answers, namespace, tuple(addresses), name, patience)
+        return await _run_probe(_query_dns, namespace, tuple(addresses), name, timeout)
 
-    async def engine_rules(self) -> bool | None:
+    async def has_engine_rules(self) -> bool | None:
         """Whether Docker's chain of translations is there, for iptables of either kind."""
         program = shutil.which("iptables", path=os.defpath + ":/usr/sbin:/sbin")
         if program is None:
             return None
         try:
-            asked = await asyncio.create_subprocess_exec(
-                program, "-w", _LOCK, "-t", "nat", "-S", "DOCKER", stdout=DEVNULL, stderr=DEVNULL
+            process = await asyncio.create_subprocess_exec(
+                program, "-w", _XTABLES_WAIT, "-t", "nat", "-S", "DOCKER", stdout=DEVNULL, stderr=DEVNULL
             )
         except OSError:  # no memory, no descriptors
             return None
-        return {0: True, 1: False}.get(await asked.wait())  # 4: somebody holds the lock
+        return {0: True, 1: False}.get(await process.wait())  # 4: somebody holds the lock
 
     async def mesh_blockers(self) -> Sequence[str]:
         """By reading the rule set; see adapters/nftables/conflicts.py."""
         try:
-            return await asyncio.to_thread(conflicts.find)
-        except (FabricError, OSError):
+            return await asyncio.to_thread(conflicts.find_blocking_chains)
+        except (NetworkError, OSError):
             return ()
 
 
-async def _aside(work: Callable[..., frozenset], *arguments: object) -> frozenset:  # type: ignore[type-arg]  # whatever the work returns
+async def _run_probe(func: Callable[..., frozenset], *args: object) -> frozenset:  # type: ignore[type-arg]  # whatever the work returns
     try:
-        return await asyncio.to_thread(work, *arguments)
+        return await asyncio.to_thread(func, *args)
     except OSError as error:
-        raise FabricError(f"the network cannot be tried out: {error.strerror or error}") from None
+        raise NetworkError(f"the network cannot be tried out: {error.strerror or error}") from None
 
 
 # ---------------------------------------------------------------- across
 
 
-def _across(
-    namespace: str, here: Station, there: tuple[Station, ...], size: int, patience: float
-) -> frozenset[Station]:
-    mark = int.from_bytes(os.urandom(2))
-    frames = {one: echo(here, one, mark, size) for one in there}
-    by_address = {socket.inet_aton(one.address): one for one in there}
-    found: set[Station] = set()
-    with inside(namespace, _tap) as tap:
-        end = time.monotonic() + patience
-        again = 0.0
-        while len(found) < len(there) and (now := time.monotonic()) < end:
-            if now >= again:
-                again = now + _TRY
+def _ping(
+    namespace: str, source_station: L2Endpoint, targets: tuple[L2Endpoint, ...], size: int, timeout: float
+) -> frozenset[L2Endpoint]:
+    probe_id = int.from_bytes(os.urandom(2))
+    frames = {target: build_echo_request(source_station, target, probe_id, size) for target in targets}
+    by_address = {socket.inet_aton(target.address): target for target in targets}
+    responded: set[L2Endpoint] = set()
+    with run_in_netns(namespace, _open_packet_socket) as tap:
+        deadline = time.monotonic() + timeout
+        next_send = 0.0
+        while len(responded) < len(targets) and (now := time.monotonic()) < deadline:
+            if now >= next_send:
+                next_send = now + _RETRY_INTERVAL
                 for one, frame in frames.items():
-                    if one not in found:
+                    if one not in responded:
                         with suppress(OSError):  # a full queue, a link that is down: not answered
                             tap.send(frame)
-            if readable(tap.fileno(), min(again, end) - time.monotonic()):
-                source = _reply(tap.recv(65535), mark)
+            if wait_readable(tap.fileno(), min(next_send, deadline) - time.monotonic()):
+                source = _echo_reply_source(tap.recv(65535), probe_id)
                 if source in by_address:
-                    found.add(by_address[source])
-    return frozenset(found)
+                    responded.add(by_address[source])
+    return frozenset(responded)
 
 
-def _tap() -> socket.socket:
-    made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+def _open_packet_socket() -> socket.socket:
+    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
     try:
-        code = b"".join(struct.pack("HBBI", *one) for one in _ONLY_ECHOES)
-        kept = ctypes.create_string_buffer(code)
-        program = struct.pack("HL", len(_ONLY_ECHOES), ctypes.addressof(kept))
-        made.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, program)
-        made.bind((TUNNEL, _EVERYTHING))
+        code = b"".join(struct.pack("HBBI", *item) for item in _ICMP_FILTER)
+        buffer = ctypes.create_string_buffer(code)
+        program = struct.pack("HL", len(_ICMP_FILTER), ctypes.addressof(buffer))
+        sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, program)
+        sock.bind((VXLAN, _ETH_P_ALL))
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
-def echo(here: Station, there: Station, mark: int, size: int) -> bytes:
+def build_echo_request(source: L2Endpoint, target: L2Endpoint, probe_id: int, size: int) -> bytes:
     """The frame of an echo request whose IP packet has `size` bytes."""
-    head = _mac(there.mac) + _mac(here.mac) + struct.pack("!H", _IPV4)
-    addresses = socket.inet_aton(here.address) + socket.inet_aton(there.address)
-    bare = struct.pack("!BBHHHBBH", 0x45, 0, size, 0, 0x4000, 64, _ICMP, 0) + addresses
-    packet = bare[:10] + struct.pack("!H", _checksum(bare)) + bare[12:]
-    asked = struct.pack("!BBHHH", 8, 0, 0, mark, 1) + bytes(max(0, size - _HEADS))
-    return head + packet + asked[:2] + struct.pack("!H", _checksum(asked)) + asked[4:]
+    ethernet = _mac_bytes(target.mac) + _mac_bytes(source.mac) + struct.pack("!H", _IPV4)
+    addresses = socket.inet_aton(source.address) + socket.inet_aton(target.address)
+    ip_header = struct.pack("!BBHHHBBH", 0x45, 0, size, 0, 0x4000, 64, _ICMP, 0) + addresses
+    packet = ip_header[:10] + struct.pack("!H", _checksum(ip_header)) + ip_header[12:]
+    icmp = struct.pack("!BBHHH", 8, 0, 0, probe_id, 1) + bytes(max(0, size - _IP_ICMP_HLEN))
+    return ethernet + packet + icmp[:2] + struct.pack("!H", _checksum(icmp)) + icmp[4:]
 
 
-def _reply(frame: bytes, mark: int) -> bytes:
+def _echo_reply_source(frame: bytes, probe_id: int) -> bytes:
     """Who answered, b"" for a packet that is no answer to us."""
-    head = _ETHERNET + (frame[_ETHERNET] & 0xF) * 4
-    kind, _, _, found = struct.unpack_from("!BBHH", frame.ljust(head + 6, b"\0"), head)
-    return frame[_ETHERNET + 12 : _ETHERNET + 16] if kind == 0 and found == mark else b""
+    offset = _ETH_HLEN + (frame[_ETH_HLEN] & 0xF) * 4
+    kind, _, _, reply_id = struct.unpack_from("!BBHH", frame.ljust(offset + 6, b"\0"), offset)
+    return frame[_ETH_HLEN + 12 : _ETH_HLEN + 16] if kind == 0 and reply_id == probe_id else b""
 
 
-def _mac(text: str) -> bytes:
+def _mac_bytes(text: str) -> bytes:
     return bytes.fromhex(text.replace(":", ""))
 
 
@@ -156,23 +156,23 @@ def _checksum(data: bytes) -> int:
 # ---------------------------------------------------------------- names
 
 
-def _answers(namespace: str, addresses: tuple[str, ...], name: str, patience: float) -> frozenset[str]:
-    mark = os.urandom(2)
-    labels = b"".join(bytes([len(one)]) + one for one in name.encode().split(b".") if one)
-    question = mark + struct.pack("!HHHHH", 0x0100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
-    found: set[str] = set()
+def _query_dns(namespace: str, addresses: tuple[str, ...], name: str, timeout: float) -> frozenset[str]:
+    probe_id = os.urandom(2)
+    labels = b"".join(bytes([len(item)]) + item for item in name.encode().split(b".") if item)
+    query = probe_id + struct.pack("!HHHHH", 0x0100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
+    responded: set[str] = set()
     for address in addresses:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        with inside(namespace, socket.socket, family, socket.SOCK_DGRAM) as made:
-            made.settimeout(_TRY)
-            end = time.monotonic() + patience
-            while address not in found and time.monotonic() < end:
+        with run_in_netns(namespace, socket.socket, family, socket.SOCK_DGRAM) as sock:
+            sock.settimeout(_RETRY_INTERVAL)
+            deadline = time.monotonic() + timeout
+            while address not in responded and time.monotonic() < deadline:
                 with suppress(OSError):
-                    made.connect((address, 53))
-                    made.send(question)
-                    if made.recv(4096).startswith(mark):
-                        found.add(address)
+                    sock.connect((address, 53))
+                    sock.send(query)
+                    if sock.recv(4096).startswith(probe_id):
+                        responded.add(address)
                         break
                     continue
-                time.sleep(_TRY / 10)  # refused at once: not as fast as the processor can
-    return frozenset(found)
+                time.sleep(_RETRY_INTERVAL / 10)  # refused at once: not as fast as the processor can
+    return frozenset(responded)

@@ -13,7 +13,7 @@ from pathlib import Path
 AUTOGROUP = Path("/proc/self/autogroup")
 
 
-def take(niceness: int) -> None:
+def set_niceness(niceness: int) -> None:
     """Run with that niceness, as far as this process may.
 
     Most kernels compare processes by their niceness only within a session (sched(7), "The autogroup

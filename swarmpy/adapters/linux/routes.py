@@ -26,17 +26,17 @@ from swarmpy.adapters.linux.netlink import (
     read_uint,
     u32,
 )
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 NEW_ROUTE, DELETE_ROUTE, _GET_ROUTE = 24, 25, 26
 _GET_ADDRESS = 22
-_CLONED = 0x200
-_LOCAL = 2
+_RTM_F_CLONED = 0x200
+_RTN_LOCAL = 2
 """The kind of routes to this host itself."""
-MAIN = 254
+MAIN_TABLE = 254
 _DEFAULT_METRIC6 = 1024
 _GET_RULE = 34
-_OUT, _OUT_PRIORITY = 0x53000000, 20_000
+_EGRESS_TABLE, _EGRESS_PRIORITY = 0x53000000, 20_000
 """Table and priority of `set_way_out`; see adapters/nftables/policy_routing.py."""
 
 
@@ -61,36 +61,36 @@ class Route(NamedTuple):
 
 def addresses() -> list[Address]:
     """All IPv4 and IPv6 addresses."""
-    with Netlink(netlink.ROUTE) as kernel:
+    with Netlink(netlink.ROUTE) as nl:
         found = []
-        for answer in kernel.dump(_GET_ADDRESS, bytes(8)):
-            _, prefix, _, _, link = struct.unpack_from("=BBBBI", answer)
-            parts = attributes(answer[8:])
-            address = parts.get(2) or parts.get(1)
+        for reply in nl.dump(_GET_ADDRESS, bytes(8)):
+            _, prefix, _, _, link = struct.unpack_from("=BBBBI", reply)
+            attrs = attributes(reply[8:])
+            address = attrs.get(2) or attrs.get(1)
             if address:
                 found.append(Address(link, str(ipaddress.ip_address(address)), prefix))
         return found
 
 
-def link_with(address: str) -> str:
+def link_with_address(address: str) -> str:
     """Name of the link that has this address, "" for none."""
-    for one in addresses():
-        if one.address == address:
+    for item in addresses():
+        if item.address == address:
             with suppress(OSError):
-                return socket.if_indextoname(one.link)
+                return socket.if_indextoname(item.link)
     return ""
 
 
-def of_interfaces(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
+def interface_addresses(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """Each interface's addresses, without those that mean something on one link only; () where it is not."""
     links: dict[str, int] = {}
     for name in names:
         with suppress(OSError):
             links[name] = socket.if_nametoindex(name)
-    held = addresses() if links else []
+    current = addresses() if links else []
     return {
-        name: tuple(sorted({one.address for one in held
-                            if one.link == links.get(name) and not one.address.startswith("fe80:")}))
+        name: tuple(sorted({item.address for item in current
+                            if item.link == links.get(name) and not item.address.startswith("fe80:")}))
         for name in names
     }  # fmt: skip
 
@@ -102,28 +102,28 @@ def families() -> tuple[int, ...]:
 
 def routes(family: int = socket.AF_INET) -> list[Route]:
     """All unicast routes of an IP version."""
-    with Netlink(netlink.ROUTE) as kernel:
+    with Netlink(netlink.ROUTE) as nl:
         found = []
-        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", family)):
-            of, length, _, _, table, _, _, kind, flags = struct.unpack_from("=8BI", answer)
-            if kind != 1 or of != family or flags & _CLONED:
+        for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", family)):
+            route_family, length, _, _, table, _, _, kind, flags = struct.unpack_from("=8BI", reply)
+            if kind != 1 or route_family != family or flags & _RTM_F_CLONED:
                 continue
-            parts = attributes(answer[12:])
-            target = parts.get(1, bytes(4 if family == socket.AF_INET else 16))
-            number = read_uint(parts.get(15)) or table
-            found.append(Route(f"{_address(target)}/{length}" if length else "", read_uint(parts.get(4)),
-                               _address(parts.get(5)), number, read_uint(parts.get(6)),
-                               _address(parts.get(7))))  # fmt: skip
+            attrs = attributes(reply[12:])
+            target = attrs.get(1, bytes(4 if family == socket.AF_INET else 16))
+            table_id = read_uint(attrs.get(15)) or table
+            found.append(Route(f"{_format_address(target)}/{length}" if length else "", read_uint(attrs.get(4)),
+                               _format_address(attrs.get(5)), table_id, read_uint(attrs.get(6)),
+                               _format_address(attrs.get(7))))  # fmt: skip
         return found
 
 
-def keeps_all(table: int, family: int) -> bool:
+def has_local_default(table: int, family: int) -> bool:
     """Whether a table sends whatever is not known to this host itself."""
-    with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", family)):
-            of, length, _, _, short, _, _, kind, _ = struct.unpack_from("=8BI", answer)
-            number = read_uint(attributes(answer[12:]).get(15)) or short
-            if (of, length, kind, number) == (family, 0, _LOCAL, table):
+    with Netlink(netlink.ROUTE) as nl:
+        for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", family)):
+            route_family, length, _, _, short_table, _, _, kind, _ = struct.unpack_from("=8BI", reply)
+            table_id = read_uint(attributes(reply[12:]).get(15)) or short_table
+            if (route_family, length, kind, table_id) == (family, 0, _RTN_LOCAL, table):
                 return True
     return False
 
@@ -138,43 +138,45 @@ def route_body(table: int, gateway: str, link: int, source: str = "") -> bytes:
     return body + (attribute(7, ipaddress.ip_address(source).packed) if source else b"")
 
 
-def set_default(gateway: str, link: str) -> None:
+def set_default_route(gateway: str, link: str) -> None:
     """Make this the default route. Raises FabricError."""
-    _replace_default(MAIN, gateway, link, "the default route")
+    _replace_default(MAIN_TABLE, gateway, link, "the default route")
 
 
-def set_way_out(arriving: str, gateway: str, link: str) -> None:
+def set_egress_route(in_link: str, gateway: str, link: str) -> None:
     """All that comes by one link, and is not for this host, leaves by another, whatever other routes say.
     Raises FabricError."""
-    _replace_default(_OUT, gateway, link, "the way out")
-    if not sent_out(arriving):
+    _replace_default(_EGRESS_TABLE, gateway, link, "the way out")
+    if not has_egress_rule(in_link):
         with iproute("the rule of the way out") as ip:
-            ip.rule("add", iifname=arriving, priority=_OUT_PRIORITY, table=_OUT)
+            ip.rule("add", iifname=in_link, priority=_EGRESS_PRIORITY, table=_EGRESS_TABLE)
 
 
-def _replace_default(table: int, gateway: str, link: str, what: str) -> None:
+def _replace_default(table: int, gateway: str, link: str, operation: str) -> None:
     """Set a table's default route. Every mesh update calls this, and checking is cheaper than setting."""
     index = socket.if_nametoindex(link)
     family, metric = (socket.AF_INET6, _DEFAULT_METRIC6) if ":" in gateway else (socket.AF_INET, 0)
     current = [
-        one for one in routes(family) if (one.destination, one.table, one.metric) == ("", table, metric)
+        route
+        for route in routes(family)
+        if (route.destination, route.table, route.metric) == ("", table, metric)
     ]
     if current != [Route("", index, gateway, table, metric, "")]:
-        with iproute(what) as ip:
+        with iproute(operation) as ip:
             ip.route("replace", dst="default", gateway=gateway, oif=index, table=table)
 
 
-def sent_out(arriving: str) -> bool:
+def has_egress_rule(in_link: str) -> bool:
     """Whether there is the rule of `set_way_out`."""
-    with Netlink(netlink.ROUTE) as kernel:
-        held = (attributes(one[12:]) for one in kernel.dump(_GET_RULE, struct.pack("=B11x", socket.AF_INET)))
+    with Netlink(netlink.ROUTE) as nl:
+        rules = (attributes(item[12:]) for item in nl.dump(_GET_RULE, struct.pack("=B11x", socket.AF_INET)))
         return any(
-            netlink.read_string(one.get(3, b"")) == arriving and read_uint(one.get(15)) == _OUT
-            for one in held
+            netlink.read_string(rule.get(3, b"")) == in_link and read_uint(rule.get(15)) == _EGRESS_TABLE
+            for rule in rules
         )
 
 
-def switch(path: str) -> str:
+def read_sysctl(path: str) -> str:
     """A setting below /proc/sys/net, "" where there is none."""
     try:
         return (Path("/proc/sys/net") / path).read_text().strip()
@@ -182,15 +184,15 @@ def switch(path: str) -> str:
         return ""
 
 
-def set_switch(path: str, value: str) -> None:
+def write_sysctl(path: str, value: str) -> None:
     """Change a setting below /proc/sys/net. Raises FabricError."""
-    if switch(path) == value:
+    if read_sysctl(path) == value:
         return
     try:
         (Path("/proc/sys/net") / path).write_text(value)
     except OSError as error:
-        raise FabricError(f"the setting net/{path} cannot be set to {value}: {error.strerror}") from None
+        raise NetworkError(f"the setting net/{path} cannot be set to {value}: {error.strerror}") from None
 
 
-def _address(payload: bytes | None) -> str:
+def _format_address(payload: bytes | None) -> str:
     return str(ipaddress.ip_address(payload)) if payload else ""

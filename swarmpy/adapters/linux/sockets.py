@@ -19,34 +19,36 @@ from swarmpy.adapters.linux import routes
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
-_OURS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+_RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """What this process or machine lacks, which says nothing of the process that is asked about."""
 
 
 class ProcSockets:
     """ports.Sockets."""
 
-    async def listening(self, asked: Mapping[int, frozenset[int]]) -> Mapping[int, frozenset[int]]:
+    async def listening_ports(
+        self, ports_by_pid: Mapping[int, frozenset[int]]
+    ) -> Mapping[int, frozenset[int]]:
         """Which of the ports have a listener, by process id."""
-        return await asyncio.to_thread(_look, dict(asked))
+        return await asyncio.to_thread(_scan, dict(ports_by_pid))
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """The addresses of this process's namespace."""
-        return await asyncio.to_thread(routes.of_interfaces, interfaces)
+        return await asyncio.to_thread(routes.interface_addresses, interfaces)
 
 
-def _look(asked: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int]]:
+def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int]]:
     found: dict[int, frozenset[int]] = {}
-    for pid, ports in asked.items():
+    for pid, ports in ports_by_pid.items():
         try:
-            found[pid] = _listening(pid, ports)
+            found[pid] = _listening_ports(pid, ports)
         except OSError as error:
-            if error.errno in _OURS:
+            if error.errno in _RESOURCE_ERRNOS:
                 found[pid] = frozenset()  # else it ended, or we may not look
     return found
 
 
-def _listening(pid: int, ports: frozenset[int]) -> frozenset[int]:
+def _listening_ports(pid: int, ports: frozenset[int]) -> frozenset[int]:
     """Those of the TCP ports with a listener that others can reach. Raises OSError."""
     missing = set(ports)
     for table in TABLES:
@@ -54,27 +56,29 @@ def _listening(pid: int, ports: frozenset[int]) -> frozenset[int]:
             with open(f"/proc/{pid}/net/{table}", "rb") as lines:
                 if missing:
                     next(lines, b"")  # the headings
-                    missing.difference_update(_listeners(lines))
+                    missing.difference_update(_parse_listeners(lines))
         except FileNotFoundError:
             if table == TABLES[0]:
                 raise  # no process; else a kernel without IPv6
     return ports - missing
 
 
-def _listeners(lines: Iterator[bytes]) -> Iterator[int]:
+def _parse_listeners(lines: Iterator[bytes]) -> Iterator[int]:
     for line in lines:
         _, local, _, state, *_ = line.split(None, 4)
         if state != _LISTEN:
             return
         address, _, port = local.partition(b":")
-        if not _loopback(address):
+        if not _is_loopback(address):
             yield int(port, 16)
 
 
-def _loopback(text: bytes) -> bool:
+def _is_loopback(text: bytes) -> bool:
     """Whether an address of the table, 32-bit words in the machine's own byte order, is the loopback's."""
     words = (int(text[at : at + 8], 16) for at in range(0, len(text), 8))
-    address: IPv4Address | IPv6Address | None = ip_address(b"".join(struct.pack("=I", one) for one in words))
+    address: IPv4Address | IPv6Address | None = ip_address(
+        b"".join(struct.pack("=I", word) for word in words)
+    )
     if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         address = address.ipv4_mapped
     return address is not None and address.is_loopback

@@ -9,13 +9,13 @@ import socket
 logger = logging.getLogger(__name__)
 
 
-class Readiness:
+class ReadinessNotifier:
     """Takes NOTIFY_SOCKET out of the environment, so that child processes do not inherit it."""
 
     def __init__(self) -> None:
         self._address = os.environ.pop("NOTIFY_SOCKET", "")
 
-    def announce(self) -> None:
+    def notify_ready(self) -> None:
         """Let the units that wait for this one start. Does nothing the second time, or without systemd."""
         address, self._address = self._address, ""
         if not address:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER, READ_ONLY
-from swarmpy.plan.agent.tasks.mounts import Mounts, Sources, TaskFile
+from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, TaskFile
 
 logger = logging.getLogger(__name__)
 
@@ -29,15 +29,15 @@ _NOSUID, _NODEV, _BIND, _PRIVATE, _SHARED = 0x2, 0x4, 0x1000, 0x40000, 0x100000
 _DETACH = 2
 _libc = ctypes.CDLL(None, use_errno=True)
 
-Accept = Callable[[str], asyncio.BaseProtocol]
+ProtocolFactory = Callable[[str], asyncio.BaseProtocol]
 """Returns the protocol for a new connection to a socket with that access."""
 
 
 class TmpfsMounts:
     """The full API's socket gets the owner and mode of `engine_socket`, which it stands in for."""
 
-    def __init__(self, node_id: str, accept: Accept, engine_socket: str, root: Path = ROOT) -> None:
-        self._root, self._folder = root, root / node_id
+    def __init__(self, node_id: str, accept: ProtocolFactory, engine_socket: str, root: Path = ROOT) -> None:
+        self._root, self._directory = root, root / node_id
         self._accept, self._engine_socket = accept, engine_socket
         self._tasks: set[str] = set()
         self._servers: dict[str, asyncio.AbstractServer] = {}
@@ -45,10 +45,10 @@ class TmpfsMounts:
     async def restore(self) -> None:
         """Cover each old socket with a new one."""
         with suppress(FileNotFoundError):
-            self._tasks = {entry.name for entry in self._folder.iterdir()}
+            self._tasks = {entry.name for entry in self._directory.iterdir()}
         for task_id in sorted(self._tasks):
             for access in (CLUSTER, READ_ONLY):
-                base, cover = self._sockets(task_id, access)
+                base, cover = self._socket_paths(task_id, access)
                 if not base.exists():
                     continue
                 try:
@@ -59,22 +59,22 @@ class TmpfsMounts:
                 except OSError as error:
                     logger.warning("cannot restore a task's API socket: task=%s error=%s", task_id, error)
 
-    async def prepare(self, task_id: str, mounts: Mounts) -> Sources:
+    async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
         """Make what is missing. Writes to a tmpfs do not block, so none of this needs a thread."""
-        folder = self._make_folder(task_id)
-        paths = [folder / str(number) for number in range(len(mounts.files))]
+        directory = self._make_directory(task_id)
+        paths = [directory / str(number) for number in range(len(mounts.files))]
         for path, file in zip(paths, mounts.files, strict=True):
             if not path.exists():
                 _write(path, file)
         if not mounts.api:
-            return Sources(tuple(map(str, paths)))
-        base, cover = self._sockets(task_id, mounts.api)
+            return MountSources(tuple(map(str, paths)))
+        base, cover = self._socket_paths(task_id, mounts.api)
         if task_id not in self._servers or cover.exists():  # the container must bind the lowest mount
             self._remove_sockets(task_id)
             await self._listen(task_id, mounts.api, base)
             _mount(str(base), base, "none", _BIND)
             _mount("none", base, "none", _SHARED)
-        return Sources(tuple(map(str, paths)), str(base))
+        return MountSources(tuple(map(str, paths)), str(base))
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Unmount and delete."""
@@ -82,9 +82,9 @@ class TmpfsMounts:
             self._tasks.discard(task_id)
             try:
                 self._remove_sockets(task_id)
-                shutil.rmtree(self._folder / task_id)
+                shutil.rmtree(self._directory / task_id)
                 if not self._tasks:
-                    self._folder.rmdir()
+                    self._directory.rmdir()
             except OSError as error:
                 logger.warning("cannot remove a task's secrets: task=%s error=%s", task_id, error)
 
@@ -93,19 +93,19 @@ class TmpfsMounts:
         while self._servers:
             self._servers.popitem()[1].close()
 
-    def _make_folder(self, task_id: str) -> Path:
+    def _make_directory(self, task_id: str) -> Path:
         self._root.mkdir(mode=0o700, exist_ok=True)
         if not self._root.is_mount():
             _mount("tmpfs", self._root, "tmpfs", _NOSUID | _NODEV, "mode=700")
             _mount("none", self._root, "none", _PRIVATE)  # or the sockets' mounts would be its peers
         self._tasks.add(task_id)
-        folder = self._folder / task_id
-        folder.mkdir(parents=True, exist_ok=True)
-        return folder
+        directory = self._directory / task_id
+        directory.mkdir(parents=True, exist_ok=True)
+        return directory
 
-    def _sockets(self, task_id: str, access: str) -> tuple[Path, Path]:
+    def _socket_paths(self, task_id: str, access: str) -> tuple[Path, Path]:
         """The socket that the container binds, and the one that a later daemon mounts on it."""
-        return self._folder / task_id / f"{access}.sock", self._folder / task_id / f"{access}.next"
+        return self._directory / task_id / f"{access}.sock", self._directory / task_id / f"{access}.next"
 
     async def _listen(self, task_id: str, access: str, path: Path) -> None:
         listener = socket.socket(socket.AF_UNIX)
@@ -121,21 +121,21 @@ class TmpfsMounts:
         if (server := self._servers.pop(task_id, None)) is not None:
             server.close()
         for access in (CLUSTER, READ_ONLY):
-            for path in self._sockets(task_id, access):
+            for path in self._socket_paths(task_id, access):
                 while _libc.umount2(bytes(path), _DETACH) == 0:
                     pass
                 path.unlink(missing_ok=True)
 
 
-def _bind(listener: socket.socket, path: Path, like: os.stat_result | None) -> None:
+def _bind(listener: socket.socket, path: Path, owner_stat: os.stat_result | None) -> None:
     """Bind with the owner and mode of `like`, or for everyone. The socket gets another name first: an event
     loop may unlink its server's path on close, and the next daemon can only mount on a file that is there."""
     temporary = path.with_name("new")
     temporary.unlink(missing_ok=True)
     listener.bind(str(temporary))
-    if like is not None:
-        os.chown(temporary, like.st_uid, like.st_gid)
-    temporary.chmod(like.st_mode & 0o777 if like is not None else 0o666)
+    if owner_stat is not None:
+        os.chown(temporary, owner_stat.st_uid, owner_stat.st_gid)
+    temporary.chmod(owner_stat.st_mode & 0o777 if owner_stat is not None else 0o666)
     temporary.rename(path)
 
 

@@ -7,7 +7,10 @@ services there are, and who serves them (plan, agent).
 from __future__ import annotations
 
 from swarmpy.adapters.nftables.balancer import NftBalancer
-from swarmpy.adapters.nftables.firewall import NftGuard
+from swarmpy.adapters.nftables.firewall import NftFirewall
 from swarmpy.adapters.nftables.mesh import NftMesh
 
-__all__ = ["NftBalancer", "NftGuard", "NftMesh"]
+__all__ = ["NftBalancer", "NftFirewall", "NftMesh"]
+
+# Names that version 0.1.0 exported.
+NftGuard = NftFirewall

@@ -14,7 +14,7 @@ from dataclasses import replace
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.linux import conntrack
-from swarmpy.adapters.linux.netns import apart, inside
+from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import (
     balancer_rules,
     fingerprint,
@@ -23,12 +23,12 @@ from swarmpy.adapters.nftables import (
     policy_routing,
     worker_thread,
 )
-from swarmpy.adapters.nftables.monitor import Kept
-from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable, VirtualService
+from swarmpy.adapters.nftables.monitor import ObservationCache
+from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable, VirtualService
 
 _TABLE = balancer_rules.TABLE.split()[1]
-_REMEMBERED = 4096
-_SAMPLE = SandboxTable(
+_MAX_CACHED = 4096
+_PROBE_TABLE = SandboxTable(
     services=(
         VirtualService("192.0.2.1", ("192.0.2.2", "192.0.2.3")),
         VirtualService("192.0.2.4", ()),
@@ -39,7 +39,7 @@ _SAMPLE = SandboxTable(
     ingress_address6="2001:db8::5",
 )
 
-_MESH = MeshTable(
+_PROBE_MESH = MeshTable(
     network_id="",
     addresses=("192.0.2.8", "2001:db8::8"),
     ports=tuple(
@@ -59,125 +59,142 @@ class NftBalancer:
 
     def __init__(self, run: Callable[[str], object] = libnftables.run) -> None:
         self._run = run
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._left: dict[str, fingerprint.Seal] = {}
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
         """Saves reading what nobody changed; the kernel is asked whether it still holds."""
-        self._kept = Kept()
+        self._cache = ObservationCache()
 
     async def probe(self) -> bool:
         """Whether the kernel can do it: every kind of rule is loaded, those of the routing mesh too, in a
         namespace made for that. What is missing is said in the log."""
         try:
-            await asyncio.to_thread(apart, self._try)
-        except FabricError as error:
+            await asyncio.to_thread(run_in_new_netns, self._load_probe_rules)
+        except NetworkError as error:
             logger.warning("connections to services cannot be balanced with nftables here: %s", error)
             return False
         return True
 
-    def _try(self) -> None:
-        pair = mesh_rules.Pair("192.0.2.9", "192.0.2.10", "2001:db8::9", "2001:db8::a")
-        way = balancer_rules.Way("ingress", _SAMPLE.ingress_address, "192.0.2.7", _SAMPLE.ingress_address6,
+    def _load_probe_rules(self) -> None:
+        pair = mesh_rules.VethPair("192.0.2.9", "192.0.2.10", "2001:db8::9", "2001:db8::a")
+        path = balancer_rules.ReturnPath("ingress", _PROBE_TABLE.ingress_address, "192.0.2.7", _PROBE_TABLE.ingress_address6,
                          "2001:db8::7", "2001:db8::6")  # fmt: skip
-        self._run(balancer_rules.whole(_SAMPLE, way, ""))
-        self._run(mesh_rules.whole(_MESH, pair, "br0"))
-        self._run(mesh_rules.host_whole(_MESH.hosts, pair, shut=True))
+        self._run(balancer_rules.render_full(_PROBE_TABLE, path, ""))
+        self._run(mesh_rules.render_full(_PROBE_MESH, pair, "br0"))
+        self._run(mesh_rules.render_host_full(_PROBE_MESH.hosts, pair, restricted=True))
 
     async def observe(self, sandbox: str) -> str:
         """Fingerprint of what the kernel has."""
-        if found := self._kept.recall(sandbox):
-            return found
-        async with self._turns.setdefault(sandbox, asyncio.Lock()):
-            return await worker_thread.run(f"the balancer of {sandbox}", inside, sandbox, self._seen, sandbox)
+        if cached := self._cache.lookup(sandbox):
+            return cached
+        async with self._locks.setdefault(sandbox, asyncio.Lock()):
+            return await worker_thread.run(
+                f"the balancer of {sandbox}", run_in_netns, sandbox, self._observe, sandbox
+            )
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         """Make the sandbox as the table says."""
-        async with self._turns.setdefault(sandbox, asyncio.Lock()):
-            what = f"the balancer of {sandbox}"
-            return await worker_thread.run(what, inside, sandbox, self._apply, sandbox, table, before)
+        async with self._locks.setdefault(sandbox, asyncio.Lock()):
+            operation = f"the balancer of {sandbox}"
+            return await worker_thread.run(
+                operation, run_in_netns, sandbox, self._apply, sandbox, table, before
+            )
 
     async def clear(self, sandbox: str) -> None:
         """Remove everything of ours from the sandbox."""
-        async with self._turns.setdefault(sandbox, asyncio.Lock()):
+        async with self._locks.setdefault(sandbox, asyncio.Lock()):
             if await asyncio.to_thread(os.path.exists, sandbox):
-                await worker_thread.run(f"the balancer of {sandbox}", inside, sandbox, self._clear)
-            self._left.pop(sandbox, None)
+                await worker_thread.run(f"the balancer of {sandbox}", run_in_netns, sandbox, self._clear)
+            self._fingerprints.pop(sandbox, None)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        policy_routing.check(table.returns, balancer_rules.MAX_NUMBER)
-        label, found = balancer_rules.digest(table), self._read(sandbox)
-        if found.label == label and found.about == fingerprint.digest(policy_routing.about()):
+        policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
+        label, current = balancer_rules.digest(table), self._read_fingerprint(sandbox)
+        if current.label == label and current.env_digest == fingerprint.digest(policy_routing.environment()):
             return label
-        known, way = _known(found, before), policy_routing.way_of(table)
-        about = fingerprint.digest(policy_routing.set_returns(table, way))
-        back = _back(found, table, before, about)
+        known, path = _known_backends(current, before), policy_routing.find_return_path(table)
+        env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
+        rewrite_returns = _return_rules_changed(current, table, before, env_digest)
         if known is None:
-            self._run(balancer_rules.whole(table, way, sandbox))
+            self._run(balancer_rules.render_full(table, path, sandbox))
         else:
-            text = balancer_rules.change(table, way, sandbox, known, back=back)
-            self._run(found.lifted(balancer_rules.TABLE) + text)
-        _cut(table, known)
-        if len(self._left) >= _REMEMBERED:
-            self._left.clear()  # of sandboxes that ended without being cleared, mostly
-        self._left[sandbox] = (
-            fingerprint.write(_TABLE, balancer_rules.MAPS, label, about) if known is None
-            else fingerprint.quick(_TABLE, balancer_rules.chains(table, way), label, about)
+            text = balancer_rules.render_diff(table, path, sandbox, known, rewrite_returns=rewrite_returns)
+            self._run(current.delete_commands(balancer_rules.TABLE) + text)
+        _delete_stale_flows(table, known)
+        if len(self._fingerprints) >= _MAX_CACHED:
+            self._fingerprints.clear()  # of sandboxes that ended without being cleared, mostly
+        self._fingerprints[sandbox] = (
+            fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest) if known is None
+            else fingerprint.write_provisional(_TABLE, balancer_rules.chain_names(table, path), label, env_digest)
         )  # fmt: skip
         return label
 
-    def _read(self, sandbox: str) -> fingerprint.Seal:
-        return fingerprint.read(_TABLE, balancer_rules.MAPS, self._left.get(sandbox))
+    def _read_fingerprint(self, sandbox: str) -> fingerprint.Fingerprint:
+        return fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
 
-    def _seen(self, sandbox: str) -> str:
-        now, found = self._kept.now(sandbox), self._read(sandbox)
-        if found.quick:
-            found = fingerprint.write(
-                _TABLE, balancer_rules.MAPS, found.label, found.about, since=found.generation
+    def _observe(self, sandbox: str) -> str:
+        checkpoints, current = self._cache.checkpoints(sandbox), self._read_fingerprint(sandbox)
+        if current.provisional:
+            current = fingerprint.write(
+                _TABLE,
+                balancer_rules.MAPS,
+                current.label,
+                current.env_digest,
+                expected_generation=current.generation,
             )
-            self._left[sandbox] = found
-        whole = found.label if found.about == fingerprint.digest(policy_routing.about()) else ""
-        self._kept.keep(sandbox, now, whole)
-        return whole
+            self._fingerprints[sandbox] = current
+        label = (
+            current.label if current.env_digest == fingerprint.digest(policy_routing.environment()) else ""
+        )
+        self._cache.store(sandbox, checkpoints, label)
+        return label
 
     def _clear(self) -> None:
-        policy_routing.set_returns(SandboxTable(), None)
+        policy_routing.apply_return_routes(SandboxTable(), None)
         if fingerprint.read(_TABLE, balancer_rules.MAPS).chains:
             self._run(f"delete table {balancer_rules.TABLE}\n")
 
 
-def _known(
-    found: fingerprint.Seal, before: SandboxTable | None
+def _known_backends(
+    current: fingerprint.Fingerprint, before: SandboxTable | None
 ) -> Mapping[str, tuple[str, ...] | None] | None:
     """Backends by virtual address as the kernel has them. None where its rule set was changed by others."""
-    if not found.label or balancer_rules.MARKING in found.chains:
+    if not current.label or balancer_rules.IPVS_MARK_CHAIN in current.chains:
         return None
-    if before is not None and balancer_rules.digest(before) == found.label:
-        return {one.vip: one.backends for one in before.services}
-    return {vip: None for vip in map(balancer_rules.vip_of, found.chains) if vip}
+    if before is not None and balancer_rules.digest(before) == current.label:
+        return {service.vip: service.backends for service in before.services}
+    return {vip: None for vip in map(balancer_rules.vip_of, current.chains) if vip}
 
 
-def _back(found: fingerprint.Seal, table: SandboxTable, before: SandboxTable | None, about: str) -> bool:
+def _return_rules_changed(
+    current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None, env_digest: str
+) -> bool:
     """Whether the rules of returns are to be written anew (or away). `about`: what is true around them."""
-    if not table.returns and "back_zone" not in found.chains:
+    if not table.returns and "back_zone" not in current.chains:
         return False
-    if before is None or balancer_rules.digest(before) != found.label:
+    if before is None or balancer_rules.digest(before) != current.label:
         return True
     if replace(before, services=()) != replace(table, services=()):
         return True
-    return found.about != about
+    return current.env_digest != env_digest
 
 
-def _cut(table: SandboxTable, known: Mapping[str, tuple[str, ...] | None] | None) -> None:
+def _delete_stale_flows(table: SandboxTable, known: Mapping[str, tuple[str, ...] | None] | None) -> None:
     """End flows that are not where the table says, of services that are new or have lost backends."""
-    wanted: dict[str, tuple[str, ...]] = {one.vip: one.backends for one in table.services}
-    held = known or {}
-    changed = {vip: backends for vip, backends in wanted.items()
-               if held.get(vip) != backends and not set(held.get(vip) or ("",)) <= set(backends)}  # fmt: skip
-    changed.update({vip: () for vip in known or () if vip not in wanted})
+    desired: dict[str, tuple[str, ...]] = {service.vip: service.backends for service in table.services}
+    current = known or {}
+    changed = {vip: backends for vip, backends in desired.items()
+               if current.get(vip) != backends and not set(current.get(vip) or ("",)) <= set(backends)}  # fmt: skip
+    changed.update({vip: () for vip in known or () if vip not in desired})
     if changed:
-        plain = {_plain(vip): {_plain(one) for one in backends} for vip, backends in changed.items()}
-        conntrack.cut(lambda flow: flow.target in plain and flow.backend not in plain[flow.target])
+        normalized = {
+            _normalize(vip): {_normalize(backend) for backend in backends}
+            for vip, backends in changed.items()
+        }
+        conntrack.delete_flows(
+            lambda flow: flow.target in normalized and flow.backend not in normalized[flow.target]
+        )
 
 
-def _plain(address: str) -> str:
+def _normalize(address: str) -> str:
     """An address as flows have it: IPv6 has many ways to write one."""
     return str(ipaddress.ip_address(address))

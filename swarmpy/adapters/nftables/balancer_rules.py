@@ -17,22 +17,22 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from swarmpy.model import codec
-from swarmpy.ports import FabricError, SandboxTable, VirtualService
+from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 TABLE = "inet swarmpy"
 MAPS = ("vip4", "vip6")
-MARKING = "marking"
+IPVS_MARK_CHAIN = "marking"
 """The chain that tells a rule set for IPVS from one of ours: another table's rules in the same place."""
 MARK = 0x53000000
 """Marks and routing tables of ours are this plus the number of a node."""
-MARKS = 0xFF000000
-MAX_NUMBER = 0xFFFF
+MARK_MASK = 0xFF000000
+MAX_ZONE = 0xFFFF
 """A connection tracking zone has 16 bits."""
-ADDRESS = re.compile(r"[0-9.]+|[0-9a-f:]+(?:[0-9.]+)?")
-MAC = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}")
-LINK = re.compile(r"[A-Za-z0-9_.@-]{1,15}")
+ADDRESS_RE = re.compile(r"[0-9.]+|[0-9a-f:]+(?:[0-9.]+)?")
+MAC_RE = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}")
+LINK_RE = re.compile(r"[A-Za-z0-9_.@-]{1,15}")
 KEEP_TRACKING = "ct state invalid accept"
-_BACK = {
+_RETURN_CHAINS = {
     "back_zone": "type filter hook prerouting priority -300;",
     "back_mark": "type filter hook prerouting priority -150;",
     "back_udp": "type nat hook prerouting priority -100;",
@@ -42,17 +42,17 @@ _BACK = {
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class ReturnPath:
     """Links of a sandbox on the ingress network: the one to it, and the address of the one by which its
     default route leaves ("" for none). The same by IPv6; `any6` is a node by which all is sent that has no
     other way (see policy_routing.py)."""
 
     link: str
     address: str
-    outward: str = ""
+    egress_address: str = ""
     address6: str = ""
-    outward6: str = ""
-    any6: str = ""
+    egress_address6: str = ""
+    fallback_gateway6: str = ""
 
 
 @lru_cache(maxsize=64)  # containers of one network hold the same, one after the other
@@ -61,10 +61,10 @@ def digest(table: Hashable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
-def checked(value: str, shape: re.Pattern[str] = ADDRESS) -> str:
+def validated(value: str, pattern: re.Pattern[str] = ADDRESS_RE) -> str:
     """The text, if it is what it should be: nothing else gets into a rule set. Raises FabricError."""
-    if not shape.fullmatch(value):
-        raise FabricError(f"{value!r} cannot stand in a rule set: an address, a MAC or a link's name must")
+    if not pattern.fullmatch(value):
+        raise NetworkError(f"{value!r} cannot stand in a rule set: an address, a MAC or a link's name must")
     return value
 
 
@@ -78,32 +78,37 @@ def vip_of(chain: str) -> str:
     return chain[3:].replace("_", ":") if chain[:3] in ("v4.", "v6.") else ""
 
 
-def turned(backends: Sequence[str], place: str) -> tuple[str, ...]:
+def rotate_backends(backends: Sequence[str], seed: str) -> tuple[str, ...]:
     """The backends, begun at another one in each place: else the first one would get the first connection of
     every client in the cluster."""
     if not backends:
         return ()
-    start = int.from_bytes(hashlib.blake2b(place.encode(), digest_size=4).digest()) % len(backends)
+    start = int.from_bytes(hashlib.blake2b(seed.encode(), digest_size=4).digest()) % len(backends)
     return tuple(backends[start:]) + tuple(backends[:start])
 
 
-def whole(table: SandboxTable, way: Way | None, place: str) -> str:
+def render_full(table: SandboxTable, path: ReturnPath | None, seed: str) -> str:
     """Everything, instead of what is there."""
-    lines = [f"table {TABLE}", f"delete table {TABLE}", *frame()]
-    if way:
-        lines += returns(table, way)
+    lines = [f"table {TABLE}", f"delete table {TABLE}", *base_rules()]
+    if path:
+        lines += return_rules(table, path)
     for service in table.services:
-        lines += _service(service, place)
+        lines += _service_rules(service, seed)
     lines += _elements("add", (service.vip for service in table.services))
     return "\n".join(lines) + "\n"
 
 
-def chains(table: SandboxTable, way: Way | None) -> tuple[str, ...]:
+def chain_names(table: SandboxTable, path: ReturnPath | None) -> tuple[str, ...]:
     """Names of all chains that the table has."""
-    return ("out", "in", *(_BACK if way else ()), *(chain_of(service.vip) for service in table.services))
+    return (
+        "out",
+        "in",
+        *(_RETURN_CHAINS if path else ()),
+        *(chain_of(service.vip) for service in table.services),
+    )
 
 
-def frame() -> list[str]:
+def base_rules() -> list[str]:
     """What every sandbox has. The kernel tracks connections only as long as a rule asks for it: without
     KEEP_TRACKING, open connections would break when the last service goes."""
     return [
@@ -116,45 +121,45 @@ def frame() -> list[str]:
     ]
 
 
-def change(
+def render_diff(
     table: SandboxTable,
-    way: Way | None,
-    place: str,
+    path: ReturnPath | None,
+    seed: str,
     known: Mapping[str, tuple[str, ...] | None],
     *,
-    back: bool,
+    rewrite_returns: bool,
 ) -> str:
     """From what is known to be there (backends by virtual address; None: unknown) to the table. `back`: the
     returns are to be written anew too."""
-    wanted = {service.vip: service for service in table.services}
-    gone = [vip for vip in known if vip not in wanted]
-    lines = _elements("delete", gone)
-    for vip in gone:
+    desired = {service.vip: service for service in table.services}
+    removed = [vip for vip in known if vip not in desired]
+    lines = _elements("delete", removed)
+    for vip in removed:
         lines += [f"flush chain {TABLE} {chain_of(vip)}", f"delete chain {TABLE} {chain_of(vip)}"]
-    for vip, service in wanted.items():
+    for vip, service in desired.items():
         if vip not in known or known[vip] != service.backends:
-            lines += _service(service, place, anew=vip in known)
-    lines += _elements("add", (vip for vip in wanted if vip not in known))
-    if back:
-        lines += returns(table, way) if way else no_returns()
+            lines += _service_rules(service, seed, flush=vip in known)
+    lines += _elements("add", (vip for vip in desired if vip not in known))
+    if rewrite_returns:
+        lines += return_rules(table, path) if path else remove_return_rules()
     return "\n".join(lines) + "\n"
 
 
-def _service(service: VirtualService, place: str, *, anew: bool = False) -> list[str]:
-    chain = chain_of(checked(service.vip))
-    backends = turned([checked(one) for one in service.backends], f"{place} {service.vip}")
-    first = f"flush chain {TABLE} {chain}" if anew else f"add chain {TABLE} {chain}"
+def _service_rules(service: VirtualService, seed: str, *, flush: bool = False) -> list[str]:
+    chain = chain_of(validated(service.vip))
+    backends = rotate_backends([validated(backend) for backend in service.backends], f"{seed} {service.vip}")
+    first = f"flush chain {TABLE} {chain}" if flush else f"add chain {TABLE} {chain}"
     family = "ip6" if ":" in service.vip else "ip"
-    return [first, *(f"add rule {TABLE} {chain} {rule}" for rule in _balance(family, backends))]
+    return [first, *(f"add rule {TABLE} {chain} {rule}" for rule in _balance_rules(family, backends))]
 
 
-def _balance(family: str, backends: Sequence[str]) -> list[str]:
+def _balance_rules(family: str, backends: Sequence[str]) -> list[str]:
     if not backends:
         return ["meta l4proto tcp reject with tcp reset", "reject"]
-    return in_turn(family, backends)
+    return round_robin_rules(family, backends)
 
 
-def in_turn(family: str, backends: Sequence[str]) -> list[str]:
+def round_robin_rules(family: str, backends: Sequence[str]) -> list[str]:
     """Rules that send new connections to one target after the other. The last rule is for a connection that
     meets the map in the instant in which it is replaced, when its entries may be void already."""
     rules = [f"dnat {family} to {backends[0]}"]
@@ -172,7 +177,7 @@ def _elements(verb: str, vips: Iterable[str]) -> list[str]:
             for name, entries in found.items() if entries]  # fmt: skip
 
 
-def returns(table: SandboxTable, way: Way) -> list[str]:
+def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
     """Replies leave by the node by which the connection came in. It is known by the source MAC of its bridge.
 
     Two clients' connections through two nodes may have equal addresses and ports: zones keep them apart, and
@@ -180,35 +185,35 @@ def returns(table: SandboxTable, way: Way) -> list[str]:
     address of the default route's link, which tracking would not know: requests are sent to that address.
     The way by some node is there to have one, for replies: who would begin something by it is refused.
     """
-    link = f'iifname "{checked(way.link, LINK)}"'
-    zones = ", ".join(f"{checked(one.mac, MAC)} : {one.number}" for one in table.returns)
-    marks = ", ".join(f"{one.mac} : {MARK + one.number:#x}" for one in table.returns)
+    link = f'iifname "{validated(path.link, LINK_RE)}"'
+    zones = ", ".join(f"{validated(item.mac, MAC_RE)} : {item.number}" for item in table.returns)
+    marks = ", ".join(f"{item.mac} : {MARK + item.number:#x}" for item in table.returns)
     rules = [
         ("back_zone", f"{link} ct original zone set ether saddr map {{ {zones} }}"),
         ("back_mark", f"{link} ct state new ct mark set ether saddr map {{ {marks} }}"),
-        ("back_route", f"ct mark and {MARKS:#x} == {MARK:#x} meta mark set ct mark"),
+        ("back_route", f"ct mark and {MARK_MASK:#x} == {MARK:#x} meta mark set ct mark"),
     ]
-    if way.outward:
-        rules.append(("back_udp", f"{link} ip daddr {way.address} meta l4proto udp dnat ip to {way.outward}"))
-    if way.outward6:
-        to = f"ip6 daddr {checked(way.address6)} meta l4proto udp dnat ip6 to {way.outward6}"
-        rules.append(("back_udp", f"{link} {to}"))
-    if way.any6:
-        begun = (
-            f'oifname "{way.link}" ct state new ip6 daddr != {checked(way.any6)} rt ip6 nexthop {way.any6}'
+    if path.egress_address:
+        rules.append(
+            ("back_udp", f"{link} ip daddr {path.address} meta l4proto udp dnat ip to {path.egress_address}")
         )
-        rules.append(("back_only", f"{begun} reject with icmpv6 no-route"))
+    if path.egress_address6:
+        dnat = f"ip6 daddr {validated(path.address6)} meta l4proto udp dnat ip6 to {path.egress_address6}"
+        rules.append(("back_udp", f"{link} {dnat}"))
+    if path.fallback_gateway6:
+        new_outbound = f'oifname "{path.link}" ct state new ip6 daddr != {validated(path.fallback_gateway6)} rt ip6 nexthop {path.fallback_gateway6}'
+        rules.append(("back_only", f"{new_outbound} reject with icmpv6 no-route"))
     return [
-        *(f"add chain {TABLE} {chain} {{ {hook} }}" for chain, hook in _BACK.items()),
-        *(f"flush chain {TABLE} {chain}" for chain in _BACK),
+        *(f"add chain {TABLE} {chain} {{ {hook} }}" for chain, hook in _RETURN_CHAINS.items()),
+        *(f"flush chain {TABLE} {chain}" for chain in _RETURN_CHAINS),
         *(f"add rule {TABLE} {chain} {rule}" for chain, rule in rules),
     ]
 
 
-def no_returns() -> list[str]:
+def remove_return_rules() -> list[str]:
     """The rules of returns go."""
     lines = []
-    for chain, hook in _BACK.items():
+    for chain, hook in _RETURN_CHAINS.items():
         lines += [f"add chain {TABLE} {chain} {{ {hook} }}", f"flush chain {TABLE} {chain}",
                   f"delete chain {TABLE} {chain}"]  # fmt: skip
     return lines

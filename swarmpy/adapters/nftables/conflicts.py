@@ -19,20 +19,20 @@ _FORWARD = re.compile(
 _DROP_ALL = re.compile(r"^\s*(?:counter packets \d+ bytes \d+ )?(?:drop|reject\b.*)$", re.MULTILINE)
 
 
-def find() -> list[str]:
+def find_blocking_chains() -> list[str]:
     """ "FAMILY TABLE CHAIN" of each such chain in the thread's namespace. Raises FabricError."""
-    return in_ruleset(libnftables.run("list ruleset\n")) if veth.found() else []
+    return parse_blocking_chains(libnftables.run("list ruleset\n")) if veth.ingress_network_id() else []
 
 
-def in_ruleset(text: str) -> list[str]:
+def parse_blocking_chains(text: str) -> list[str]:
     """The same, in the output of `nft list ruleset`."""
     found = []
     for table in _TABLE.finditer(text):
         for name, head, rules in _FORWARD.findall(table[0]):
             drop = _DROP_ALL.search(rules)
-            reached = rules[: drop.start()] if drop else rules
+            reachable = rules[: drop.start()] if drop else rules
             # The mesh's connections are translated, and firewalld lets those pass.
-            excepted = f'"{OUTER}"' in reached or "ct status dnat accept" in reached
+            excepted = f'"{OUTER}"' in reachable or "ct status dnat accept" in reachable
             if (drop or "policy drop" in head) and not excepted:
                 found.append(f"{table[1]} {name}")
     return found

@@ -33,116 +33,120 @@ _GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_ELEMENTS, _GET_GENERATION = (
 )
 _INET = struct.pack("=BBH", 1, 0, 0)
 _MISSING = (errno.ENOENT,)
-_PREFIX, _QUICK = "seal_", "now"
-_HEAD = len(_INET)
+_MARKER_PREFIX, _PROVISIONAL_TAG = "seal_", "now"
+_HEADER_SIZE = len(_INET)
 
 
 @dataclass(frozen=True, slots=True)
-class Seal:
+class Fingerprint:
     """What the kernel has. `chains`: names of all chains of the table but the seal, () for no table."""
 
     chains: tuple[str, ...] = ()
     label: str = ""
     """Digest of what was applied; "" where the rule set is not as it was left."""
-    about: str = ""
+    env_digest: str = ""
     """Digest of what was true around the rule set when it was sealed."""
-    seals: tuple[str, ...] = ()
+    markers: tuple[str, ...] = ()
     """Names of the chains that are seals, the last one made last."""
     generation: int = 0
     """Of the kernel's rules when they were sealed by us; 0 for unknown."""
-    quick: bool = False
+    provisional: bool = False
     """Whether a lasting seal is still to be made."""
 
-    def lifted(self, table: str) -> str:
+    def delete_commands(self, table: str) -> str:
         """The commands that take the seals away."""
-        return "".join(f"delete chain {table} {one}\n" for one in self.seals)
+        return "".join(f"delete chain {table} {marker}\n" for marker in self.markers)
 
 
-def digest(about: object) -> str:
+def digest(value: object) -> str:
     """Short digest of anything that prints the same when it is the same."""
-    return hashlib.blake2b(repr(about).encode(), digest_size=8).hexdigest()
+    return hashlib.blake2b(repr(value).encode(), digest_size=8).hexdigest()
 
 
-def read(table: str, maps: Sequence[str], left: Seal | None = None) -> Seal:
+def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> Fingerprint:
     """The seal of a table (family inet) in the thread's namespace. `maps` are the table's maps, `left` is
     what `write` or `quick` returned: it is believed if no rule of the namespace changed since, and it is that
     one."""
-    with Netlink(netlink.NETFILTER) as kernel:
-        generation = _generation(kernel)
-        if left and left.generation == generation:
-            named = _INET + string(1, table) + string(3, left.seals[-1])
-            if kernel.get(_GET_CHAIN, named, ignore=_MISSING):
-                return left
-    chains, shape, seals = _look(table, maps)
-    for one in seals:
-        match one.split("_"):
-            case [_, label, sealed, about] if sealed == shape:
-                return Seal(chains, label, about, seals)
-            case [_, label, sealed, about] if sealed == f"{_QUICK}{generation}":
-                return Seal(chains, label, about, seals, generation, quick=True)
-    return Seal(chains, seals=seals)
+    with Netlink(netlink.NETFILTER) as nl:
+        generation = _generation(nl)
+        if cached and cached.generation == generation:
+            request = _INET + string(1, table) + string(3, cached.markers[-1])
+            if nl.get(_GET_CHAIN, request, ignore=_MISSING):
+                return cached
+    chains, structure, markers = _read_structure(table, maps)
+    for marker in markers:
+        match marker.split("_"):
+            case [_, label, stored, env_digest] if stored == structure:
+                return Fingerprint(chains, label, env_digest, markers)
+            case [_, label, stored, env_digest] if stored == f"{_PROVISIONAL_TAG}{generation}":
+                return Fingerprint(chains, label, env_digest, markers, generation, provisional=True)
+    return Fingerprint(chains, markers=markers)
 
 
-def write(table: str, maps: Sequence[str], label: str, about: str, *, since: int = 0) -> Seal:
+def write(
+    table: str, maps: Sequence[str], label: str, env_digest: str, *, expected_generation: int = 0
+) -> Fingerprint:
     """Seal the table as it is now; not if it is another generation of rules than `since` (0: any)."""
-    with Netlink(netlink.NETFILTER) as kernel:
-        before = _generation(kernel)
-        chains, shape, seals = _look(table, maps)
-        if since not in (0, before):
-            return Seal(chains, seals=seals)
-        chain = f"{_PREFIX}{label}_{shape}_{about}"
+    with Netlink(netlink.NETFILTER) as nl:
+        before = _generation(nl)
+        chains, structure, markers = _read_structure(table, maps)
+        if expected_generation not in (0, before):
+            return Fingerprint(chains, markers=markers)
+        chain = f"{_MARKER_PREFIX}{label}_{structure}_{env_digest}"
         libnftables.run(f"add chain inet {table} {chain}\n")
-        after = _generation(kernel)
+        after = _generation(nl)
     # anything else means that others changed rules meanwhile
-    return Seal(chains, label, about, (*seals, chain), after if after == before + 1 else 0)
+    return Fingerprint(chains, label, env_digest, (*markers, chain), after if after == before + 1 else 0)
 
 
-def quick(table: str, chains: tuple[str, ...], label: str, about: str) -> Seal:
+def write_provisional(table: str, chains: tuple[str, ...], label: str, env_digest: str) -> Fingerprint:
     """Seal the table, whose chains are these, until any rule of the namespace changes."""
-    with Netlink(netlink.NETFILTER) as kernel:
-        generation = _generation(kernel) + 1
-        chain = f"{_PREFIX}{label}_{_QUICK}{generation}_{about}"
+    with Netlink(netlink.NETFILTER) as nl:
+        generation = _generation(nl) + 1
+        chain = f"{_MARKER_PREFIX}{label}_{_PROVISIONAL_TAG}{generation}_{env_digest}"
         libnftables.run(f"add chain inet {table} {chain}\n")
-        held = _generation(kernel) == generation
-    return Seal(chains, label, about, (chain,), generation if held else 0, quick=True)
+        unchanged = _generation(nl) == generation
+    return Fingerprint(chains, label, env_digest, (chain,), generation if unchanged else 0, provisional=True)
 
 
-def _generation(kernel: Netlink) -> int:
-    answer = kernel.get(_GET_GENERATION, _INET) or b""
-    return int.from_bytes(attributes(answer[_HEAD:]).get(1, b""))
+def _generation(nl: Netlink) -> int:
+    reply = nl.get(_GET_GENERATION, _INET) or b""
+    return int.from_bytes(attributes(reply[_HEADER_SIZE:]).get(1, b""))
 
 
-def _look(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[str, ...]]:
+def _read_structure(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[str, ...]]:
     """(names of chains, digest of the shape, names of seals)."""
-    ours = string(1, table)
-    shape = hashlib.blake2b(digest_size=8)
+    table_attr = string(1, table)
+    structure = hashlib.blake2b(digest_size=8)
     names: list[str] = []
-    seals: list[str] = []
-    with Netlink(netlink.NETFILTER) as kernel:
-        for body in _ask(kernel, _GET_CHAIN):
-            if not body.startswith(ours):
+    markers: list[str] = []
+    with Netlink(netlink.NETFILTER) as nl:
+        for body in _dump(nl, _GET_CHAIN):
+            if not body.startswith(table_attr):
                 continue
-            called = next(read_string(value) for kind, value in netlink.iter_attributes(body) if kind == 3)
-            if called.startswith(_PREFIX):
-                seals.append(called)
+            chain_name = next(
+                read_string(value) for kind, value in netlink.iter_attributes(body) if kind == 3
+            )
+            if chain_name.startswith(_MARKER_PREFIX):
+                markers.append(chain_name)
             else:
-                names.append(called)
-                shape.update(body)
+                names.append(chain_name)
+                structure.update(body)
         if not names:
             return (), "", ()
-        for body in _ask(kernel, _GET_TABLE):
-            if body.startswith(ours):
+        for body in _dump(nl, _GET_TABLE):
+            if body.startswith(table_attr):
                 # a table may be told to sleep; how many parts it has counts the seal too
-                shape.update(attributes(body).get(2, b""))
-        shape.update(b"".join(_ask(kernel, _GET_RULE, ours)))
-        for one in maps:
+                structure.update(attributes(body).get(2, b""))
+        structure.update(b"".join(_dump(nl, _GET_RULE, table_attr)))
+        for item in maps:
             elements: list[bytes] = []
-            for body in _ask(kernel, _GET_ELEMENTS, ours, string(2, one)):
+            for body in _dump(nl, _GET_ELEMENTS, table_attr, string(2, item)):
                 elements += [payload for _, payload in netlink.iter_attributes(attributes(body).get(3, b""))]
-            shape.update(b"".join(sorted(elements)))
-    return tuple(names), shape.hexdigest(), tuple(seals)
+            structure.update(b"".join(sorted(elements)))
+    return tuple(names), structure.hexdigest(), tuple(markers)
 
 
-def _ask(kernel: Netlink, kind: int, *parts: bytes) -> list[bytes]:
-    answers = kernel.dump(kind, _INET + b"".join(parts), ignore=_MISSING)
-    return [answer[_HEAD:] for answer in answers]
+def _dump(nl: Netlink, kind: int, *parts: bytes) -> list[bytes]:
+    replies = nl.dump(kind, _INET + b"".join(parts), ignore=_MISSING)
+    return [reply[_HEADER_SIZE:] for reply in replies]

@@ -28,117 +28,120 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_address
 
-from swarmpy.adapters.linux.netns import OWN, inside
+from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, worker_thread
-from swarmpy.adapters.nftables.balancer_rules import checked
-from swarmpy.adapters.nftables.monitor import Kept
-from swarmpy.ports import FabricError, GuardTable
+from swarmpy.adapters.nftables.balancer_rules import validated
+from swarmpy.adapters.nftables.monitor import ObservationCache
+from swarmpy.ports import FirewallTable, NetworkError
 
 logger = logging.getLogger(__name__)
 
 NAME = "swarmpy_guard"
 TABLE = f"inet {NAME}"
 SETS = ("peers4", "peers6", "members4", "members6")
-_RAW, _AFTER_DNAT = -300, -90
-_WHAT = "the firewall of the VXLAN ports"
+_RAW_PRIORITY, _AFTER_DNAT_PRIORITY = -300, -90
+_DESCRIPTION = "the firewall of the VXLAN ports"
 
 
-class NftGuard:
+class NftFirewall:
     """The firewall of this node's VXLAN ports. `host` is the path of the namespace of the node's underlay,
     `run` carries out a transaction of nft commands in the thread's namespace."""
 
-    def __init__(self, host: str = OWN, run: Callable[[str], object] = libnftables.run) -> None:
+    def __init__(self, host: str = PROCESS_NETNS, run: Callable[[str], object] = libnftables.run) -> None:
         self._host = host
         self._run = run
-        self._turn = asyncio.Lock()
-        self._left: fingerprint.Seal | None = None
+        self._lock = asyncio.Lock()
+        self._fingerprint: fingerprint.Fingerprint | None = None
         """Saves reading what nobody changed; the kernel is asked whether it still holds."""
-        self._kept = Kept()
+        self._cache = ObservationCache()
 
     async def observe(self) -> str:
         """Fingerprint of what the kernel has."""
-        if found := self._kept.recall(self._host):
-            return found
-        async with self._turn:
-            return await worker_thread.run(_WHAT, inside, self._host, self._observe)
+        if cached := self._cache.lookup(self._host):
+            return cached
+        async with self._lock:
+            return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._observe)
 
-    async def apply(self, table: GuardTable) -> str:
+    async def apply(self, table: FirewallTable) -> str:
         """Make the firewall as the table says."""
-        async with self._turn:
-            return await worker_thread.run(_WHAT, inside, self._host, self._apply, table)
+        async with self._lock:
+            return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._apply, table)
 
     async def clear(self) -> None:
         """Remove everything of ours."""
-        async with self._turn:
-            await worker_thread.run(_WHAT, inside, self._host, self._clear)
+        async with self._lock:
+            await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._clear)
 
     def _observe(self) -> str:
-        now, found = self._kept.now(self._host), fingerprint.read(NAME, SETS, self._left).label
-        self._kept.keep(self._host, now, found)
-        return found
+        checkpoints, label = (
+            self._cache.checkpoints(self._host),
+            fingerprint.read(NAME, SETS, self._fingerprint).label,
+        )
+        self._cache.store(self._host, checkpoints, label)
+        return label
 
-    def _apply(self, table: GuardTable) -> str:
+    def _apply(self, table: FirewallTable) -> str:
         label = balancer_rules.digest(table)
         if self._observe() == label:
             return label
-        self._run(rules(table))
-        self._left = fingerprint.write(NAME, SETS, label, "0")
+        self._run(render_rules(table))
+        self._fingerprint = fingerprint.write(NAME, SETS, label, "0")
         return label
 
     def _clear(self) -> None:
         if fingerprint.read(NAME, SETS).chains:
             self._run(f"delete table {TABLE}\n")
-        self._left = None
+        self._fingerprint = None
 
 
-def rules(table: GuardTable) -> str:
+def render_rules(table: FirewallTable) -> str:
     """All rules, instead of what is there; packets meet the old ones or the new. Raises FabricError."""
-    ports = sorted({_port(one) for one in (table.port, table.sealed) if one})
-    ours = f"udp dport {{ {', '.join(map(str, ports))} }}"
-    forged = "fib saddr . iif oif missing drop"
-    clear = f" udp dport {table.sealed} {{}} missing drop;" if table.sealed else ""
-    peers = list(_sound(table.peers))
+    ports = sorted({_validate_port(item) for item in (table.port, table.sealed) if item})
+    vxlan = f"udp dport {{ {', '.join(map(str, ports))} }}"
+    drop_spoofed = "fib saddr . iif oif missing drop"
+    cleartext = f" udp dport {table.sealed} {{}} missing drop;" if table.sealed else ""
+    peers = list(_valid_peers(table.peers))
     members = sorted({*peers, table.local} - {""})
     return "\n".join([
         f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{",
         *(f" set {name} {{ type {kind}; {_elements(addresses)} }}" for name, kind, addresses in (
-            ("peers4", "ipv4_addr", [one for one in peers if ":" not in one]),
-            ("peers6", "ipv6_addr", [one for one in peers if ":" in one]),
-            ("members4", "ipv4_addr", [one for one in members if ":" not in one]),
-            ("members6", "ipv6_addr", [one for one in members if ":" in one]))),
-        f" chain reverse_path {{ type filter hook prerouting priority {_AFTER_DNAT};"
-        f" {ours} ip saddr @peers4 {forged}; {ours} ip6 saddr @peers6 {forged}; }}",
+            ("peers4", "ipv4_addr", [peer for peer in peers if ":" not in peer]),
+            ("peers6", "ipv6_addr", [peer for peer in peers if ":" in peer]),
+            ("members4", "ipv4_addr", [member for member in members if ":" not in member]),
+            ("members6", "ipv6_addr", [member for member in members if ":" in member]))),
+        f" chain reverse_path {{ type filter hook prerouting priority {_AFTER_DNAT_PRIORITY};"
+        f" {vxlan} ip saddr @peers4 {drop_spoofed}; {vxlan} ip6 saddr @peers6 {drop_spoofed}; }}",
         # In prerouting, the lookup succeeds for everything that comes by the loopback.
         ' chain peers { iifname "lo" drop; ip saddr @peers4 accept; ip6 saddr @peers6 accept; drop; }',
-        f" chain arriving {{ type filter hook input priority {_RAW};{clear.format('meta secpath')}"
-        f" {ours} goto peers; }}",
-        f" chain leaving {{ type filter hook output priority {_RAW};{clear.format('rt ipsec')}"
-        f" {ours} meta skuid >= 0 ip daddr @members4 drop;"
-        f" {ours} meta skuid >= 0 ip6 daddr @members6 drop; }}",
-        f" chain crossing {{ type filter hook forward priority {_RAW};"
-        f" {ours} ip daddr @members4 goto peers; {ours} ip6 daddr @members6 goto peers; }}",
+        f" chain arriving {{ type filter hook input priority {_RAW_PRIORITY};{cleartext.format('meta secpath')}"
+        f" {vxlan} goto peers; }}",
+        f" chain leaving {{ type filter hook output priority {_RAW_PRIORITY};{cleartext.format('rt ipsec')}"
+        f" {vxlan} meta skuid >= 0 ip daddr @members4 drop;"
+        f" {vxlan} meta skuid >= 0 ip6 daddr @members6 drop; }}",
+        f" chain crossing {{ type filter hook forward priority {_RAW_PRIORITY};"
+        f" {vxlan} ip daddr @members4 goto peers; {vxlan} ip6 daddr @members6 goto peers; }}",
         "}", "",
     ])  # fmt: skip
 
 
-def _sound(peers: Iterable[str]) -> Iterator[str]:
+def _valid_peers(peers: Iterable[str]) -> Iterator[str]:
     """Those that can stand in a rule set. One that cannot is shut out alone: else no node could let in a new
     one any more."""
-    for one in peers:
+    for peer in peers:
         try:
-            ip_address(checked(one))
-        except (FabricError, ValueError) as error:
-            logger.warning("a node with the address %r is shut out of all networks: %s", one, error)
+            ip_address(validated(peer))
+        except (NetworkError, ValueError) as error:
+            logger.warning("a node with the address %r is shut out of all networks: %s", peer, error)
         else:
-            yield one
+            yield peer
 
 
 def _elements(addresses: Iterable[str]) -> str:
-    found = ", ".join(checked(one) for one in addresses)
+    found = ", ".join(validated(address) for address in addresses)
     return f"elements = {{ {found} }}" if found else ""
 
 
-def _port(port: int) -> int:
+def _validate_port(port: int) -> int:
     if not 0 < port < 1 << 16:
-        raise FabricError(f"{port} is not a port")
+        raise NetworkError(f"{port} is not a port")
     return port

@@ -27,58 +27,64 @@ from swarmpy.adapters.linux.netlink import Netlink, attributes
 from swarmpy.adapters.nftables.mesh_rules import OUTER
 
 _FORWARDING = "ipv6/conf/all/forwarding"
-_LOCAL_TABLE, _LOCAL_ROUTE, _ADVERTISED = 255, 2, 9
+_LOCAL_TABLE, _LOCAL_ROUTE, _RTPROT_RA = 255, 2, 9
 _LOOPBACK = ipaddress.IPv6Address("::1").packed
 _METRIC = 2048
 """Worse than that of the kernel's own route, which everything else takes."""
 _GET_ROUTE = 26
 
 
-def reachable() -> bool:
+def is_reachable() -> bool:
     """Whether clients may come to this host over IPv6: it has an address that others can use."""
-    return bool(_places() - {_outer()})
+    return bool(_global_links() - {_outer_index()})
 
 
-def on() -> bool:
+def is_mesh_enabled() -> bool:
     """Whether the pair of links carries IPv6."""
-    return _outer() in _places()
+    return _outer_index() in _global_links()
 
 
-def forwards() -> bool:
+def is_forwarding() -> bool:
     """Whether the host forwards over IPv6."""
-    return routes.switch(_FORWARDING) == "1"
+    return routes.read_sysctl(_FORWARDING) == "1"
 
 
-def begin() -> None:
+def enable_forwarding() -> None:
     """Make the host ready. Raises FabricError."""
-    for name in _names((_places() | _advertised()) - {_outer()}):
-        if [routes.switch(f"ipv6/conf/{name}/{one}") for one in ("accept_ra", "forwarding")] == ["1", "0"]:
-            routes.set_switch(f"ipv6/conf/{name}/accept_ra", "2")
-    routes.set_switch(f"ipv6/conf/{OUTER}/accept_ra", "0")
-    routes.set_switch(_FORWARDING, "1")
-    outer = _outer()
-    if outer not in _loopbacks():
+    for name in _link_names((_global_links() | _ra_links()) - {_outer_index()}):
+        if [routes.read_sysctl(f"ipv6/conf/{name}/{item}") for item in ("accept_ra", "forwarding")] == [
+            "1",
+            "0",
+        ]:
+            routes.write_sysctl(f"ipv6/conf/{name}/accept_ra", "2")
+    routes.write_sysctl(f"ipv6/conf/{OUTER}/accept_ra", "0")
+    routes.write_sysctl(_FORWARDING, "1")
+    outer = _outer_index()
+    if outer not in _loopback_route_links():
         with iproute("the route back to ::1", ignore=(errno.EEXIST,)) as ip:
             # "add" would fail if another link had a route to ::1 with this metric.
             ip.route("append", dst="::1/128", type="local", table=_LOCAL_TABLE, oif=outer, priority=_METRIC)
 
 
-def close() -> None:
+def disable_forwarding() -> None:
     """Forward no more over IPv6, unless others need it: a bridge with an IPv6 address is the way out for
     what is behind it. Raises FabricError."""
-    if not any(map(_is_bridge, _places())):
-        routes.set_switch(_FORWARDING, "0")
+    if not any(map(_is_bridge, _global_links())):
+        routes.write_sysctl(_FORWARDING, "0")
 
 
-def about() -> tuple[object, ...]:
+def environment() -> tuple[object, ...]:
     """What is true of all that now."""
-    outer = _outer()
-    return (reachable(), on() and (routes.switch(_FORWARDING), outer in _loopbacks()))
+    outer = _outer_index()
+    return (
+        is_reachable(),
+        is_mesh_enabled() and (routes.read_sysctl(_FORWARDING), outer in _loopback_route_links()),
+    )
 
 
-def _places() -> set[int]:
+def _global_links() -> set[int]:
     """The links with IPv6 addresses that others can use."""
-    found = ((one.link, ipaddress.ip_address(one.address)) for one in routes.addresses())
+    found = ((address.link, ipaddress.ip_address(address.address)) for address in routes.addresses())
     return {link for link, one in found
             if one.version == 6 and not one.is_link_local and not one.is_loopback}  # fmt: skip
 
@@ -91,39 +97,39 @@ def _is_bridge(index: int) -> bool:
     return kind == "bridge"
 
 
-def _names(links: set[int]) -> list[str]:
+def _link_names(links: set[int]) -> list[str]:
     found = []
-    for one in links:
+    for link in links:
         with suppress(OSError):
-            found.append(socket.if_indextoname(one))
+            found.append(socket.if_indextoname(link))
     return sorted(found)
 
 
-def _outer() -> int:
+def _outer_index() -> int:
     with suppress(OSError):
         return socket.if_nametoindex(OUTER)
     return 0
 
 
-def _advertised() -> set[int]:
+def _ra_links() -> set[int]:
     """The links by which the kernel learned default routes from advertisements."""
     found = set()
-    with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
-            family, length, protocol = answer[0], answer[1], answer[5]
-            link = attributes(answer[12:]).get(4, b"")
-            if (family, length, protocol) == (socket.AF_INET6, 0, _ADVERTISED) and len(link) == 4:
+    with Netlink(netlink.ROUTE) as nl:
+        for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
+            family, length, protocol = reply[0], reply[1], reply[5]
+            link = attributes(reply[12:]).get(4, b"")
+            if (family, length, protocol) == (socket.AF_INET6, 0, _RTPROT_RA) and len(link) == 4:
                 found.add(struct.unpack("=I", link)[0])
     return found
 
 
-def _loopbacks() -> set[int]:
+def _loopback_route_links() -> set[int]:
     """The links that ::1 is on."""
     found = set()
-    with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
-            family, length, kind = answer[0], answer[1], answer[7]
-            parts = attributes(answer[12:])
-            if (family, length, kind) == (socket.AF_INET6, 128, _LOCAL_ROUTE) and parts.get(1) == _LOOPBACK:
-                found.add(struct.unpack("=I", parts.get(4, bytes(4)))[0])
+    with Netlink(netlink.ROUTE) as nl:
+        for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
+            family, length, kind = reply[0], reply[1], reply[7]
+            attrs = attributes(reply[12:])
+            if (family, length, kind) == (socket.AF_INET6, 128, _LOCAL_ROUTE) and attrs.get(1) == _LOOPBACK:
+                found.add(struct.unpack("=I", attrs.get(4, bytes(4)))[0])
     return found

@@ -11,20 +11,20 @@ import threading
 from functools import cache
 
 from swarmpy.adapters.linux import netlink
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 SONAME = "libnftables.so.1"
-_SHOWN = 300
-_turn = threading.Lock()
+_MAX_ERROR_LENGTH = 300
+_lock = threading.Lock()
 """The library keeps tables of its own that it does not lock."""
 
 
 @cache
-def _library() -> ctypes.CDLL:
+def _load_library() -> ctypes.CDLL:
     try:
         library = ctypes.CDLL(SONAME)
     except OSError:
-        raise FabricError(
+        raise NetworkError(
             f"{SONAME} was not found, which balances connections between a service's tasks; "
             "install it: apt-get install libnftables1 (Debian, Ubuntu), dnf install nftables (Fedora)"
         ) from None
@@ -46,38 +46,38 @@ def run(commands: str) -> str:
 
     A context is made each time: one that is kept would keep a namespace alive.
     """
-    library = _library()
-    with _turn:
-        _try_socket()
+    library = _load_library()
+    with _lock:
+        _check_socket()
         context = library.nft_ctx_new(0)
         if not context:
-            raise FabricError("nftables cannot be reached; this needs root and a kernel with nf_tables")
+            raise NetworkError("nftables cannot be reached; this needs root and a kernel with nf_tables")
         library.nft_ctx_buffer_output(context)
         library.nft_ctx_buffer_error(context)
         status = library.nft_run_cmd_from_buffer(context, commands.encode())
-        printed = library.nft_ctx_get_output_buffer(context) or b""
-        complaint = library.nft_ctx_get_error_buffer(context) or b""
+        stdout = library.nft_ctx_get_output_buffer(context) or b""
+        stderr = library.nft_ctx_get_error_buffer(context) or b""
     try:
-        _settle()
+        _wait_for_release()
     except OSError as error:
-        raise FabricError(f"the kernel does not say when rules are gone: {error}") from None
+        raise NetworkError(f"the kernel does not say when rules are gone: {error}") from None
     finally:
-        with _turn:
+        with _lock:
             library.nft_ctx_free(context)
     if status:
-        raise FabricError(f"nftables refused: {complaint.decode(errors='replace').strip()[:_SHOWN]}")
-    return str(printed.decode(errors="replace"))
+        raise NetworkError(f"nftables refused: {stderr.decode(errors='replace').strip()[:_MAX_ERROR_LENGTH]}")
+    return str(stdout.decode(errors="replace"))
 
 
-def _try_socket() -> None:
+def _check_socket() -> None:
     """The library ends the whole process where it gets no socket of this kind. Raises FabricError."""
     try:
         netlink.open_socket(netlink.NETFILTER).close()
     except OSError as error:
-        raise FabricError(f"nftables cannot be reached: {error.strerror}") from None
+        raise NetworkError(f"nftables cannot be reached: {error.strerror}") from None
 
 
-def _settle() -> None:
+def _wait_for_release() -> None:
     """Wait until the kernel has let go of what was removed in the namespace: 5 to 30 ms, where anything was.
     It does so whenever a socket like this one is closed. The context has one too: closed first, it would have
     everybody else wait for the library."""

@@ -31,227 +31,229 @@ from typing import NamedTuple
 from swarmpy.adapters.linux import netlink
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import SOL_NETLINK, Message, Netlink, attribute
-from swarmpy.adapters.linux.netns import OWN, apart, inside
+from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import libnftables
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 logger = logging.getLogger(__name__)
 
-_JOIN, _ALL_SPACES = 1, 8
-_RULES = (7,)
-_PLACES = (1, 5, 7, 8, 9, 11, 19, 24, 25, 28)
+_ADD_MEMBERSHIP, _LISTEN_ALL_NSID = 1, 8
+_NFTABLES_GROUPS = (7,)
+_ROUTE_GROUPS = (1, 5, 7, 8, 9, 11, 19, 24, 25, 28)
 """Groups of rtnetlink: links; addresses, routes, rules and settings of both IP versions; numbers."""
-_NEW_NUMBER, _LOST_NUMBER, _GET_NUMBER = 88, 89, 90
-_BY_NUMBER, _BY_HANDLE = 1, 3
-_NONE = -1
-_HEAD = 64
+_NEW_NSID, _DEL_NSID, _GET_NSID = 88, 89, 90
+_NETNSA_NSID, _NETNSA_FD = 1, 3
+_NO_NSID = -1
+_READ_SIZE = 64
 """Bytes that are read of each message: what changed does not matter, but for a number that is lost."""
 _LOOPBACK_INDEX = 1
-_MOST = 4096
-_SHORT = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+_MAX_CACHED = 4096
+_TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 """What is short may be there again later."""
 
 
-class Since(NamedTuple):
+class Checkpoint(NamedTuple):
     """A moment in a namespace: `place` tells it from a later one at the same path, `numbers` are its own.
     `heard`: how much was told of it by then; `missed`: how often there was no room for what was told."""
 
     path: str
-    place: tuple[int, int]
-    numbers: tuple[int, ...]
-    heard: int
-    missed: int
+    inode: tuple[int, int]
+    nsids: tuple[int, ...]
+    events: int
+    overruns: int
 
 
-class News:
+class ChangeMonitor:
     """See the file's charter. Any thread may ask."""
 
     def __init__(self) -> None:
-        self._turn = threading.Lock()
-        self._heard = Counter[int]()
-        self._missed = 0
-        self._ears: tuple[socket.socket, ...] | None = None
+        self._lock = threading.Lock()
+        self._events = Counter[int]()
+        self._overruns = 0
+        self._sockets: tuple[socket.socket, ...] | None = None
 
-    def since(self, path: str) -> Since | None:
+    def checkpoint(self, path: str) -> Checkpoint | None:
         """This moment in the namespace; None where nothing is told of it."""
-        with self._turn:
-            if self._ears is None:
-                self._ears = _ears()
-            if not self._ears:
+        with self._lock:
+            if self._sockets is None:
+                self._sockets = _open_sockets()
+            if not self._sockets:
                 return None
         try:
-            place, numbers = _known_as(path)
-        except (OSError, FabricError):
+            inode, nsids = _identify(path)
+        except (OSError, NetworkError):
             return None
-        with self._turn:
-            heard, missed = self._listened(numbers)
-            return Since(path, place, numbers, heard, missed) if self._ears else None
+        with self._lock:
+            events, overruns = self._count_events(nsids)
+            return Checkpoint(path, inode, nsids, events, overruns) if self._sockets else None
 
-    def quiet(self, since: Since) -> bool:
+    def is_unchanged(self, checkpoint: Checkpoint) -> bool:
         """Whether surely nothing has changed there since then."""
-        with self._turn:
-            if self._listened(since.numbers) != (since.heard, since.missed):
+        with self._lock:
+            if self._count_events(checkpoint.nsids) != (checkpoint.events, checkpoint.overruns):
                 return False
         try:
-            return _place(os.stat(since.path)) == since.place
+            return _inode(os.stat(checkpoint.path)) == checkpoint.inode
         except OSError:
             return False
 
     def close(self) -> None:
         """Hear nothing any more: nothing is quiet then."""
-        with self._turn:
-            self._forget(())
+        with self._lock:
+            self._replace_sockets(())
 
-    def _forget(self, ears: tuple[socket.socket, ...] | None) -> None:
-        for ear in self._ears or ():
-            ear.close()
-        self._ears = ears
-        self._missed += 1
+    def _replace_sockets(self, sockets: tuple[socket.socket, ...] | None) -> None:
+        for sock in self._sockets or ():
+            sock.close()
+        self._sockets = sockets
+        self._overruns += 1
 
-    def _listened(self, numbers: tuple[int, ...]) -> tuple[int, int]:
+    def _count_events(self, nsids: tuple[int, ...]) -> tuple[int, int]:
         try:
-            for ear in self._ears or ():
-                told, whole = _told(ear)
-                self._heard.update(told)
-                self._missed += not whole
+            for sock in self._sockets or ():
+                changed, complete = _drain(sock)
+                self._events.update(changed)
+                self._overruns += not complete
         except OSError as error:
             logger.warning("what the kernel tells of changes cannot be read, so all is looked at: %s", error)
-            self._forget(None)  # the next who asks tries new ones
-        return sum(self._heard[one] for one in numbers), self._missed
+            self._replace_sockets(None)  # the next who asks tries new ones
+        return sum(self._events[nsid] for nsid in nsids), self._overruns
 
 
-class Kept:
+class ObservationCache:
     """What was found at places, for as long as nothing changes there: it need not be looked at again."""
 
     def __init__(self) -> None:
-        self._news = shared()
-        self._kept: dict[str, tuple[tuple[Since | None, ...], str]] = {}
+        self._monitor = shared_monitor()
+        self._entries: dict[str, tuple[tuple[Checkpoint | None, ...], str]] = {}
 
-    def now(self, *paths: str) -> tuple[Since | None, ...]:
+    def checkpoints(self, *paths: str) -> tuple[Checkpoint | None, ...]:
         """To be taken before these namespaces are looked at."""
-        return tuple(map(self._news.since, paths))
+        return tuple(map(self._monitor.checkpoint, paths))
 
-    def keep(self, key: str, since: tuple[Since | None, ...], found: str) -> None:
+    def store(self, key: str, checkpoints: tuple[Checkpoint | None, ...], value: str) -> None:
         """This was found there; "" for nothing that could be told again."""
-        if len(self._kept) >= _MOST:
-            self._kept.clear()  # of namespaces that ended, mostly
-        self._kept[key] = since, found
+        if len(self._entries) >= _MAX_CACHED:
+            self._entries.clear()  # of namespaces that ended, mostly
+        self._entries[key] = checkpoints, value
 
-    def recall(self, key: str) -> str:
+    def lookup(self, key: str) -> str:
         """What is still there, "" where that has to be looked at."""
-        since, found = self._kept.get(key, ((), ""))
-        if found and all(one is not None and self._news.quiet(one) for one in since):
-            return found
-        self._kept.pop(key, None)
+        checkpoints, value = self._entries.get(key, ((), ""))
+        if value and all(
+            checkpoint is not None and self._monitor.is_unchanged(checkpoint) for checkpoint in checkpoints
+        ):
+            return value
+        self._entries.pop(key, None)
         return ""
 
 
 @cache
-def shared() -> News:
+def shared_monitor() -> ChangeMonitor:
     """The one of this process."""
-    made = News()
-    atexit.register(made.close)
-    return made
+    monitor = ChangeMonitor()
+    atexit.register(monitor.close)
+    return monitor
 
 
-def _place(found: os.stat_result) -> tuple[int, int]:
-    return found.st_dev, found.st_ino
+def _inode(stat: os.stat_result) -> tuple[int, int]:
+    return stat.st_dev, stat.st_ino
 
 
-def _told(ear: socket.socket) -> tuple[list[int], bool]:
+def _drain(sock: socket.socket) -> tuple[list[int], bool]:
     """Numbers of the namespaces that something was told of, and whether that was all. Raises OSError."""
-    numbers: list[int] = []
-    whole = True
+    nsids: list[int] = []
+    complete = True
     while True:
         try:
-            head, about, _, _ = ear.recvmsg(_HEAD, 64)
+            head, ancillary, _, _ = sock.recvmsg(_READ_SIZE, 64)
         except BlockingIOError:
-            return numbers, whole
+            return nsids, complete
         except OSError as error:
             if error.errno != errno.ENOBUFS:
                 raise
-            whole = False  # there was no room for some: what follows can be read
+            complete = False  # there was no room for some: what follows can be read
         else:
             event, _, _, body = next(netlink.iter_messages(head))
-            if event in (_NEW_NUMBER, _LOST_NUMBER):
-                numbers.append(_number_in(body[4:]))  # it is another namespace's from now on
+            if event in (_NEW_NSID, _DEL_NSID):
+                nsids.append(_parse_nsid(body[4:]))  # it is another namespace's from now on
             else:
-                numbers.append(next((struct.unpack("=i", value)[0] for level, kind, value in about
-                                     if (level, kind) == (SOL_NETLINK, _ALL_SPACES)), _NONE))  # fmt: skip
+                nsids.append(next((struct.unpack("=i", value)[0] for level, kind, value in ancillary
+                                     if (level, kind) == (SOL_NETLINK, _LISTEN_ALL_NSID)), _NO_NSID))  # fmt: skip
 
 
-def _known_as(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
+def _identify(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
     """The namespace's place, and the numbers under which it is told of: that which it has in our own, or now
     gets there. Of our own the kernel speaks without a number, or by one that others gave it. Raises OSError,
     FabricError."""
-    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        place = _place(os.fstat(handle))
-        named = bytes(4) + netlink.u32(_BY_HANDLE, handle)
-        own = place == _place(os.stat(OWN))
-        number = inside(OWN, _number, named, not own)
+        inode = _inode(os.fstat(fd))
+        request = bytes(4) + netlink.u32(_NETNSA_FD, fd)
+        is_own = inode == _inode(os.stat(PROCESS_NETNS))
+        nsid = run_in_netns(PROCESS_NETNS, _get_nsid, request, not is_own)
     finally:
-        os.close(handle)
-    if own:
-        return place, (_NONE, number) if number != _NONE else (_NONE,)
-    if number == _NONE:
-        raise FabricError(f"the kernel gives no number to {path}")
-    return place, (number,)
+        os.close(fd)
+    if is_own:
+        return inode, (_NO_NSID, nsid) if nsid != _NO_NSID else (_NO_NSID,)
+    if nsid == _NO_NSID:
+        raise NetworkError(f"the kernel gives no number to {path}")
+    return inode, (nsid,)
 
 
-def _number(named: bytes, make: bool) -> int:
-    with Netlink(netlink.ROUTE) as kernel:
-        number = _number_in((kernel.get(_GET_NUMBER, named) or b"")[4:])
-        if number != _NONE or not make:
-            return number
-        any_number = attribute(_BY_NUMBER, struct.pack("=i", _NONE))
-        kernel.execute([Message(_NEW_NUMBER, 0, named + any_number)], "a number", ignore=(errno.EEXIST,))
-        return _number_in((kernel.get(_GET_NUMBER, named) or b"")[4:])
+def _get_nsid(request: bytes, allocate: bool) -> int:
+    with Netlink(netlink.ROUTE) as nl:
+        nsid = _parse_nsid((nl.get(_GET_NSID, request) or b"")[4:])
+        if nsid != _NO_NSID or not allocate:
+            return nsid
+        any_nsid = attribute(_NETNSA_NSID, struct.pack("=i", _NO_NSID))
+        nl.execute([Message(_NEW_NSID, 0, request + any_nsid)], "a number", ignore=(errno.EEXIST,))
+        return _parse_nsid((nl.get(_GET_NSID, request) or b"")[4:])
 
 
-def _number_in(data: bytes) -> int:
-    return int(struct.unpack("=i", netlink.attributes(data).get(_BY_NUMBER, b"\xff" * 4))[0])
+def _parse_nsid(data: bytes) -> int:
+    return int(struct.unpack("=i", netlink.attributes(data).get(_NETNSA_NSID, b"\xff" * 4))[0])
 
 
-def _ears() -> tuple[socket.socket, ...] | None:
+def _open_sockets() -> tuple[socket.socket, ...] | None:
     """Sockets that hear of changes in all namespaces; () where nothing is told, None where it may yet."""
-    made: list[socket.socket] = []
-    passing = False
+    sockets: list[socket.socket] = []
+    transient = False
     try:
-        for family, groups in ((netlink.NETFILTER, _RULES), (netlink.ROUTE, _PLACES)):
-            made.append(inside(OWN, _ear, family, groups))
-        number = apart(_stir)
-        if all(number in _told(ear)[0] for ear in made):
-            return tuple(made)
-        why = "changes in other namespaces are not told"
-    except (OSError, FabricError) as error:
-        why = str(error)
-        passing = isinstance(error, OSError) and error.errno in _SHORT
-    for ear in made:
-        ear.close()
-    if passing:
+        for family, groups in ((netlink.NETFILTER, _NFTABLES_GROUPS), (netlink.ROUTE, _ROUTE_GROUPS)):
+            sockets.append(run_in_netns(PROCESS_NETNS, _subscribe, family, groups))
+        nsid = run_in_new_netns(_trigger_test_events)
+        if all(nsid in _drain(subscription)[0] for subscription in sockets):
+            return tuple(sockets)
+        reason = "changes in other namespaces are not told"
+    except (OSError, NetworkError) as error:
+        reason = str(error)
+        transient = isinstance(error, OSError) and error.errno in _TRANSIENT_ERRNOS
+    for sock in sockets:
+        sock.close()
+    if transient:
         return None
-    logger.info("the kernel does not tell of changes, so they are looked for all the time: %s", why)
+    logger.info("the kernel does not tell of changes, so they are looked for all the time: %s", reason)
     return ()
 
 
-def _ear(family: int, groups: tuple[int, ...]) -> socket.socket:
-    made = netlink.open_socket(family, socket.SOCK_NONBLOCK)
+def _subscribe(family: int, groups: tuple[int, ...]) -> socket.socket:
+    sock = netlink.open_socket(family, socket.SOCK_NONBLOCK)
     try:
-        made.setsockopt(SOL_NETLINK, _ALL_SPACES, 1)
-        made.bind((0, 0))
+        sock.setsockopt(SOL_NETLINK, _LISTEN_ALL_NSID, 1)
+        sock.bind((0, 0))
         for group in groups:
-            made.setsockopt(SOL_NETLINK, _JOIN, group)
+            sock.setsockopt(SOL_NETLINK, _ADD_MEMBERSHIP, group)
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
-def _stir() -> int:
+def _trigger_test_events() -> int:
     """Change something of each kind in the thread's namespace; its number."""
-    _, [number] = _known_as("/proc/thread-self/ns/net")
+    _, [nsid] = _identify("/proc/thread-self/ns/net")
     libnftables.run("add table inet swarmpy_news\n")
     with iproute("a link's state") as ip:
         ip.link("set", index=_LOOPBACK_INDEX, state="up")
-    return number
+    return nsid

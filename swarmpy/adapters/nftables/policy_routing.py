@@ -34,11 +34,11 @@ from swarmpy.adapters.linux.netlink import (
     read_uint,
     u32,
 )
-from swarmpy.adapters.nftables.balancer_rules import MARK, MARKS, Way
-from swarmpy.ports import FabricError, Return, SandboxTable
+from swarmpy.adapters.nftables.balancer_rules import MARK, MARK_MASK, ReturnPath
+from swarmpy.ports import NetworkError, Return, SandboxTable
 
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
-_PRIORITY, _LAST = 20_000, 32_800
+_PRIORITY, _FALLBACK_PRIORITY = 20_000, 32_800
 """Of our rules: before and behind the kernel's own for the main table."""
 _GONE = (errno.ENOENT, errno.ESRCH)
 _UDP = 17
@@ -64,151 +64,162 @@ class _Hop(NamedTuple):
     source: str
 
 
-def way_of(table: SandboxTable) -> Way | None:
+def find_return_path(table: SandboxTable) -> ReturnPath | None:
     """The links that returns need, None where there are no returns. Raises FabricError where the link to the
     ingress network is not there (yet). A container in which IPv6 was switched off does without."""
     if not table.returns or not table.ingress_address:
         return None
-    link = routes.link_with(table.ingress_address)
+    link = routes.link_with_address(table.ingress_address)
     if not link:
-        raise FabricError(
+        raise NetworkError(
             f"no link has the ingress address {table.ingress_address} (yet); "
             "where it was taken from a running container, restart that"
         )
     index = socket.if_nametoindex(link)
     address6 = table.ingress_address6 if table.ingress_address6 in _addresses6(index) else ""
-    return Way(
-        link, table.ingress_address, _outward(index, socket.AF_INET),
-        address6, _outward(index, socket.AF_INET6) if address6 else "",
-        next((one.address6 for one in table.returns if one.address6), "") if address6 else "",
+    return ReturnPath(
+        link, table.ingress_address, _egress_address(index, socket.AF_INET),
+        address6, _egress_address(index, socket.AF_INET6) if address6 else "",
+        next((item.address6 for item in table.returns if item.address6), "") if address6 else "",
     )  # fmt: skip
 
 
 def _addresses6(index: int) -> list[str]:
     return sorted(
-        one.address
-        for one in routes.addresses()
-        if one.link == index and ":" in one.address and not ipaddress.ip_address(one.address).is_link_local
+        address.address
+        for address in routes.addresses()
+        if address.link == index
+        and ":" in address.address
+        and not ipaddress.ip_address(address.address).is_link_local
     )
 
 
-def _outward(ingress: int, family: int) -> str:
+def _egress_address(ingress: int, family: int) -> str:
     """The address of the link by which the default route leaves."""
     defaults = sorted(
-        (one for one in routes.routes(family)
-         if one.table == routes.MAIN and not one.destination and one.link != ingress),
-        key=lambda one: one.metric,
+        (route for route in routes.routes(family)
+         if route.table == routes.MAIN_TABLE and not route.destination and route.link != ingress),
+        key=lambda item: item.metric,
     )  # fmt: skip
     for default in defaults[:1]:
         if family == socket.AF_INET6:
             return next(iter(_addresses6(default.link)), "")
-        for one in routes.addresses():
-            if one.link == default.link and ":" not in one.address:
-                return one.address
+        for address in routes.addresses():
+            if address.link == default.link and ":" not in address.address:
+                return address.address
     return ""
 
 
-def set_returns(table: SandboxTable, way: Way | None) -> tuple[object, ...]:
+def apply_return_routes(table: SandboxTable, path: ReturnPath | None) -> tuple[object, ...]:
     """Make rules and routes of returns as the table says; what is true of them then. Raises FabricError."""
-    held = {family: _ours(family) for family in routes.families()}
-    steady = True
-    for family, (rules, hops) in held.items():
-        wanted_rules, wanted_hops = _wanted(table, way, family)
-        if (wanted_rules, wanted_hops) != (rules, hops):
-            _change(family, rules, hops, wanted_rules, wanted_hops)
-            steady = False
-    if way:
-        for name in ("all", way.link):
-            routes.set_switch(f"ipv4/conf/{name}/rp_filter", "0")
-    return _about(list(held.values())) if steady else about()
+    current = {family: _read_routing(family) for family in routes.families()}
+    unchanged = True
+    for family, (rules, hops) in current.items():
+        desired_rules, desired_hops = _desired_routing(table, path, family)
+        if (desired_rules, desired_hops) != (rules, hops):
+            _apply_diff(family, rules, hops, desired_rules, desired_hops)
+            unchanged = False
+    if path:
+        for name in ("all", path.link):
+            routes.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
+    return _environment(list(current.values())) if unchanged else environment()
 
 
-def _change(
-    family: int, rules: set[_Rule], hops: set[_Hop], wanted_rules: set[_Rule], wanted_hops: set[_Hop]
+def _apply_diff(
+    family: int, rules: set[_Rule], hops: set[_Hop], desired_rules: set[_Rule], desired_hops: set[_Hop]
 ) -> None:
-    with Netlink(netlink.ROUTE) as kernel:
-        kernel.execute(
-            _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, wanted_hops - hops), "routes of replies"
+    with Netlink(netlink.ROUTE) as nl:
+        nl.execute(
+            _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, desired_hops - hops), "routes of replies"
         )
-        kernel.execute(_rule_messages(_NEW_RULE, CREATE, family, wanted_rules - rules), "rules of replies",
+        nl.execute(_rule_messages(_NEW_RULE, CREATE, family, desired_rules - rules), "rules of replies",
                     ignore=(errno.EEXIST,))  # fmt: skip
-        kernel.execute(_rule_messages(_DELETE_RULE, 0, family, rules - wanted_rules), "removing rules",
+        nl.execute(_rule_messages(_DELETE_RULE, 0, family, rules - desired_rules), "removing rules",
                     ignore=_GONE)  # fmt: skip
-        replaced = {one.table for one in wanted_hops}
-        stale = {one for one in hops - wanted_hops if one.table not in replaced}
-        kernel.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "removing routes", ignore=_GONE)
+        replaced = {hop.table for hop in desired_hops}
+        stale = {item for item in hops - desired_hops if item.table not in replaced}
+        nl.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "removing routes", ignore=_GONE)
 
 
-def _wanted(table: SandboxTable, way: Way | None, family: int) -> tuple[set[_Rule], set[_Hop]]:
-    if way is None or (family == socket.AF_INET6 and not way.address6):
+def _desired_routing(
+    table: SandboxTable, path: ReturnPath | None, family: int
+) -> tuple[set[_Rule], set[_Hop]]:
+    if path is None or (family == socket.AF_INET6 and not path.address6):
         return set(), set()
-    link = socket.if_nametoindex(way.link)
-    gateways = {MARK + one.number: one.address if family == socket.AF_INET else one.address6
-                for one in table.returns}  # fmt: skip
+    link = socket.if_nametoindex(path.link)
+    gateways = {MARK + item.number: item.address if family == socket.AF_INET else item.address6
+                for item in table.returns}  # fmt: skip
     hops = {_Hop(number, gateway, link, "") for number, gateway in gateways.items() if gateway}
-    rules = {_Rule(_PRIORITY, one.table, "", 0, one.table) for one in hops}
-    if family == socket.AF_INET6 and way.any6:
-        hops.add(_Hop(MARK, way.any6, link, way.address6))
-        rules |= {_Rule(_LAST, 0, way.address6, 0, MARK), _Rule(_LAST, 0, "", _UDP, MARK)}
+    rules = {_Rule(_PRIORITY, hop.table, "", 0, hop.table) for hop in hops}
+    if family == socket.AF_INET6 and path.fallback_gateway6:
+        hops.add(_Hop(MARK, path.fallback_gateway6, link, path.address6))
+        rules |= {
+            _Rule(_FALLBACK_PRIORITY, 0, path.address6, 0, MARK),
+            _Rule(_FALLBACK_PRIORITY, 0, "", _UDP, MARK),
+        }
     return rules, hops
 
 
-def about() -> tuple[object, ...]:
+def environment() -> tuple[object, ...]:
     """What is true of the returns now: told again when it changed."""
-    return _about([_ours(family) for family in routes.families()])
+    return _environment([_read_routing(family) for family in routes.families()])
 
 
-def _about(ours: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[object, ...]:
-    if not any(rules or hops for rules, hops in ours):
+def _environment(routing: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[object, ...]:
+    if not any(rules or hops for rules, hops in routing):
         return ()
-    links = sorted({hop.link for _, hops in ours for hop in hops})
-    seen = []
+    links = sorted({hop.link for _, hops in routing for hop in hops})
+    link_states = []
     for link in links:
         name = ""
         with suppress(OSError):
             name = socket.if_indextoname(link)
-        seen.append((name, _outward(link, socket.AF_INET), _addresses6(link), _outward(link, socket.AF_INET6),
-                     routes.switch(f"ipv4/conf/{name}/rp_filter") if name else ""))  # fmt: skip
-    return ([(sorted(rules), sorted(hops)) for rules, hops in ours], seen,
-            routes.switch("ipv4/conf/all/rp_filter"))  # fmt: skip
+        link_states.append((name, _egress_address(link, socket.AF_INET), _addresses6(link), _egress_address(link, socket.AF_INET6),
+                     routes.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else ""))  # fmt: skip
+    return ([(sorted(rules), sorted(hops)) for rules, hops in routing], link_states,
+            routes.read_sysctl("ipv4/conf/all/rp_filter"))  # fmt: skip
 
 
-def _ours(family: int) -> tuple[set[_Rule], set[_Hop]]:
+def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
     rules = set()
-    with Netlink(netlink.ROUTE) as kernel:
-        for answer in kernel.dump(_GET_RULE, struct.pack("=B11x", family)):
-            parts = attributes(answer[12:])
-            rule = _Rule(read_uint(parts.get(6)), read_uint(parts.get(10)), _text(parts.get(2)),
-                         (parts.get(22) or b"\0")[0], read_uint(parts.get(15)))  # fmt: skip
-            if answer[0] == family and rule.priority in (_PRIORITY, _LAST) and rule.table & MARKS == MARK:
+    with Netlink(netlink.ROUTE) as nl:
+        for reply in nl.dump(_GET_RULE, struct.pack("=B11x", family)):
+            attrs = attributes(reply[12:])
+            rule = _Rule(read_uint(attrs.get(6)), read_uint(attrs.get(10)), _format_address(attrs.get(2)),
+                         (attrs.get(22) or b"\0")[0], read_uint(attrs.get(15)))  # fmt: skip
+            if (
+                reply[0] == family
+                and rule.priority in (_PRIORITY, _FALLBACK_PRIORITY)
+                and rule.table & MARK_MASK == MARK
+            ):
                 rules.add(rule)
-    hops = {_Hop(one.table, one.gateway, one.link, one.source)
-            for one in routes.routes(family) if one.table & MARKS == MARK}  # fmt: skip
+    hops = {_Hop(route.table, route.gateway, route.link, route.source)
+            for route in routes.routes(family) if route.table & MARK_MASK == MARK}  # fmt: skip
     return rules, hops
 
 
 def _rule_messages(kind: int, flags: int, family: int, rules: Iterable[_Rule]) -> list[Message]:
     found = []
-    for one in sorted(rules):
-        source = ipaddress.ip_address(one.source).packed if one.source else b""
-        body = struct.pack("=8BI", family, 0, 8 * len(source), 0, 0, 0, 0, 1, 0) + u32(6, one.priority)
+    for rule in sorted(rules):
+        source = ipaddress.ip_address(rule.source).packed if rule.source else b""
+        body = struct.pack("=8BI", family, 0, 8 * len(source), 0, 0, 0, 0, 1, 0) + u32(6, rule.priority)
         body += attribute(2, source) if source else b""
-        body += u32(10, one.mark) + u32(16, 0xFFFFFFFF) if one.mark else b""
-        body += attribute(22, bytes([one.protocol])) if one.protocol else b""
-        found.append(Message(kind, flags, body + u32(15, one.table)))
+        body += u32(10, rule.mark) + u32(16, 0xFFFFFFFF) if rule.mark else b""
+        body += attribute(22, bytes([rule.protocol])) if rule.protocol else b""
+        found.append(Message(kind, flags, body + u32(15, rule.table)))
     return found
 
 
 def _hop_messages(kind: int, flags: int, hops: Iterable[_Hop]) -> list[Message]:
-    return [Message(kind, flags, routes.route_body(*one)) for one in sorted(hops)]
+    return [Message(kind, flags, routes.route_body(*hop)) for hop in sorted(hops)]
 
 
-def _text(payload: bytes | None) -> str:
+def _format_address(payload: bytes | None) -> str:
     return str(ipaddress.ip_address(payload)) if payload else ""
 
 
-def check(returns: Iterable[Return], highest: int) -> None:
+def validate_returns(returns: Iterable[Return], max_zone: int) -> None:
     """Raises FabricError for a number that is none of a zone."""
-    for one in returns:
-        if not 0 < one.number <= highest:
-            raise FabricError(f"the number {one.number} of an ingress node is not between 1 and {highest}")
+    for item in returns:
+        if not 0 < item.number <= max_zone:
+            raise NetworkError(f"the number {item.number} of an ingress node is not between 1 and {max_zone}")

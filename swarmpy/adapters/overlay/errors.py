@@ -7,10 +7,10 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
 from swarmpy.adapters.overlay import naming
-from swarmpy.ports import FabricError, Link
+from swarmpy.ports import Link, NetworkError
 
-RIGHTS = "run the daemon as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
-HELP = {errno.EPERM: RIGHTS, errno.EACCES: RIGHTS,
+PRIVILEGES_HINT = "run the daemon as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
+DEFAULT_HINTS = {errno.EPERM: PRIVILEGES_HINT, errno.EACCES: PRIVILEGES_HINT,
         errno.EMFILE: "raise the daemon's limit of open files (LimitNOFILE)",
         errno.ENOSPC: "raise the limit of mounts or namespaces (sysctl fs.mount-max, "
                       "user.max_net_namespaces)",
@@ -18,40 +18,44 @@ HELP = {errno.EPERM: RIGHTS, errno.EACCES: RIGHTS,
 
 
 @contextmanager
-def doing(what: str, network_id: str, help_: Mapping[int, str] | None = None) -> Generator[None, None, None]:
+def wrap_errors(
+    operation: str, network_id: str, hints: Mapping[int, str] | None = None
+) -> Generator[None, None, None]:
     """Makes one sentence of whatever the kernel refuses. `help_`: what would help, by errno."""
     try:
         yield
     except OSError as error:
-        raise sentence(what, network_id, error, help_) from error
+        raise network_error(operation, network_id, error, hints) from error
 
 
-def sentence(
-    what: str, network_id: str, error: OSError, help_: Mapping[int, str] | None = None
-) -> FabricError:
+def network_error(
+    operation: str, network_id: str, error: OSError, hints: Mapping[int, str] | None = None
+) -> NetworkError:
     """The error to raise."""
     code = error.errno or 0
     where = f" of network {network_id}" if network_id else ""
-    advice = (help_ or {}).get(code) or HELP.get(code, "")
-    return FabricError(f"cannot {what}{where}: {error.strerror or error}" + (f"; {advice}" if advice else ""))
+    hint = (hints or {}).get(code) or DEFAULT_HINTS.get(code, "")
+    return NetworkError(
+        f"cannot {operation}{where}: {error.strerror or error}" + (f"; {hint}" if hint else "")
+    )
 
 
-def unmade(what: str, network_id: str, missing: str) -> FabricError:
+def missing_error(operation: str, network_id: str, missing: str) -> NetworkError:
     """The error where something that `ensure` makes is missing."""
-    return FabricError(f"cannot {what} of network {network_id}: its {missing} is not there on this node; it "
+    return NetworkError(f"cannot {operation} of network {network_id}: its {missing} is not there on this node; it "
                        f"is made again when the network's links are mended")  # fmt: skip
 
 
-def refuse_foreign(alias: str, network_id: str, path: str) -> None:
+def check_owner(alias: str, network_id: str, path: str) -> None:
     """Raises FabricError where the namespace with this alias of its loopback is not this network's."""
-    owner = naming.read_network(alias)
-    found = owner.network_id if owner else "nobody we know"
-    if found != network_id:
-        raise FabricError(f"cannot use the namespace {path} for network {network_id}: it belongs to {found}; "
+    owner = naming.parse_network_alias(alias)
+    owner_id = owner.network_id if owner else "nobody we know"
+    if owner_id != network_id:
+        raise NetworkError(f"cannot use the namespace {path} for network {network_id}: it belongs to {owner_id}; "
                           f"renaming or removing it (`ip netns delete`) would help")  # fmt: skip
 
 
-def of_tunnel(link: Link) -> dict[int, str]:
+def vxlan_hints(link: Link) -> dict[int, str]:
     """What would help where a VXLAN device is refused."""
     return {
         errno.EOPNOTSUPP: "the kernel lacks VXLAN: load its module (modprobe vxlan)",
@@ -63,8 +67,8 @@ def of_tunnel(link: Link) -> dict[int, str]:
     }  # fmt: skip
 
 
-BRIDGE = {errno.EOPNOTSUPP: "the kernel lacks bridges: load the module (modprobe bridge)"}
-PAIR = {errno.EOPNOTSUPP: "the kernel lacks pairs of links: load the module (modprobe veth)"}
-NO_IPV6 = "IPv6 is off on this node: switch it on, or create the network without it"
-ADDRESS = {errno.EACCES: NO_IPV6, errno.EOPNOTSUPP: NO_IPV6, errno.EAFNOSUPPORT: NO_IPV6,
-           errno.EINVAL: "IPv6 needs an MTU of 1280 bytes or more", errno.ENODEV: NO_IPV6}  # fmt: skip
+BRIDGE_HINTS = {errno.EOPNOTSUPP: "the kernel lacks bridges: load the module (modprobe bridge)"}
+VETH_HINTS = {errno.EOPNOTSUPP: "the kernel lacks pairs of links: load the module (modprobe veth)"}
+NO_IPV6_HINT = "IPv6 is off on this node: switch it on, or create the network without it"
+ADDRESS_HINTS = {errno.EACCES: NO_IPV6_HINT, errno.EOPNOTSUPP: NO_IPV6_HINT, errno.EAFNOSUPPORT: NO_IPV6_HINT,
+           errno.EINVAL: "IPv6 needs an MTU of 1280 bytes or more", errno.ENODEV: NO_IPV6_HINT}  # fmt: skip

@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterator
 
 from swarmpy.adapters.linux.netlink import ATTRIBUTE_HEADER, CREATE, REPLACE, Message, Netlink, attribute
-from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, packed, unpacked
+from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, pack_ip, unpack_ip
 
 NEWNEIGH, DELNEIGH, GETNEIGH = 28, 29, 30
 _NDMSG = struct.Struct("=BBHiHBB")
@@ -19,7 +19,7 @@ _SELF = 2
 _DST, _LLADDR = 1, 2
 
 
-def _pair(body: bytes) -> tuple[bytes, bytes]:
+def _parse_entry(body: bytes) -> tuple[bytes, bytes]:
     """Destination and MAC of an entry, empty where it has none. Entries come by the thousand."""
     destination = mac = b""
     offset, end = _NDMSG.size, len(body)
@@ -35,14 +35,14 @@ def _pair(body: bytes) -> tuple[bytes, bytes]:
     return destination, mac
 
 
-def set_forward(index: int, mac: str, vtep: str) -> Message:
+def set_fdb_entry(index: int, mac: str, vtep: str) -> Message:
     """Frames for `mac` go to `vtep` alone."""
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _PERMANENT, _SELF, 0)
-    body = head + attribute(_LLADDR, mac_bytes(mac)) + attribute(_DST, packed(vtep)[1])
+    body = head + attribute(_LLADDR, mac_bytes(mac)) + attribute(_DST, pack_ip(vtep)[1])
     return Message(NEWNEIGH, CREATE | REPLACE, body)
 
 
-def drop_forward(index: int, mac: str) -> Message:
+def delete_fdb_entry(index: int, mac: str) -> Message:
     """Frames for `mac` go nowhere: naming no VTEP removes them all."""
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _PERMANENT, _SELF, 0)
     return Message(DELNEIGH, 0, head + attribute(_LLADDR, mac_bytes(mac)))
@@ -50,34 +50,34 @@ def drop_forward(index: int, mac: str) -> Message:
 
 def set_neighbour(index: int, address: str, mac: str) -> Message:
     """The device answers for `address` with `mac`."""
-    family, raw = packed(address)
+    family, raw = pack_ip(address)
     head = _NDMSG.pack(family, 0, 0, index, _PERMANENT, 0, 0)
     return Message(
         NEWNEIGH, CREATE | REPLACE, head + attribute(_DST, raw) + attribute(_LLADDR, mac_bytes(mac))
     )
 
 
-def drop_neighbour(index: int, address: str) -> Message:
+def delete_neighbour(index: int, address: str) -> Message:
     """The device does not answer for `address`."""
-    family, raw = packed(address)
+    family, raw = pack_ip(address)
     return Message(DELNEIGH, 0, _NDMSG.pack(family, 0, 0, index, 0, 0, 0) + attribute(_DST, raw))
 
 
-def forwards(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
+def list_fdb_entries(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
     """(MAC, VTEP) of every forwarding entry of the device."""
     for body in netlink.dump(GETNEIGH, _NDMSG.pack(_BRIDGE, 0, 0, 0, 0, 0, 0), best_effort=True):
         _, _, _, device, _, flags, _ = _NDMSG.unpack_from(body)
         if device == index and flags & _SELF:
-            destination, mac = _pair(body)
+            destination, mac = _parse_entry(body)
             if destination and mac:
-                yield mac_text(mac), unpacked(destination)
+                yield mac_text(mac), unpack_ip(destination)
 
 
-def neighbours(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
+def list_neighbours(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
     """(address, MAC) of every permanent neighbour entry of the device."""
     for body in netlink.dump(GETNEIGH, _NDMSG.pack(0, 0, 0, 0, 0, 0, 0), best_effort=True):
         _, _, _, device, state, _, _ = _NDMSG.unpack_from(body)
         if device == index and state & _PERMANENT:
-            destination, mac = _pair(body)
+            destination, mac = _parse_entry(body)
             if destination and mac:
-                yield unpacked(destination), mac_text(mac)
+                yield unpack_ip(destination), mac_text(mac)

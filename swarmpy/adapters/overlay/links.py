@@ -26,7 +26,7 @@ from swarmpy.adapters.linux.netlink import (
     string,
     u32,
 )
-from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, packed, unpacked
+from swarmpy.adapters.overlay.addresses import mac_bytes, mac_text, pack_ip, unpack_ip
 
 UP = 0x1
 _NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
@@ -44,7 +44,7 @@ _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _NODAD = 0x2
 
 
-OURS = u32(_GROUP, 0x5357)
+MANAGED_GROUP = u32(_GROUP, 0x5357)
 """The group of all links that we make: they can be removed at once; one by one costs 20 ms each."""
 
 
@@ -69,7 +69,9 @@ class Device:
 
 def devices(netlink: Netlink) -> dict[str, Device]:
     """All links of the namespace, by name."""
-    found = (_device(body) for body in netlink.dump(_GETLINK, _LINK.pack(0, 0, 0, 0, 0), best_effort=True))
+    found = (
+        _parse_device(body) for body in netlink.dump(_GETLINK, _LINK.pack(0, 0, 0, 0, 0), best_effort=True)
+    )
     return {device.name: device for device in found}
 
 
@@ -77,27 +79,27 @@ def device(netlink: Netlink, name: str) -> Device | None:
     """The link of that name."""
     request = _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name)
     body = netlink.get(_GETLINK, request, ignore=(errno.ENODEV,))
-    return None if body is None else _device(body)
+    return None if body is None else _parse_device(body)
 
 
-def _device(body: bytes) -> Device:
+def _parse_device(body: bytes) -> Device:
     _, _, index, flags, _ = _LINK.unpack_from(body)
-    found = attributes(body, _LINK.size)
-    info = attributes(found.get(_INFO, b""))
+    attrs = attributes(body, _LINK.size)
+    info = attributes(attrs.get(_INFO, b""))
     kind = read_string(info.get(_KIND, b""))
     data = attributes(info.get(_DATA, b"")) if kind == "vxlan" else {}
     local = data.get(_LOCAL) or data.get(_LOCAL6)
     return Device(
         index=index,
-        name=read_string(found.get(_NAME, b"")),
+        name=read_string(attrs.get(_NAME, b"")),
         kind=kind,
         up=bool(flags & UP),
-        mtu=read_uint(found.get(_MTU)),
-        master=read_uint(found.get(_MASTER)),
-        mac=mac_text(found.get(_MAC, b"")),
-        alias=read_string(found.get(_ALIAS, b"")),
+        mtu=read_uint(attrs.get(_MTU)),
+        master=read_uint(attrs.get(_MASTER)),
+        mac=mac_text(attrs.get(_MAC, b"")),
+        alias=read_string(attrs.get(_ALIAS, b"")),
         vni=read_uint(data.get(_VNI)),
-        local=unpacked(local) if local else "",
+        local=unpack_ip(local) if local else "",
         port=int.from_bytes(data.get(_PORT, b""), "big"),
         learning=bool(read_uint(data.get(_LEARNING))),
         proxy=bool(read_uint(data.get(_PROXY))),
@@ -113,12 +115,12 @@ def add_bridge(name: str, *, mac: str, mtu: int) -> tuple[Message, Message]:
     A bridge follows the smallest MTU among its ports until its own was once changed (being made with one does
     not count), so it is made with another and then changed.
     """
-    other = mtu - 1
+    initial_mtu = mtu - 1
     data = nested(_DATA, attribute(_SNOOPING, b"\0"))
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name) + u32(_MTU, other)
+    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name) + u32(_MTU, initial_mtu)
             + attribute(_MAC, mac_bytes(mac))
             + nested(_INFO, attribute(_KIND, b"bridge\0"), data))  # fmt: skip
-    return Message(_NEWLINK, CREATE | EXCL, body), change(name, mtu=mtu)
+    return Message(_NEWLINK, CREATE | EXCL, body), set_link(name, mtu=mtu)
 
 
 def add_vxlan(
@@ -126,7 +128,7 @@ def add_vxlan(
 ) -> Message:
     """A VXLAN device in another namespace, up and in its bridge at once. Its own socket lives in the
     namespace of the netlink socket that this is sent on: no moving, no half-made device at home."""
-    family, raw = packed(local)
+    family, raw = pack_ip(local)
     data = nested(
         _DATA,
         u32(_VNI, vni),
@@ -135,24 +137,24 @@ def add_vxlan(
         attribute(_LEARNING, b"\0"),
         attribute(_PROXY, b"\1"),
     )
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name) + u32(_MTU, mtu)
+    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name) + u32(_MTU, mtu)
             + u32(_NETNS, namespace) + u32(_MASTER, master)
             + nested(_INFO, attribute(_KIND, b"vxlan\0"), data))  # fmt: skip
     return Message(_NEWLINK, CREATE | EXCL, body)
 
 
-def add_pair(name: str, master: int, peer: str, namespace: int, *, mac: str, mtu: int) -> Message:
+def add_veth(name: str, master: int, peer: str, namespace: int, *, mac: str, mtu: int) -> Message:
     """A pair: one end here, up and in its bridge; the other, `peer`, in another namespace."""
-    other = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, peer)
+    peer_info = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, peer)
                       + u32(_MTU, mtu) + attribute(_MAC, mac_bytes(mac))
                       + u32(_NETNS, namespace))  # fmt: skip
-    body = (_LINK.pack(0, 0, 0, UP, UP) + OURS + string(_NAME, name)
+    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name)
             + u32(_MTU, mtu) + u32(_MASTER, master)
-            + nested(_INFO, attribute(_KIND, b"veth\0"), nested(_DATA, other)))  # fmt: skip
+            + nested(_INFO, attribute(_KIND, b"veth\0"), nested(_DATA, peer_info)))  # fmt: skip
     return Message(_NEWLINK, CREATE | EXCL, body)
 
 
-def change(
+def set_link(
     name: str,
     *,
     index: int = 0,
@@ -182,9 +184,9 @@ def delete(name: str) -> Message:
     return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name))
 
 
-def delete_ours() -> Message:
+def delete_managed() -> Message:
     """Remove all links that we made in the namespace."""
-    return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + OURS)
+    return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + MANAGED_GROUP)
 
 
 # ---------------------------------------------------------------- addresses
@@ -195,26 +197,26 @@ def addresses(netlink: Netlink) -> list[tuple[int, str]]:
     found: list[tuple[int, str]] = []
     for body in netlink.dump(_GETADDR, _ADDRESS.pack(0, 0, 0, 0, 0), best_effort=True):
         _, length, _, _, index = _ADDRESS.unpack_from(body)
-        words = attributes(body, _ADDRESS.size)
-        raw = words.get(_IFA_LOCAL) or words.get(_IFA_ADDRESS)
+        attrs = attributes(body, _ADDRESS.size)
+        raw = attrs.get(_IFA_LOCAL) or attrs.get(_IFA_ADDRESS)
         if raw and not (len(raw) == 16 and raw[0] == 0xFE and raw[1] & 0xC0 == 0x80):
-            found.append((index, f"{unpacked(raw)}/{length}"))
+            found.append((index, f"{unpack_ip(raw)}/{length}"))
     return found
 
 
 def add_address(index: int, cidr: str) -> Message:
     """Give the link an address; no search for duplicates, which there are by design: one on every node."""
-    return Message(_NEWADDR, CREATE | REPLACE, _address(index, cidr))
+    return Message(_NEWADDR, CREATE | REPLACE, _address_body(index, cidr))
 
 
-def drop_address(index: int, cidr: str) -> Message:
+def delete_address(index: int, cidr: str) -> Message:
     """Take the address away."""
-    return Message(_DELADDR, 0, _address(index, cidr))
+    return Message(_DELADDR, 0, _address_body(index, cidr))
 
 
-def _address(index: int, cidr: str) -> bytes:
-    face = ipaddress.ip_interface(cidr)
-    family, raw = packed(str(face.ip))
-    head = _ADDRESS.pack(family, face.network.prefixlen, 0, 0, index)
+def _address_body(index: int, cidr: str) -> bytes:
+    interface = ipaddress.ip_interface(cidr)
+    family, raw = pack_ip(str(interface.ip))
+    head = _ADDRESS.pack(family, interface.network.prefixlen, 0, 0, index)
     flags = u32(_IFA_FLAGS, _NODAD) if family == socket.AF_INET6 else b""
     return head + attribute(_IFA_LOCAL, raw) + attribute(_IFA_ADDRESS, raw) + flags

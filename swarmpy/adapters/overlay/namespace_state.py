@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarmpy.adapters.linux.netlink import Netlink
-from swarmpy.adapters.linux.netns import Spaces
+from swarmpy.adapters.linux.netns import NetnsManager
 from swarmpy.adapters.overlay import fdb, links, naming
 from swarmpy.adapters.overlay.links import Device
-from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, TUNNEL, Identity
-from swarmpy.ports import Link, LinkSeen, Neighbour, Plug
+from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, NamespaceIdentity
+from swarmpy.ports import Link, Neighbor, ObservedLink, VethPort
 
 SYSCTLS = (
     # Bridged packets are no business of the namespace's packet filter. It is switched on in every namespace
@@ -37,114 +37,114 @@ SYSCTLS = (
     ("ipv6/conf/default/addr_gen_mode", "1"),
 )
 """What the namespace's knobs are set to, where the kernel has them."""
-_KNOBS = Path("/proc/sys/net")
+_SYSCTL_ROOT = Path("/proc/sys/net")
 
 
-def drifted_knobs() -> list[tuple[Path, str]]:
+def drifted_sysctls() -> list[tuple[Path, str]]:
     """Knobs of the calling thread's namespace that are not as they should be."""
     found: list[tuple[Path, str]] = []
     for name, value in SYSCTLS:
         with suppress(FileNotFoundError):
-            if (_KNOBS / name).read_text().strip() != value:
-                found.append((_KNOBS / name, value))
+            if (_SYSCTL_ROOT / name).read_text().strip() != value:
+                found.append((_SYSCTL_ROOT / name, value))
     return found
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class NamespaceState:
     """The namespace as it was read. Its `inside` is a netlink socket that stands in it."""
 
     descriptor: int
-    inside: Netlink
-    identity: Identity | None
+    netlink: Netlink
+    identity: NamespaceIdentity | None
     devices: Mapping[str, Device]
     addresses: tuple[str, ...] = ()
     """Of the bridge."""
-    knobs: bool = True
+    sysctls_ok: bool = True
     """Whether they are as they should be."""
-    ports: Mapping[str, Plug | None] = field(default_factory=dict)
+    ports: Mapping[str, VethPort | None] = field(default_factory=dict)
     """By the name of the link, None for one that does not say whose it is."""
 
 
 @contextmanager
-def entered(spaces: Spaces, name: str) -> Generator[Room, None, None]:
+def open_namespace(namespaces: NetnsManager, name: str) -> Generator[NamespaceState, None, None]:
     """The namespace of that name. Raises FileNotFoundError."""
-    with spaces.opened(name) as descriptor:
-        with spaces.inside(descriptor):
-            inside = Netlink()
-            knobs = not drifted_knobs()
-        with inside:
-            yield read(descriptor, inside, knobs=knobs)
+    with namespaces.opened(name) as descriptor:
+        with namespaces.entered(descriptor):
+            netlink = Netlink()
+            sysctls_ok = not drifted_sysctls()
+        with netlink:
+            yield read(descriptor, netlink, sysctls_ok=sysctls_ok)
 
 
-def read(descriptor: int, inside: Netlink, *, knobs: bool) -> Room:
+def read(descriptor: int, netlink: Netlink, *, sysctls_ok: bool) -> NamespaceState:
     """What the kernel has there now."""
-    devices = links.devices(inside)
+    devices = links.devices(netlink)
     bridge = devices.get(BRIDGE)
-    found = links.addresses(inside) if bridge else []
-    return Room(
+    found = links.addresses(netlink) if bridge else []
+    return NamespaceState(
         descriptor=descriptor,
-        inside=inside,
-        identity=naming.read_network(devices[LOOPBACK].alias) if LOOPBACK in devices else None,
+        netlink=netlink,
+        identity=naming.parse_network_alias(devices[LOOPBACK].alias) if LOOPBACK in devices else None,
         devices=devices,
         addresses=tuple(cidr for index, cidr in found if bridge and index == bridge.index),
-        knobs=knobs,
-        ports={name: naming.read_plug(one.alias) for name, one in devices.items()
-               if one.kind == "veth" and name.startswith(naming.PORT)},
+        sysctls_ok=sysctls_ok,
+        ports={name: naming.parse_endpoint_alias(one.alias) for name, one in devices.items()
+               if one.kind == "veth" and name.startswith(naming.PORT_PREFIX)},
     )  # fmt: skip
 
 
-def seen(room: Room) -> LinkSeen | None:
+def to_observed(ns: NamespaceState) -> ObservedLink | None:
     """The room in the port's words; None for one that is not ours."""
-    if room.identity is None:
+    if ns.identity is None:
         return None
-    bridge, tunnel = room.devices.get(BRIDGE), room.devices.get(TUNNEL)
+    bridge, vxlan = ns.devices.get(BRIDGE), ns.devices.get(VXLAN)
     index = bridge.index if bridge else 0
-    plugs = {plug.endpoint_id: plug for name, plug in room.ports.items()
-             if plug is not None and index and room.devices[name].master == index}  # fmt: skip
-    known = known_neighbours(room.inside, tunnel) if tunnel and tunnel.kind == "vxlan" else {}
-    return LinkSeen(room.identity.network_id, whole(room), known, plugs)
+    plugs = {plug.endpoint_id: plug for name, plug in ns.ports.items()
+             if plug is not None and index and ns.devices[name].master == index}  # fmt: skip
+    known = read_neighbours(ns.netlink, vxlan) if vxlan and vxlan.kind == "vxlan" else {}
+    return ObservedLink(ns.identity.network_id, intact_link(ns), known, plugs)
 
 
-def whole(room: Room) -> Link | None:
+def intact_link(ns: NamespaceState) -> Link | None:
     """The links, where nothing is missing, down, half-made or out of tune."""
-    bridge, tunnel, loop = (room.devices.get(name) for name in (BRIDGE, TUNNEL, LOOPBACK))
-    if room.identity is None or not room.knobs or bridge is None or tunnel is None or loop is None:
+    bridge, vxlan, loopback = (ns.devices.get(name) for name in (BRIDGE, VXLAN, LOOPBACK))
+    if ns.identity is None or not ns.sysctls_ok or bridge is None or vxlan is None or loopback is None:
         return None
-    right = (
-        loop.up and bridge.up and tunnel.up and bridge.kind == "bridge" and tunnel.kind == "vxlan"
-        and tunnel.proxy and not tunnel.learning and tunnel.master == bridge.index
-        and bridge.mtu == tunnel.mtu
-        and all(plug is not None and fits(room.devices[name], plug, bridge.index)
-                for name, plug in room.ports.items())
+    intact = (
+        loopback.up and bridge.up and vxlan.up and bridge.kind == "bridge" and vxlan.kind == "vxlan"
+        and vxlan.proxy and not vxlan.learning and vxlan.master == bridge.index
+        and bridge.mtu == vxlan.mtu
+        and all(plug is not None and port_matches(ns.devices[name], plug, bridge.index)
+                for name, plug in ns.ports.items())
     )  # fmt: skip
-    if not right:
+    if not intact:
         return None
     return Link(
-        network_id=room.identity.network_id,
-        vni=tunnel.vni,
-        mtu=tunnel.mtu,
-        local=tunnel.local,
-        port=tunnel.port,
-        gateways=room.identity.gateways(room.addresses),
-        bridge_mac=bridge.mac if room.identity.own_mac else "",
+        network_id=ns.identity.network_id,
+        vni=vxlan.vni,
+        mtu=vxlan.mtu,
+        local=vxlan.local,
+        port=vxlan.port,
+        gateways=ns.identity.gateways(ns.addresses),
+        bridge_mac=bridge.mac if ns.identity.explicit_mac else "",
     )
 
 
-def fits(port: Device, plug: Plug, bridge: int) -> bool:
+def port_matches(port: Device, plug: VethPort, bridge: int) -> bool:
     """Whether the port is as its plug was made."""
     return port.up and port.master == bridge and port.mtu == plug.mtu
 
 
-def known_neighbours(inside: Netlink, tunnel: Device) -> dict[str, Neighbour]:
+def read_neighbours(netlink: Netlink, vxlan: Device) -> dict[str, Neighbor]:
     """By MAC: where frames go, and for which addresses the device answers. One side may be missing, and a
     MAC that goes to several VTEPs (which is nobody's wish) names them all: it equals no wanted one."""
     vteps: dict[str, list[str]] = {}
-    answers: dict[str, list[str]] = {}
-    for mac, vtep in fdb.forwards(inside, tunnel.index):
+    addresses: dict[str, list[str]] = {}
+    for mac, vtep in fdb.list_fdb_entries(netlink, vxlan.index):
         vteps.setdefault(mac, []).append(vtep)
-    for address, mac in fdb.neighbours(inside, tunnel.index):
-        answers.setdefault(mac, []).append(address)
-    return {mac: Neighbour(mac, ",".join(sorted(vteps.get(mac, ()))),
-                           tuple(naming.canonical(answers.get(mac, ()))))
-            for mac in sorted({*vteps, *answers})}  # fmt: skip
+    for address, mac in fdb.list_neighbours(netlink, vxlan.index):
+        addresses.setdefault(mac, []).append(address)
+    return {mac: Neighbor(mac, ",".join(sorted(vteps.get(mac, ()))),
+                           tuple(naming.sort_addresses(addresses.get(mac, ()))))
+            for mac in sorted({*vteps, *addresses})}  # fmt: skip

@@ -13,18 +13,17 @@ from typing import TypeVar
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.linux.netlink import Netlink
-from swarmpy.adapters.linux.netns import FOLDER, OWN, Spaces, Worker
-from swarmpy.adapters.overlay import errors as sentences
-from swarmpy.adapters.overlay import links, namespace_state, naming, reconcile
-from swarmpy.adapters.overlay.errors import doing
-from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, TUNNEL, free_name, port_name
-from swarmpy.adapters.overlay.reconcile import Mender
-from swarmpy.ports import FabricError, Link, LinkSeen, Neighbour, Plug
+from swarmpy.adapters.linux.netns import NETNS_DIR, PROCESS_NETNS, NetnsManager, NetnsWorker
+from swarmpy.adapters.overlay import errors, links, namespace_state, naming, reconcile
+from swarmpy.adapters.overlay.errors import wrap_errors
+from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, free_name, port_name
+from swarmpy.adapters.overlay.reconcile import LinkReconciler
+from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
 
 T = TypeVar("T")
 
 
-def _no_step(name: str) -> None:
+def _ignore_step(name: str) -> None:
     """Nobody watches the steps."""
 
 
@@ -32,16 +31,21 @@ class KernelOverlay:
     """ports.Overlay. `folder` is where namespaces get their names, `home` the namespace of the node's
     underlay; `step` is told of each change before it is made."""
 
-    def __init__(self, folder: str = FOLDER, home: str = OWN, step: Callable[[str], None] = _no_step) -> None:
-        self._spaces = Spaces(folder, home, step)
-        self._worker = Worker(self._spaces)
-        self._step = step
-        self._swept = False
+    def __init__(
+        self,
+        folder: str = NETNS_DIR,
+        host_ns: str = PROCESS_NETNS,
+        on_step: Callable[[str], None] = _ignore_step,
+    ) -> None:
+        self._namespaces = NetnsManager(folder, host_ns, on_step)
+        self._worker = NetnsWorker(self._namespaces)
+        self._on_step = on_step
+        self._stale_names_removed = False
 
     def close(self) -> None:
         """Stop the thread. The kernel keeps everything."""
         self._worker.close()
-        self._spaces.close()
+        self._namespaces.close()
 
     # ------------------------------------------------------------ the port
 
@@ -52,45 +56,52 @@ class KernelOverlay:
     def underlay_mtu(self, address: str) -> int:
         """MTU of the interface that has this address; 0 where none has."""
 
-        def look() -> int:
+        def find_mtu() -> int:
             with Netlink() as netlink:
                 for index, cidr in links.addresses(netlink):
                     if cidr.partition("/")[0] == address:
                         return next(
-                            (one.mtu for one in links.devices(netlink).values() if one.index == index), 0
+                            (
+                                device.mtu
+                                for device in links.devices(netlink).values()
+                                if device.index == index
+                            ),
+                            0,
                         )
             return 0
 
-        with doing(f"find the interface that has {address}", ""):
-            return netns.aside(self._spaces.home, look)
+        with wrap_errors(f"find the interface that has {address}", ""):
+            return netns.run_in_netns_fd(self._namespaces.host_fd, find_mtu)
 
-    async def observe(self) -> Mapping[str, LinkSeen]:
+    async def observe(self) -> Mapping[str, ObservedLink]:
         """All networks of ours in the kernel, by network id."""
         return await self._run(self._observe)
 
     async def ensure(self, link: Link) -> None:
         """Make the network's links, or mend them; plugs and neighbours stay."""
-        await self._run(lambda: Mender(self._spaces, link, self._step).mend())
+        await self._run(lambda: LinkReconciler(self._namespaces, link, self._on_step).reconcile())
 
     async def remove(self, network_id: str) -> None:
         """Remove the network's links with all plugs; missing is fine."""
         await self._run(lambda: self._remove(network_id))
 
-    async def forward(self, network_id: str, add: Sequence[Neighbour], remove: Sequence[Neighbour]) -> None:
+    async def update_neighbors(
+        self, network_id: str, add: Sequence[Neighbor], remove: Sequence[Neighbor]
+    ) -> None:
         """Set forwarding and neighbour entries in bulk: removals first, then additions."""
         await self._run(lambda: self._forward(network_id, tuple(add), tuple(remove)))
 
-    async def plug(self, plug: Plug) -> str:
+    async def add_veth(self, veth: VethPort) -> str:
         """Make the pair of links; returns the name of the free end, at home."""
-        return await self._run(lambda: self._plug(plug))
+        return await self._run(lambda: self._plug(veth))
 
-    async def unplug(self, network_id: str, endpoint_id: str) -> None:
+    async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
         """Remove the pair of links, wherever its free end is; missing is fine."""
         await self._run(lambda: self._unplug(network_id, endpoint_id))
 
     def namespace(self, network_id: str) -> str:
         """Path of the network's namespace."""
-        return self._spaces.path(naming.room_name(network_id))
+        return self._namespaces.path(naming.namespace_name(network_id))
 
     async def clear(self) -> None:
         """Remove everything of ours from the kernel: all that can be, whatever else is refused."""
@@ -99,32 +110,36 @@ class KernelOverlay:
     # ------------------------------------------------------------ the jobs
 
     async def _run(self, job: Callable[[], T]) -> T:
-        def work() -> T:
-            if not self._swept:
-                self._sweep()
-                self._swept = True
+        def run_job() -> T:
+            if not self._stale_names_removed:
+                self._remove_stale_names()
+                self._stale_names_removed = True
             return job()
 
-        return await self._worker.run(work)
+        return await self._worker.run(run_job)
 
-    def _sweep(self) -> None:
+    def _remove_stale_names(self) -> None:
         """Names without a namespace: a process died before it mounted one, or after it unmounted it."""
-        for name in self._spaces.names(naming.PREFIX):
-            if not self._spaces.exists(name):
-                with doing("sweep the name of a namespace that is gone", name):
-                    self._spaces.delete(name)
+        for name in self._namespaces.names(naming.NAMESPACE_PREFIX):
+            if not self._namespaces.exists(name):
+                with wrap_errors("sweep the name of a namespace that is gone", name):
+                    self._namespaces.delete(name)
 
     def _probe(self) -> frozenset[str]:
         found: set[str] = set()
-        with doing("try what the kernel can do", ""), self._spaces.fresh(), Netlink() as netlink:
+        with (
+            wrap_errors("try what the kernel can do", ""),
+            self._namespaces.temporary(),
+            Netlink() as netlink,
+        ):
             try:
                 netlink.execute(links.add_bridge(BRIDGE, mac="02:00:00:00:00:01", mtu=1450))
                 index = links.devices(netlink)[BRIDGE].index
-                with open("/proc/thread-self/ns/net") as here:
-                    tunnel = links.add_vxlan(
-                        TUNNEL, here.fileno(), index, vni=1, local="127.0.0.1", port=4789, mtu=1450
+                with open("/proc/thread-self/ns/net") as netns_file:
+                    vxlan = links.add_vxlan(
+                        VXLAN, netns_file.fileno(), index, vni=1, local="127.0.0.1", port=4789, mtu=1450
                     )
-                    netlink.execute([tunnel])
+                    netlink.execute([vxlan])
                 found.add("overlay")
                 netlink.execute([links.add_address(index, "fd00::1/64")])
                 found.add("ipv6")
@@ -133,110 +148,110 @@ class KernelOverlay:
                     raise
         return frozenset(found)
 
-    def _observe(self) -> dict[str, LinkSeen]:
-        found: dict[str, LinkSeen] = {}
-        for name in self._spaces.names(naming.PREFIX):
+    def _observe(self) -> dict[str, ObservedLink]:
+        found: dict[str, ObservedLink] = {}
+        for name in self._namespaces.names(naming.NAMESPACE_PREFIX):
             # One that ends while we look is gone, which is as it should be seen.
-            with doing("look at the links", name), suppress(FileNotFoundError):
-                if self._spaces.exists(name):
-                    with namespace_state.entered(self._spaces, name) as room:
-                        seen = namespace_state.seen(room)
-                    if seen is not None:
-                        found[seen.network_id] = seen
+            with wrap_errors("look at the links", name), suppress(FileNotFoundError):
+                if self._namespaces.exists(name):
+                    with namespace_state.open_namespace(self._namespaces, name) as ns:
+                        observed = namespace_state.to_observed(ns)
+                    if observed is not None:
+                        found[observed.network_id] = observed
         return found
 
     def _remove(self, network_id: str) -> None:
-        name = naming.room_name(network_id)
-        with doing("remove the links", network_id):
-            if self._spaces.exists(name):
-                with namespace_state.entered(self._spaces, name) as room:
-                    sentences.refuse_foreign(
-                        room.devices[LOOPBACK].alias, network_id, self._spaces.path(name)
-                    )
-            reconcile.demolish(self._spaces, name, self._step)
+        name = naming.namespace_name(network_id)
+        with wrap_errors("remove the links", network_id):
+            if self._namespaces.exists(name):
+                with namespace_state.open_namespace(self._namespaces, name) as ns:
+                    errors.check_owner(ns.devices[LOOPBACK].alias, network_id, self._namespaces.path(name))
+            reconcile.destroy_namespace(self._namespaces, name, self._on_step)
 
-    def _forward(self, network_id: str, add: tuple[Neighbour, ...], remove: tuple[Neighbour, ...]) -> None:
-        with self._opened("set the forwarding entries", network_id) as (_, inside):
-            tunnel = links.device(inside, TUNNEL)
-            if tunnel is None:
-                raise sentences.unmade("set the forwarding entries", network_id, "VXLAN device")
-            self._step("forward")
-            refused, first = reconcile.program(inside, tunnel.index, add, remove)
-        if first is not None:
-            what = f"set {refused} of the forwarding entries"
-            raise sentences.sentence(what, network_id, first)
+    def _forward(self, network_id: str, add: tuple[Neighbor, ...], remove: tuple[Neighbor, ...]) -> None:
+        with self._open_namespace("set the forwarding entries", network_id) as (_, netlink):
+            vxlan = links.device(netlink, VXLAN)
+            if vxlan is None:
+                raise errors.missing_error("set the forwarding entries", network_id, "VXLAN device")
+            self._on_step("forward")
+            failed, first_error = reconcile.program_fdb(netlink, vxlan.index, add, remove)
+        if first_error is not None:
+            operation = f"set {failed} of the forwarding entries"
+            raise errors.network_error(operation, network_id, first_error)
 
-    def _plug(self, plug: Plug) -> str:
-        port, free = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
-        alias = naming.write_plug(plug)
-        what = f"plug in endpoint {plug.endpoint_id}"
-        with self._opened(what, plug.network_id, sentences.PAIR) as (_, inside):
-            bridge = links.device(inside, BRIDGE)
+    def _plug(self, plug: VethPort) -> str:
+        port, peer = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
+        alias = naming.format_endpoint_alias(plug)
+        operation = f"plug in endpoint {plug.endpoint_id}"
+        with self._open_namespace(operation, plug.network_id, errors.VETH_HINTS) as (_, netlink):
+            bridge = links.device(netlink, BRIDGE)
             if bridge is None:
-                raise sentences.unmade(what, plug.network_id, "bridge")
-            self._step("plug-old")
-            _drop(inside, port)
-            with Netlink() as home:
-                other = links.device(home, free)
-                if other is not None:  # of a plug in another network: one endpoint has one
-                    found = naming.read_plug(other.alias)
+                raise errors.missing_error(operation, plug.network_id, "bridge")
+            self._on_step("plug-old")
+            _delete_link(netlink, port)
+            with Netlink() as host:
+                existing = links.device(host, peer)
+                if existing is not None:  # of a plug in another network: one endpoint has one
+                    found = naming.parse_endpoint_alias(existing.alias)
                     if found is None or found.endpoint_id != plug.endpoint_id:
-                        raise FabricError(
-                            f"cannot {what} of network {plug.network_id}: a link {free} that is not ours is "
+                        raise NetworkError(
+                            f"cannot {operation} of network {plug.network_id}: a link {peer} that is not ours is "
                             f"there already; removing it would help"
                         )
-                    _drop(home, free)
+                    _delete_link(host, peer)
                 # Both at once: there is no moment at which a process could die and leave a nameless port.
-                self._step("plug")
-                inside.execute(
+                self._on_step("plug")
+                netlink.execute(
                     [
-                        links.add_pair(
-                            port, bridge.index, free, self._spaces.home, mac=plug.mac, mtu=plug.mtu
+                        links.add_veth(
+                            port, bridge.index, peer, self._namespaces.host_fd, mac=plug.mac, mtu=plug.mtu
                         ),
-                        links.change(port, alias=alias),
+                        links.set_link(port, alias=alias),
                     ]
                 )
-                self._step("plug-free-end")
-                home.execute([links.change(free, alias=alias)])
-        return free
+                self._on_step("plug-free-end")
+                host.execute([links.set_link(peer, alias=alias)])
+        return peer
 
     def _unplug(self, network_id: str, endpoint_id: str) -> None:
-        if self._spaces.exists(naming.room_name(network_id)):
-            with self._opened(f"unplug endpoint {endpoint_id}", network_id) as (_, inside):
-                self._step("unplug")
-                _drop(inside, port_name(endpoint_id))
+        if self._namespaces.exists(naming.namespace_name(network_id)):
+            with self._open_namespace(f"unplug endpoint {endpoint_id}", network_id) as (_, netlink):
+                self._on_step("unplug")
+                _delete_link(netlink, port_name(endpoint_id))
 
     def _clear(self) -> None:
-        refusals: list[FabricError] = []
-        for name in self._spaces.names(naming.PREFIX):
+        failures: list[NetworkError] = []
+        for name in self._namespaces.names(naming.NAMESPACE_PREFIX):
             try:
-                with doing("remove the links", name):
-                    if self._spaces.exists(name):
-                        with namespace_state.entered(self._spaces, name) as room:
-                            if room.identity is None:
+                with wrap_errors("remove the links", name):
+                    if self._namespaces.exists(name):
+                        with namespace_state.open_namespace(self._namespaces, name) as ns:
+                            if ns.identity is None:
                                 continue
-                    reconcile.demolish(self._spaces, name, self._step)
-            except FabricError as error:  # no reason to leave the others
-                refusals.append(error)
-        if refusals:
-            raise refusals[0]
+                    reconcile.destroy_namespace(self._namespaces, name, self._on_step)
+            except NetworkError as error:  # no reason to leave the others
+                failures.append(error)
+        if failures:
+            raise failures[0]
 
     @contextmanager
-    def _opened(
-        self, what: str, network_id: str, help_: Mapping[int, str] | None = None
+    def _open_namespace(
+        self, operation: str, network_id: str, hints: Mapping[int, str] | None = None
     ) -> Generator[tuple[int, Netlink], None, None]:
         """The network's namespace and a socket in it. Raises FabricError where it is missing."""
-        name = naming.room_name(network_id)
-        if not self._spaces.exists(name):
-            raise sentences.unmade(what, network_id, "namespace")
-        with doing(what, network_id, help_), self._spaces.opened(name) as descriptor:
-            with self._spaces.inside(descriptor):
-                inside = Netlink()
-            with inside:
-                loop = links.device(inside, LOOPBACK)
-                sentences.refuse_foreign(loop.alias if loop else "", network_id, self._spaces.path(name))
-                yield descriptor, inside
+        name = naming.namespace_name(network_id)
+        if not self._namespaces.exists(name):
+            raise errors.missing_error(operation, network_id, "namespace")
+        with wrap_errors(operation, network_id, hints), self._namespaces.opened(name) as descriptor:
+            with self._namespaces.entered(descriptor):
+                netlink = Netlink()
+            with netlink:
+                loopback = links.device(netlink, LOOPBACK)
+                errors.check_owner(
+                    loopback.alias if loopback else "", network_id, self._namespaces.path(name)
+                )
+                yield descriptor, netlink
 
 
-def _drop(netlink: Netlink, name: str) -> None:
+def _delete_link(netlink: Netlink, name: str) -> None:
     netlink.execute([links.delete(name)], ignore=(errno.ENODEV,))

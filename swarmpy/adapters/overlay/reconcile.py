@@ -10,182 +10,186 @@ import errno
 from collections.abc import Callable, Iterable, Sequence
 
 from swarmpy.adapters.linux.netlink import Message, Netlink
-from swarmpy.adapters.linux.netns import Spaces
-from swarmpy.adapters.overlay import errors as sentences
-from swarmpy.adapters.overlay import fdb, links, namespace_state, naming
-from swarmpy.adapters.overlay.errors import doing
+from swarmpy.adapters.linux.netns import NetnsManager
+from swarmpy.adapters.overlay import errors, fdb, links, namespace_state, naming
+from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.links import Device
-from swarmpy.adapters.overlay.namespace_state import Room
-from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, TUNNEL, Identity
-from swarmpy.model.network_tables import mac_of
-from swarmpy.ports import Link, Neighbour
+from swarmpy.adapters.overlay.namespace_state import NamespaceState
+from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, NamespaceIdentity
+from swarmpy.model.network_tables import derive_mac
+from swarmpy.ports import Link, Neighbor
 
-GONE = (errno.ENODEV, errno.ENOENT, errno.EADDRNOTAVAIL)
+GONE_ERRNOS = (errno.ENODEV, errno.ENOENT, errno.EADDRNOTAVAIL)
 
 
-class Mender:
+class LinkReconciler:
     """Makes one network's links right. For use in a Worker's thread only."""
 
-    def __init__(self, spaces: Spaces, link: Link, step: Callable[[str], None]) -> None:
-        self._spaces = spaces
-        self._step = step
-        self._name = naming.room_name(link.network_id)
-        with doing("read the addresses", link.network_id):
-            self._link = link = naming.normal(link)
-        self._identity = Identity.of(link.network_id, link.bridge_mac, link.gateways)
+    def __init__(self, namespaces: NetnsManager, link: Link, on_step: Callable[[str], None]) -> None:
+        self._namespaces = namespaces
+        self._on_step = on_step
+        self._name = naming.namespace_name(link.network_id)
+        with wrap_errors("read the addresses", link.network_id):
+            self._link = link = naming.normalize_link(link)
+        self._identity = NamespaceIdentity.of(link.network_id, link.bridge_mac, link.gateways)
 
-    def mend(self) -> None:
+    def reconcile(self) -> None:
         """Make the namespace where it is missing, then everything in it."""
         network = self._link.network_id
-        if not self._spaces.exists(self._name):
-            with doing("make the namespace", network):
-                self._spaces.create(self._name, self._furnish)
-        with doing("open the namespace", network), namespace_state.entered(self._spaces, self._name) as room:
-            sentences.refuse_foreign(room.devices[LOOPBACK].alias, network, self._spaces.path(self._name))
-            self._house(room)
-            furnished = self._bridge(room)
-            self._gateways(furnished)
-            self._tunnel(furnished)
-            self._ports(furnished)
+        if not self._namespaces.exists(self._name):
+            with wrap_errors("make the namespace", network):
+                self._namespaces.create(self._name, self._init_namespace)
+        with (
+            wrap_errors("open the namespace", network),
+            namespace_state.open_namespace(self._namespaces, self._name) as ns,
+        ):
+            errors.check_owner(ns.devices[LOOPBACK].alias, network, self._namespaces.path(self._name))
+            self._ensure_namespace(ns)
+            refreshed = self._ensure_bridge(ns)
+            self._ensure_gateways(refreshed)
+            self._ensure_vxlan(refreshed)
+            self._ensure_ports(refreshed)
 
-    def _furnish(self) -> None:
-        self._step("identity")
-        with Netlink() as inside:
-            inside.execute([links.change(LOOPBACK, up=True, alias=self._identity.alias)])
+    def _init_namespace(self) -> None:
+        self._on_step("identity")
+        with Netlink() as netlink:
+            netlink.execute([links.set_link(LOOPBACK, up=True, alias=self._identity.alias)])
 
-    def _house(self, room: Room) -> None:
-        loop = room.devices[LOOPBACK]
-        with doing("set up the namespace", self._link.network_id):
-            if not loop.up or loop.alias != self._identity.alias:
-                self._step("loopback")
-                room.inside.execute([links.change(LOOPBACK, up=True, alias=self._identity.alias)])
-            if not room.knobs:
-                self._step("knobs")
-                with self._spaces.inside(room.descriptor):
-                    for path, value in namespace_state.drifted_knobs():
+    def _ensure_namespace(self, ns: NamespaceState) -> None:
+        loopback = ns.devices[LOOPBACK]
+        with wrap_errors("set up the namespace", self._link.network_id):
+            if not loopback.up or loopback.alias != self._identity.alias:
+                self._on_step("loopback")
+                ns.netlink.execute([links.set_link(LOOPBACK, up=True, alias=self._identity.alias)])
+            if not ns.sysctls_ok:
+                self._on_step("knobs")
+                with self._namespaces.entered(ns.descriptor):
+                    for path, value in namespace_state.drifted_sysctls():
                         path.write_text(value)
 
-    def _bridge(self, room: Room) -> Room:
-        link, bridge = self._link, room.devices.get(BRIDGE)
-        with doing("make the bridge", link.network_id, sentences.BRIDGE):
+    def _ensure_bridge(self, ns: NamespaceState) -> NamespaceState:
+        link, bridge = self._link, ns.devices.get(BRIDGE)
+        with wrap_errors("make the bridge", link.network_id, errors.BRIDGE_HINTS):
             if bridge is not None and bridge.kind != "bridge":
-                self._step("bridge-wrong")
-                room.inside.execute([links.delete(BRIDGE)])
+                self._on_step("bridge-wrong")
+                ns.netlink.execute([links.delete(BRIDGE)])
                 bridge = None
             if bridge is None:
                 # A bridge without a MAC of its own takes on those of its ports, and changes with them.
-                mac = link.bridge_mac or mac_of("bridge", link.network_id, link.local)
-                self._step("bridge")
-                room.inside.execute(links.add_bridge(BRIDGE, mac=mac, mtu=link.mtu))
-                return namespace_state.read(room.descriptor, room.inside, knobs=True)
-            self._tune(room, bridge, link.mtu, mac=link.bridge_mac)
-        return room
+                mac = link.bridge_mac or derive_mac("bridge", link.network_id, link.local)
+                self._on_step("bridge")
+                ns.netlink.execute(links.add_bridge(BRIDGE, mac=mac, mtu=link.mtu))
+                return namespace_state.read(ns.descriptor, ns.netlink, sysctls_ok=True)
+            self._ensure_attributes(ns, bridge, link.mtu, mac=link.bridge_mac)
+        return ns
 
-    def _gateways(self, room: Room) -> None:
-        index = room.devices[BRIDGE].index
-        surplus = set(room.addresses) - set(self._link.gateways)
-        missing = [cidr for cidr in self._link.gateways if cidr not in room.addresses]
-        with doing("set the bridge's addresses", self._link.network_id, sentences.ADDRESS):
-            for cidr in naming.canonical(surplus):
-                self._step("address-surplus")
-                _forgive(room.inside, links.drop_address(index, cidr))
+    def _ensure_gateways(self, ns: NamespaceState) -> None:
+        index = ns.devices[BRIDGE].index
+        surplus = set(ns.addresses) - set(self._link.gateways)
+        missing = [cidr for cidr in self._link.gateways if cidr not in ns.addresses]
+        with wrap_errors("set the bridge's addresses", self._link.network_id, errors.ADDRESS_HINTS):
+            for cidr in naming.sort_addresses(surplus):
+                self._on_step("address-surplus")
+                _execute_delete(ns.netlink, links.delete_address(index, cidr))
             for cidr in missing:
-                self._step("address")
-                room.inside.execute([links.add_address(index, cidr)])
+                self._on_step("address")
+                ns.netlink.execute([links.add_address(index, cidr)])
 
-    def _tunnel(self, room: Room) -> None:
-        link, tunnel = self._link, room.devices.get(TUNNEL)
-        bridge = room.devices[BRIDGE].index
-        kept: Sequence[Neighbour] = ()
-        with doing(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
-                   sentences.of_tunnel(link)):  # fmt: skip
-            if tunnel is not None:
+    def _ensure_vxlan(self, ns: NamespaceState) -> None:
+        link, vxlan = self._link, ns.devices.get(VXLAN)
+        bridge = ns.devices[BRIDGE].index
+        entries: Sequence[Neighbor] = ()
+        with wrap_errors(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
+                   errors.vxlan_hints(link)):  # fmt: skip
+            if vxlan is not None:
                 # What cannot be changed while it lives is made anew, and keeps its entries.
-                right = (tunnel.kind, tunnel.vni, tunnel.local, tunnel.port, tunnel.learning, tunnel.proxy)
-                if right != ("vxlan", link.vni, link.local, link.port, False, True):
-                    if tunnel.kind == "vxlan":
-                        kept = whole_entries(namespace_state.known_neighbours(room.inside, tunnel).values())
-                    self._step("tunnel-wrong")
-                    room.inside.execute([links.delete(TUNNEL)])
-                    tunnel = None
-            if tunnel is None:
-                self._step("tunnel")
+                actual = (vxlan.kind, vxlan.vni, vxlan.local, vxlan.port, vxlan.learning, vxlan.proxy)
+                if actual != ("vxlan", link.vni, link.local, link.port, False, True):
+                    if vxlan.kind == "vxlan":
+                        entries = valid_entries(namespace_state.read_neighbours(ns.netlink, vxlan).values())
+                    self._on_step("tunnel-wrong")
+                    ns.netlink.execute([links.delete(VXLAN)])
+                    vxlan = None
+            if vxlan is None:
+                self._on_step("tunnel")
                 request = links.add_vxlan(
-                    TUNNEL,
-                    room.descriptor,
+                    VXLAN,
+                    ns.descriptor,
                     bridge,
                     vni=link.vni,
                     local=link.local,
                     port=link.port,
                     mtu=link.mtu,
                 )
-                with Netlink() as home:
-                    home.execute([request])
-                self._keep(room, kept)
+                with Netlink() as host:
+                    host.execute([request])
+                self._restore_entries(ns, entries)
                 return
-            self._tune(room, tunnel, link.mtu, master=bridge)
+            self._ensure_attributes(ns, vxlan, link.mtu, master=bridge)
 
-    def _keep(self, room: Room, kept: Sequence[Neighbour]) -> None:
-        tunnel = links.device(room.inside, TUNNEL)
-        if kept and tunnel is not None:
-            self._step("entries")
-            program(room.inside, tunnel.index, kept, ())
+    def _restore_entries(self, ns: NamespaceState, entries: Sequence[Neighbor]) -> None:
+        vxlan = links.device(ns.netlink, VXLAN)
+        if entries and vxlan is not None:
+            self._on_step("entries")
+            program_fdb(ns.netlink, vxlan.index, entries, ())
 
-    def _ports(self, room: Room) -> None:
-        bridge = room.devices[BRIDGE].index
-        with doing("mend the ports", self._link.network_id):
-            for name, plug in sorted(room.ports.items()):
+    def _ensure_ports(self, ns: NamespaceState) -> None:
+        bridge = ns.devices[BRIDGE].index
+        with wrap_errors("mend the ports", self._link.network_id):
+            for name, plug in sorted(ns.ports.items()):
                 if plug is None:
-                    self._step("port-nameless")
-                    _forgive(room.inside, links.delete(name))
+                    self._on_step("port-nameless")
+                    _execute_delete(ns.netlink, links.delete(name))
                     continue
-                self._tune(room, room.devices[name], plug.mtu, master=bridge)
+                self._ensure_attributes(ns, ns.devices[name], plug.mtu, master=bridge)
 
-    def _tune(self, room: Room, one: Device, mtu: int, *, master: int = 0, mac: str = "") -> None:
-        wrong = (one.mtu != mtu or not one.up or (master and one.master != master)
+    def _ensure_attributes(
+        self, ns: NamespaceState, one: Device, mtu: int, *, master: int = 0, mac: str = ""
+    ) -> None:
+        drifted = (one.mtu != mtu or not one.up or (master and one.master != master)
                  or (mac and one.mac != mac))  # fmt: skip
-        if wrong:
-            self._step(f"tune-{one.name}")
-            room.inside.execute([links.change(one.name, up=True, mtu=mtu, master=master, mac=mac)])
+        if drifted:
+            self._on_step(f"tune-{one.name}")
+            ns.netlink.execute([links.set_link(one.name, up=True, mtu=mtu, master=master, mac=mac)])
 
 
-def whole_entries(known: Iterable[Neighbour]) -> list[Neighbour]:
+def valid_entries(known: Iterable[Neighbor]) -> list[Neighbor]:
     """Those whose frames go to one VTEP: what is in disorder is not worth keeping."""
-    return [one for one in known if one.vtep and "," not in one.vtep]
+    return [item for item in known if item.vtep and "," not in item.vtep]
 
 
-def _forgive(inside: Netlink, message: Message) -> None:
+def _execute_delete(netlink: Netlink, message: Message) -> None:
     """Removing what went meanwhile is fine."""
-    inside.execute([message], ignore=GONE)
+    netlink.execute([message], ignore=GONE_ERRNOS)
 
 
-def program(
-    inside: Netlink, index: int, add: Sequence[Neighbour], remove: Sequence[Neighbour]
+def program_fdb(
+    netlink: Netlink, index: int, add: Sequence[Neighbor], remove: Sequence[Neighbor]
 ) -> tuple[int, OSError | None]:
     """Removals, then additions, in bulk. Returns how many messages were refused, and the first refusal."""
-    gone: list[Message] = []
-    come: list[Message] = []
-    for one in remove:
-        gone.append(fdb.drop_forward(index, one.mac))
-        gone += [fdb.drop_neighbour(index, address) for address in one.addresses]
-    for one in add:
-        come.append(fdb.set_forward(index, one.mac, one.vtep))
-        come += [fdb.set_neighbour(index, address, one.mac) for address in one.addresses]
-    refused = [error for error in inside.bulk(gone) if error.errno not in GONE]
-    refused += [error for error in inside.bulk(come) if error.errno != errno.EEXIST]
-    return len(refused), refused[0] if refused else None
+    removals: list[Message] = []
+    additions: list[Message] = []
+    for item in remove:
+        removals.append(fdb.delete_fdb_entry(index, item.mac))
+        removals += [fdb.delete_neighbour(index, address) for address in item.addresses]
+    for item in add:
+        additions.append(fdb.set_fdb_entry(index, item.mac, item.vtep))
+        additions += [fdb.set_neighbour(index, address, item.mac) for address in item.addresses]
+    failures = [error for error in netlink.bulk(removals) if error.errno not in GONE_ERRNOS]
+    failures += [error for error in netlink.bulk(additions) if error.errno != errno.EEXIST]
+    return len(failures), failures[0] if failures else None
 
 
-def demolish(spaces: Spaces, name: str, step: Callable[[str], None]) -> None:
+def destroy_namespace(namespaces: NetnsManager, name: str, on_step: Callable[[str], None]) -> None:
     """Remove the links, then the namespace's name. A namespace that merely ends is cleared by the kernel
     later, and holds its VNI until then."""
-    if spaces.exists(name):
-        with namespace_state.entered(spaces, name) as room:
-            step("remove-links")
-            _forgive(room.inside, links.delete_ours())
-            for device in links.devices(room.inside).values():
+    if namespaces.exists(name):
+        with namespace_state.open_namespace(namespaces, name) as ns:
+            on_step("remove-links")
+            _execute_delete(ns.netlink, links.delete_managed())
+            for device in links.devices(ns.netlink).values():
                 if device.kind in ("vxlan", "bridge", "veth"):
-                    step("remove-stranger")
-                    _forgive(room.inside, links.delete(device.name))
-        step("remove-name")
-    spaces.delete(name)
+                    on_step("remove-stranger")
+                    _execute_delete(ns.netlink, links.delete(device.name))
+        on_step("remove-name")
+    namespaces.delete(name)

@@ -22,25 +22,25 @@ from typing import Any
 
 from swarmpy.adapters.raft.consensus.core import Core, Proposal
 from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON
-from swarmpy.adapters.raft.consensus.snapshot_transfer import Arrived
-from swarmpy.adapters.raft.consensus.state import LEADER, Drop, Outgoing, Send
+from swarmpy.adapters.raft.consensus.snapshot_transfer import ReceivedSnapshot
+from swarmpy.adapters.raft.consensus.state import LEADER, Disconnect, Outgoing, Send
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.errors import DiskError
 from swarmpy.adapters.raft.settings import RaftSettings
 from swarmpy.adapters.raft.storage.frames import CorruptError
-from swarmpy.adapters.raft.storage.journal import Batch
+from swarmpy.adapters.raft.storage.journal import WriteBatch
 from swarmpy.adapters.raft.storage.snapshots import Snapshot, checksum
-from swarmpy.adapters.raft.storage.store import Store
-from swarmpy.adapters.raft.timer import Alarm
-from swarmpy.adapters.raft.transport import Transport
-from swarmpy.ports import Disk, Image
+from swarmpy.adapters.raft.storage.store import LogStore
+from swarmpy.adapters.raft.timer import DeadlineTimer
+from swarmpy.adapters.raft.transport import PeerTransport
+from swarmpy.ports import Disk, SnapshotData
 
 logger = logging.getLogger(__name__)
 
 Event = Callable[[], None]
 """Something for the core to do at the beginning of the next turn."""
 
-Change = tuple[Callable[[Membership], Membership], Callable[[int, Any, int], None]]
+MembershipChange = tuple[Callable[[Membership], Membership], Callable[[int, Any, int], None]]
 
 
 class Driver:
@@ -49,52 +49,52 @@ class Driver:
     def __init__(
         self,
         core: Core,
-        store: Store,
+        store: LogStore,
         disks: tuple[Disk, Disk],
         settings: RaftSettings,
         on_failed: Callable[[str], None],
     ) -> None:
         self.core = core
-        self.transport: Transport
+        self.transport: PeerTransport
         self._store = store
-        self._disk, self._bulk = disks
+        self._disk, self._snapshot_disk = disks
         self._settings = settings
         self._on_failed = on_failed
         self._events: deque[Event] = deque()
-        self._changes: deque[Change] = deque()
+        self._changes: deque[MembershipChange] = deque()
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._wake = asyncio.Event()
-        self._alarm = Alarm(self._wake.set)
-        self._room = asyncio.Event()
+        self._timer = DeadlineTimer(self._wake.set)
+        self._inbox_space = asyncio.Event()
         self._background: set[asyncio.Task[None]] = set()
         self._snapshotting = self._reading_blob = False
-        self._snapshot_pause = 0.0
+        self._snapshot_retry_at = 0.0
         self._size_at_snapshot = core.log.size
-        self._dialled: tuple[int, Membership] | None = None
+        self._dialed_membership: tuple[int, Membership] | None = None
         self._stopping = False
         self._loop_task: asyncio.Task[None] | None = None
         self.hindrance: str | None = None
-        spread = core.surroundings.chance() / 5
-        self._snapshot_entries = int(settings.snapshot_entries * (1 + spread))
+        jitter = core.env.random() / 5
+        self._snapshot_entries = int(settings.snapshot_entries * (1 + jitter))
 
-    def start(self, transport: Transport) -> None:
+    def start(self, transport: PeerTransport) -> None:
         """Begin."""
         self.transport = transport
         transport.start()
-        self._after_turn()
+        self._after_step()
         self._loop_task = asyncio.create_task(self._run())
 
     async def stop(self) -> None:
         """Finish the turn, close the connections, fail who waits."""
         self._stopping = True
         self._wake.set()
-        self._alarm.silence()
-        last = set[asyncio.Task[None]]()
+        self._timer.cancel()
+        loop_tasks = set[asyncio.Task[None]]()
         if self._loop_task is not None and self._loop_task is not asyncio.current_task():
-            last.add(self._loop_task)
-            await asyncio.wait(last, timeout=5.0)
+            loop_tasks.add(self._loop_task)
+            await asyncio.wait(loop_tasks, timeout=5.0)
         await self.transport.stop()
-        tasks = self._background | last  # only now: others may have been begun meanwhile
+        tasks = self._background | loop_tasks  # only now: others may have been begun meanwhile
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -114,7 +114,7 @@ class Driver:
         self.core.proposals.append(proposal)
         self._wake.set()
 
-    def change(self, change: Change) -> None:
+    def change_membership(self, change: MembershipChange) -> None:
         """Change the membership as soon as the change before is committed."""
         self._changes.append(change)
         self._wake.set()
@@ -123,35 +123,39 @@ class Driver:
         """Proposals that wait to be appended."""
         return len(self.core.proposals)
 
-    async def message(self, peer: str, body: dict[str, Any]) -> None:
+    async def on_message(self, peer: str, body: dict[str, Any]) -> None:
         """From the transport: waits while too much waits for a turn."""
-        while len(self._events) >= self._settings.inbox and not self._stopping:
-            self._room.clear()
-            await self._room.wait()
+        while len(self._events) >= self._settings.max_inbox and not self._stopping:
+            self._inbox_space.clear()
+            await self._inbox_space.wait()
         self.post(partial(self.core.receive, peer, body))
 
-    def lineage(self) -> int | None:
+    def epoch(self) -> int | None:
         """From the transport."""
-        return self.core.lineage
+        return self.core.epoch
 
-    def heeds(self, peer: str, lineage: object) -> bool:
+    def accepts_peer(self, peer: str, epoch: object) -> bool:
         """From the transport. Who was removed is heard, so that it can be told."""
-        mine = self.core.lineage
-        return None in (mine, lineage) or lineage == mine or peer in self.core.committed_membership.removed
+        local_epoch = self.core.epoch
+        return (
+            None in (local_epoch, epoch)
+            or epoch == local_epoch
+            or peer in self.core.committed_membership.removed
+        )
 
-    def up(self, peer: str) -> None:
+    def on_connected(self, peer: str) -> None:
         """From the transport."""
         self.post(partial(self.core.connection_up, peer))
 
-    def down(self, peer: str) -> None:
+    def on_disconnected(self, peer: str) -> None:
         """From the transport."""
         self.post(partial(self.core.connection_down, peer))
 
-    def answered(self, peer: str) -> None:
+    def on_refused(self, peer: str) -> None:
         """From the transport."""
-        self.post(partial(self.core.hear_of, peer))
+        self.post(partial(self.core.record_contact, peer))
 
-    async def until(self, condition: Callable[[], bool]) -> None:
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition holds after some turn. Cancelled when the driver ends."""
         if condition():
             return
@@ -169,8 +173,8 @@ class Driver:
     async def _run(self) -> None:
         try:
             while not self._stopping:
-                await self._sleep()
-                await self._turn()
+                await self._wait_for_work()
+                await self._step()
         except Exception as error:
             self._fail(error)
             await self.transport.stop()
@@ -181,86 +185,92 @@ class Driver:
             return
         self._stopping = True
         if isinstance(error, OSError):
-            why = str(DiskError.explaining(error))
+            reason = str(DiskError.from_os_error(error))
         elif isinstance(error, CorruptError):
-            why = f"the log stopped: {error}"
+            reason = f"the log stopped: {error}"
         else:
             logger.error("the log stops", exc_info=error)
-            why = f"the log stopped: {str(error) or type(error).__name__}"
-        self._on_failed(why)
+            reason = f"the log stopped: {str(error) or type(error).__name__}"
+        self._on_failed(reason)
 
-    async def _sleep(self) -> None:
+    async def _wait_for_work(self) -> None:
         """Until an event, the core's next deadline, or the slow timer."""
         if not self._wake.is_set():
-            left = self.core.next_deadline() - self.core.now
-            self._alarm.set(min(max(left, 0.0005), self._settings.tick))
+            remaining = self.core.next_deadline() - self.core.now
+            self._timer.set(min(max(remaining, 0.0005), self._settings.tick_interval))
             await self._wake.wait()
         self._wake.clear()
 
-    async def _turn(self) -> None:
+    async def _step(self) -> None:
         core = self.core
-        durable_term, durable = core.term, core.last_index
-        with core.surroundings:
+        durable_term, durable_index = core.term, core.last_index
+        with core.env:
             while self._events:
                 self._events.popleft()()
             core.tick()
-            self._begin_changes()  # later than the tick: a lone leader would commit what is not on its disk
-            core.ask_for_reads()
-            batch = core.log.take()
+            self._start_membership_changes()  # later than the tick: a lone leader would commit what is not on its disk
+            core.confirm_reads()
+            batch = core.log.take_batch()
             outgoing, core.outbox = core.outbox, []
-        self._room.set()
+        self._inbox_space.set()
         if batch is not None:
-            speaks = core.term == durable_term
-            if speaks and core.raft_state == LEADER:
-                ahead = [item for item in outgoing if _may_go_ahead(item, durable)]
-                outgoing = [item for item in outgoing if not _may_go_ahead(item, durable)]
-                self._deliver(ahead)
-            await self._barrier(batch, speaks=speaks)
+            term_durable = core.term == durable_term
+            if term_durable and core.raft_state == LEADER:
+                early = [item for item in outgoing if _can_send_before_sync(item, durable_index)]
+                outgoing = [item for item in outgoing if not _can_send_before_sync(item, durable_index)]
+                self._deliver(early)
+            await self._persist(batch, term_durable=term_durable)
             if core.raft_state == LEADER and not core.voters:
                 self._wake.set()  # durable here is committed, and no answer of another will say so
         self._deliver(outgoing)
-        self._after_turn()
-        if core.unapplied():
+        self._after_step()
+        if core.has_unapplied():
             self._wake.set()
             await asyncio.sleep(0)  # everything else that runs here gets its turn before the next part
 
-    async def _barrier(self, batch: Batch, *, speaks: bool) -> None:
+    async def _persist(self, batch: WriteBatch, *, term_durable: bool) -> None:
         """Wait until the batch is durable. Who `speaks` (its term is durable) keeps its heart beating, but
         not for long: the others can elect a leader with a better disk. Raises OSError."""
-        write = asyncio.ensure_future(self._disk.work(partial(self._store.write, batch)))
-        left = self._settings.stall  # counted in beats: a machine that was paused blames no disk
+        write = asyncio.ensure_future(self._disk.run_blocking(partial(self._store.write, batch)))
+        remaining = self._settings.stall_timeout  # counted in beats: a machine that was paused blames no disk
         while not write.done():
             await asyncio.wait({write}, timeout=self._settings.heartbeat)
-            left -= self._settings.heartbeat
-            if not write.done() and left < 0:
-                write.add_done_callback(lambda late: late.cancelled() or late.exception())
-                raise TimeoutError(ETIMEDOUT, f"a write takes more than {self._settings.stall:g} seconds")
-            if not write.done() and speaks and left > self._settings.stall - self._settings.yields:
-                with self.core.surroundings:
-                    self._deliver(self.core.pulse())
+            remaining -= self._settings.heartbeat
+            if not write.done() and remaining < 0:
+                write.add_done_callback(lambda task: task.cancelled() or task.exception())
+                raise TimeoutError(
+                    ETIMEDOUT, f"a write takes more than {self._settings.stall_timeout:g} seconds"
+                )
+            if (
+                not write.done()
+                and term_durable
+                and remaining > self._settings.stall_timeout - self._settings.stall_step_down
+            ):
+                with self.core.env:
+                    self._deliver(self.core.stall_heartbeats())
         write.result()
 
     def _deliver(self, outgoing: list[Outgoing] | list[Send]) -> None:
         for item in outgoing:
             if isinstance(item, Send):
                 self.transport.send(item.to, item.body)
-            elif isinstance(item, Drop):
-                self.transport.drop(item.to)
+            elif isinstance(item, Disconnect):
+                self.transport.disconnect(item.to)
             else:
                 item()
 
-    def _begin_changes(self) -> None:
+    def _start_membership_changes(self) -> None:
         core = self.core
-        while self._changes and (core.raft_state != LEADER or core.may_change()):
+        while self._changes and (core.raft_state != LEADER or core.can_change_membership()):
             build, done = self._changes.popleft()
             if core.raft_state != LEADER or not core.change_membership(build(core.membership), done):
                 core.outbox.append(partial(done, 0, None, FAIL_REASON.NOT_LEADER))
 
-    def _after_turn(self) -> None:
+    def _after_step(self) -> None:
         core = self.core
         current = (core.membership_index, core.membership)
-        if self._dialled != current or core.removed:
-            self._dialled = current
+        if self._dialed_membership != current or core.removed:
+            self._dialed_membership = current
             others = [m for m in core.membership.members if m.id != core.me.id]
             members = {} if core.removed else {m.id: m.address for m in others}
             self.transport.set_members(members)
@@ -270,8 +280,8 @@ class Driver:
         if core.blob_wanted and not self._reading_blob:
             core.blob_wanted, self._reading_blob = False, True
             self._spawn(self._read_blob())
-        while core.arrived:
-            self._spawn(self._install(core.arrived.pop()))
+        while core.received_snapshots:
+            self._spawn(self._install(core.received_snapshots.pop()))
         ready = [(c, f) for c, f in self._watchers if f.done() or c()]
         for condition, future in ready:
             self._watchers.remove((condition, future))
@@ -290,79 +300,79 @@ class Driver:
         entries = core.applied_index - core.log.snapshot_index
         grown = core.log.size - self._size_at_snapshot
         due = entries >= self._snapshot_entries or (entries > 0 and grown > self._settings.snapshot_bytes)
-        if due and not self._snapshotting and core.now >= self._snapshot_pause:
+        if due and not self._snapshotting and core.now >= self._snapshot_retry_at:
             self._snapshotting = True
             index = core.applied_index
             term = core.log.term_at(index)
             assert term is not None
-            encode = core.machine.save()
-            self._spawn(self._snapshot(index, term, core.membership_at(index), encode))
+            encode = core.state_machine.save()
+            self._spawn(self._take_snapshot(index, term, core.membership_at(index), encode))
 
-    async def _snapshot(
-        self, index: int, term: int, membership: Membership, encode: Callable[[], Image]
+    async def _take_snapshot(
+        self, index: int, term: int, membership: Membership, encode: Callable[[], SnapshotData]
     ) -> None:
         def job() -> None:
             blob = Snapshot(index, term, membership, encode()).to_blob()
             self._store.save_snapshot(index, blob)
 
         try:
-            await self._bulk.work(job)
+            await self._snapshot_disk.run_blocking(job)
         except OSError as error:
             logger.warning("the snapshot at %d was not stored, will try again: %s", index, error)
-            self._snapshot_pause = self.core.now + self._settings.snapshot_retry
+            self._snapshot_retry_at = self.core.now + self._settings.snapshot_retry
         except Exception as error:
             self.post(partial(_raise, error))
         else:
-            self.post(partial(self._snapshot_stored, index))
+            self.post(partial(self._on_snapshot_stored, index))
         finally:
             self._snapshotting = False
 
-    def _snapshot_stored(self, index: int) -> None:
+    def _on_snapshot_stored(self, index: int) -> None:
         core, settings = self.core, self._settings
         if index > core.log.snapshot_index:
             keep, keep_bytes = settings.keep_entries, settings.keep_bytes
-            oldest = core.oldest_transfer()
+            oldest = core.oldest_transfer_index()
             if oldest is not None and core.raft_state == LEADER:
                 # A member that is being sent an older snapshot needs what follows it; if that were trimmed,
                 # it would only ever be sent one snapshot after the other.
                 keep = max(keep, index - oldest)
                 keep_bytes = max(keep_bytes, settings.snapshot_bytes)
-            core.log.snapshot_stored(index, keep, keep_bytes)
-            core.forget_memberships(index)
-            core.blob = None
+            core.log.compact(index, keep, keep_bytes)
+            core.compact_memberships(index)
+            core.snapshot_blob = None
         self._size_at_snapshot = core.log.size
 
     async def _read_blob(self) -> None:
         """Read the newest snapshot for a member that needs it."""
 
-        def job() -> tuple[int, Image, int] | None:
+        def job() -> tuple[int, SnapshotData, int] | None:
             found = self._store.read_blob()
             return None if found is None else (*found, checksum(found[1]))
 
         try:
-            found = await self._bulk.work(job)
+            found = await self._snapshot_disk.run_blocking(job)
         except Exception as error:
             self.post(partial(_raise, error))
             return
         finally:
             self._reading_blob = False
         if found is not None:
-            self.post(partial(self.core.give_blob, *found))
+            self.post(partial(self.core.set_snapshot_blob, *found))
 
-    async def _install(self, arrived: Arrived) -> None:
+    async def _install(self, received: ReceivedSnapshot) -> None:
         """Make a received snapshot ready: decoded and durable before the core takes it over."""
 
         def job() -> tuple[Snapshot, Callable[[], None]]:
-            snapshot = arrived.opened()
-            take = self.core.machine.load(snapshot.image)
-            self._store.save_snapshot(snapshot.index, arrived.blob)
-            return snapshot, take
+            snapshot = received.decode()
+            restore = self.core.state_machine.load(snapshot.data)
+            self._store.save_snapshot(snapshot.index, received.blob)
+            return snapshot, restore
 
         try:
-            found = await self._bulk.work(job)
+            found = await self._snapshot_disk.run_blocking(job)
         except ValueError as error:
             await asyncio.sleep(self._settings.snapshot_retry)  # refused, it comes again at once, all of it
-            self.post(partial(self.core.refuse_install, arrived, str(error)))
+            self.post(partial(self.core.reject_install, received, str(error)))
         except OSError as error:  # no room, say: once there is some, it need not be sent again
             self.hindrance = (
                 "this manager is behind the others, and its disk refuses what it needs from them "
@@ -370,24 +380,24 @@ class Driver:
             )
             logger.warning("%s", self.hindrance)
             await asyncio.sleep(self._settings.snapshot_retry)
-            if self.core.awaits(arrived):
-                self._spawn(self._install(arrived))
+            if self.core.is_still_needed(received):
+                self._spawn(self._install(received))
             else:
                 self.hindrance = None
         except Exception as error:
             self.post(partial(_raise, error))
         else:
             self.hindrance = None
-            self.post(partial(self.core.install, arrived, *found))
+            self.post(partial(self.core.install, received, *found))
 
 
-def _may_go_ahead(item: Outgoing, durable: int) -> bool:
+def _can_send_before_sync(item: Outgoing, durable_index: int) -> bool:
     """Whether a leader may say this before its disk has what this turn wrote: entries and heartbeats, unless
     they tell of a commit that rests on it. The term is that of the turn before, so it is durable."""
     return (
         isinstance(item, Send)
         and item.body["type"] == "append_entries"
-        and item.body["commit_index"] <= durable
+        and item.body["commit_index"] <= durable_index
     )
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.ports import Entropy, Member
+from swarmpy.ports import Entropy, RaftMember
 
 REGULAR = b"\x00"
 """An entry for the Machine."""
@@ -22,7 +22,7 @@ MEMBERSHIP = b"\x02"
 """A whole new membership: not a difference, so that rolling back is going to the one before."""
 
 
-LINEAGE_BYTES = 7
+EPOCH_BYTES = 7
 """So many random bytes name a lineage after the first, which is 0."""
 
 
@@ -31,11 +31,11 @@ class Membership:
     """Who takes part. `removed` are the ids that were members once: they are never taken again. `lineage` is
     explained in ports.Log."""
 
-    members: tuple[Member, ...] = ()
+    members: tuple[RaftMember, ...] = ()
     removed: frozenset[str] = field(default_factory=frozenset)
-    lineage: int = 0
+    epoch: int = 0
 
-    def find(self, member_id: str) -> Member | None:
+    def find(self, member_id: str) -> RaftMember | None:
         """The member with this id."""
         return next((m for m in self.members if m.id == member_id), None)
 
@@ -43,33 +43,33 @@ class Membership:
         """Ids of the members that vote, sorted."""
         return tuple(m.id for m in self.members if m.voter)
 
-    def with_member(self, member: Member) -> Membership:
+    def with_member(self, member: RaftMember) -> Membership:
         """This membership with the member added or replaced. One that was removed meanwhile stays so: nobody
         would listen to it, and its vote would be counted on."""
         if member.id in self.removed:
             return self
         rest = [m for m in self.members if m.id != member.id]
-        return replace(self, members=_ordered([*rest, member]))
+        return replace(self, members=_sorted_by_id([*rest, member]))
 
     def without(self, member_ids: Iterable[str]) -> Membership:
         """This membership without these members, whose ids are spent."""
-        gone = frozenset(member_ids)
-        kept = [m for m in self.members if m.id not in gone]
-        return replace(self, members=_ordered(kept), removed=self.removed | gone)
+        removed_ids = frozenset(member_ids)
+        remaining = [m for m in self.members if m.id not in removed_ids]
+        return replace(self, members=_sorted_by_id(remaining), removed=self.removed | removed_ids)
 
-    def alone(self, member: Member, entropy: Entropy) -> Membership:
+    def with_only(self, member: RaftMember, entropy: Entropy) -> Membership:
         """The membership with that member only, in a lineage of its own; the ids of all others are spent."""
         rest = self.without(m.id for m in self.members if m.id != member.id)
-        return replace(rest, members=(member,), lineage=int.from_bytes(entropy.token(LINEAGE_BYTES)))
+        return replace(rest, members=(member,), epoch=int.from_bytes(entropy.token(EPOCH_BYTES)))
 
-    def after(self, commands: Iterable[bytes]) -> Membership:
+    def replay(self, commands: Iterable[bytes]) -> Membership:
         """The membership after log entries; those of other kinds change nothing. Raises ValueError."""
         last = self
         for command in commands:
             last = Membership.from_entry(command) or last
         return last
 
-    def refusal(self, member: Member) -> str:
+    def rejection_reason(self, member: RaftMember) -> str:
         """Why this member cannot be added; "" if it can."""
         if member.id in self.removed:
             return (
@@ -83,7 +83,7 @@ class Membership:
         return {
             "members": [[m.id, m.address, m.voter] for m in self.members],
             "removed": sorted(self.removed),
-            "lineage": self.lineage,
+            "lineage": self.epoch,
         }
 
     def to_entry(self) -> bytes:
@@ -92,17 +92,17 @@ class Membership:
         return MEMBERSHIP + body
 
     @staticmethod
-    def of(members: Iterable[Member]) -> Membership:
+    def from_members(members: Iterable[RaftMember]) -> Membership:
         """The membership of a new cluster."""
-        return Membership(_ordered(members))
+        return Membership(_sorted_by_id(members))
 
     @staticmethod
     def from_wire(data: Any) -> Membership:
         """From `to_wire`. Raises ValueError."""
         try:
-            members = [Member(str(i), str(a), bool(v)) for i, a, v in data["members"]]
+            members = [RaftMember(str(i), str(a), bool(v)) for i, a, v in data["members"]]
             removed = frozenset(str(i) for i in data["removed"])
-            return Membership(_ordered(members), removed, int(data.get("lineage", 0)))
+            return Membership(_sorted_by_id(members), removed, int(data.get("lineage", 0)))
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError("not a membership") from error
 
@@ -114,5 +114,5 @@ class Membership:
         return Membership.from_wire(msgpack.unpackb(entry[1:]))
 
 
-def _ordered(members: Iterable[Member]) -> tuple[Member, ...]:
+def _sorted_by_id(members: Iterable[RaftMember]) -> tuple[RaftMember, ...]:
     return tuple(sorted(members, key=lambda m: m.id))

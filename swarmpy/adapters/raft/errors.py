@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 
-from swarmpy.ports import LogError
+from swarmpy.ports import RaftError
 
-FULL = (errno.ENOSPC, errno.EDQUOT)
+DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """What the operating system says where there is no room."""
 DISK_FULL = "its disk is full"
 """In what such a manager says of itself."""
@@ -16,28 +16,28 @@ class DiskError(OSError):
     """The log's disk refused; the message is a sentence for the operator."""
 
     @staticmethod
-    def explaining(error: OSError) -> DiskError:
+    def from_os_error(error: OSError) -> DiskError:
         """What the operating system said, why it matters and what would help."""
-        why = error.strerror or str(error) or type(error).__name__
+        reason = error.strerror or str(error) or type(error).__name__
         if error.filename:
-            why = f"{why}: {error.filename}"
-        if error.errno in FULL:
-            what, remedy = DISK_FULL, "make room on it, and the log starts again by itself"
+            reason = f"{reason}: {error.filename}"
+        if error.errno in DISK_FULL_ERRNOS:
+            problem, remedy = DISK_FULL, "make room on it, and the log starts again by itself"
         else:
-            what = "its disk failed"
+            problem = "its disk failed"
             remedy = (
                 "look into the kernel's log; when the disk works again the log starts by itself, and when it "
                 "does not, remove this manager from the cluster and join it again on another disk"
             )
         return DiskError(
-            f"the log of this manager is stopped because {what} ({why}); nothing that was acknowledged is "
+            f"the log of this manager is stopped because {problem} ({reason}); nothing that was acknowledged is "
             f"lost; {remedy}"
         )
 
 
-class MembershipError(LogError):
+class MembershipError(RaftError):
     """A change of the membership was refused; the message says why and what would help."""
 
 
-class ApplyError(LogError):
+class ApplyError(RaftError):
     """The entry was committed, but the machine raised on it (a bug in the machine)."""

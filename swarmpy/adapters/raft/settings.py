@@ -22,40 +22,40 @@ class RaftSettings:
     election_max: float = 2.0
     """Greatest silence: the wait is drawn between the two, so that members do not collide. A leader that
     hears no majority for so long gives up: no sooner, for members are silent while their disks write."""
-    hint_min: float = 0.15
+    fast_election_min: float = 0.15
     """When the connection to the leader breaks, the wait is drawn anew between `hint_min` and
     `hint_max`: a dead process is noticed faster than silence. Pre-votes keep this safe."""
-    hint_max: float = 0.5
-    yields: float = 5.0
+    fast_election_max: float = 0.5
+    stall_step_down: float = 5.0
     """A leader whose disk has not taken a write for so long falls silent, so that another one can lead: until
     then nobody reads or writes anything."""
-    stall: float = 15.0
+    stall_timeout: float = 15.0
     """A disk that has not taken a write for so long counts as failed until it has."""
-    tick: float = 0.1
+    tick_interval: float = 0.1
     """The slow timer: the longest time between two turns."""
-    notice: float = 0.0005
+    commit_announce_delay: float = 0.0005
     """How soon the others are told that an entry is committed, where no entry that follows says it before.
     The proposer is answered meanwhile."""
-    hedge: float = 0.01
+    read_hedge_delay: float = 0.01
     """Readers' questions go to the members that answer soonest, as many as a majority takes; what these did
     not answer in this time is asked of everyone."""
-    resend: float = 1.0
+    resend_timeout: float = 1.0
     """Entries in flight that were not answered for so long are sent again."""
     max_entry: int = 1_500_000
     """Largest proposal; below `batch`, so an entry never has to be cut in pieces."""
-    batch: int = 2 * 1024 * 1024
+    batch_bytes: int = 2 * 1024 * 1024
     """Entries of one message stop growing here."""
-    window: int = 4 * 1024 * 1024
+    window_bytes: int = 4 * 1024 * 1024
     """Unanswered bytes of entries in flight to one member."""
     window_messages: int = 64
     """Unanswered messages with entries in flight to one member."""
-    chunk: int = 128 * 1024
+    chunk_bytes: int = 128 * 1024
     """One piece of a snapshot."""
     chunks_in_flight: int = 4
     """Unanswered pieces of a snapshot: heartbeats never wait behind more than these."""
-    proposals: int = 4096
+    max_proposals: int = 4096
     """Proposals that may wait for a turn; more callers wait outside."""
-    turn_bytes: int = 4 * 1024 * 1024
+    step_bytes: int = 4 * 1024 * 1024
     """Proposals appended in one turn (one disk write)."""
     apply_entries: int = 1000
     """Entries applied in one turn at most."""
@@ -75,7 +75,7 @@ class RaftSettings:
     """And no more bytes of them than this."""
     max_snapshot: int = 2 * 1024 * 1024 * 1024
     """Larger snapshots are refused on arrival."""
-    inbox: int = 1024
+    max_inbox: int = 1024
     """Messages that may wait for a turn before the channels are read no further."""
     dial_min: float = 0.05
     """First pause before a broken channel is dialled again; doubles, with jitter, up to `dial_max`."""

@@ -8,38 +8,43 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-_EXACT = 0.001
+_TIMER_RESOLUTION = 0.001
 """Seconds by which it may ring too early: timers of uvloop are no more exact."""
 
 
-class Alarm:
+class DeadlineTimer:
     """Calls `ring` when it is due. A timer for each time that it is set would cost more than one that goes
     off too early now and then, and is set anew."""
 
-    def __init__(self, ring: Callable[[], None]) -> None:
-        self._ring = ring
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = callback
         self._timer: asyncio.TimerHandle | None = None
-        self._at = self._due = 0.0  # the timer knows it, but for uvloop's below half a millisecond
+        self._scheduled_at = self._deadline = (
+            0.0  # the timer knows it, but for uvloop's below half a millisecond
+        )
 
     def set(self, delay: float) -> None:
         """It is due in so many seconds, whatever was said before."""
-        self._due = asyncio.get_running_loop().time() + delay
-        if self._timer is None or self._at > self._due:
-            self._start()
+        self._deadline = asyncio.get_running_loop().time() + delay
+        if self._timer is None or self._scheduled_at > self._deadline:
+            self._schedule()
 
-    def silence(self) -> None:
+    def cancel(self) -> None:
         """It does not ring."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _start(self) -> None:
-        self.silence()
-        self._timer, self._at = asyncio.get_running_loop().call_at(self._due, self._goes_off), self._due
+    def _schedule(self) -> None:
+        self.cancel()
+        self._timer, self._scheduled_at = (
+            asyncio.get_running_loop().call_at(self._deadline, self._on_timer),
+            self._deadline,
+        )
 
-    def _goes_off(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        if self._due - asyncio.get_running_loop().time() > _EXACT:
-            self._start()
+        if self._deadline - asyncio.get_running_loop().time() > _TIMER_RESOLUTION:
+            self._schedule()
         else:
-            self._ring()
+            self._callback()

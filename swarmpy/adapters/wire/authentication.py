@@ -10,57 +10,63 @@ import asyncio
 import math
 
 from swarmpy.adapters.wire import codec
-from swarmpy.adapters.wire.settings import WireSettings
+from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki import authorization
 from swarmpy.pki.certs import load_der
 from swarmpy.pki.errors import CertificateError
-from swarmpy.pki.rate_limit import RateLimit, source_of
-from swarmpy.ports import Clock, Peer, RefusedError
+from swarmpy.pki.rate_limit import RateLimiter, source_key
+from swarmpy.ports import Clock, Peer, RemoteError
 
 
-def shown(transport: asyncio.BaseTransport) -> bytes | None:
+def peer_certificate(transport: asyncio.BaseTransport) -> bytes | None:
     """The certificate that the other side of a connection showed. Raises RefusedError where TLS does not know
     any more: a connection on which it failed is still there for a moment."""
     tls = transport.get_extra_info("ssl_object")
     try:
-        found: bytes | None = tls.getpeercert(binary_form=True) if tls is not None else None
+        der: bytes | None = tls.getpeercert(binary_form=True) if tls is not None else None
     except ValueError as error:
-        raise codec.refuse(authorization.BAD_REQUEST, f"TLS on this connection has failed: {error}") from None
-    return found
+        raise codec.rpc_error(
+            authorization.BAD_REQUEST, f"TLS on this connection has failed: {error}"
+        ) from None
+    return der
 
 
-class Gate:
+class Authenticator:
     """The check of both halves of the wire, made at every call and opened channel."""
 
     def __init__(
-        self, cluster_id: str, clock: Clock, revoked: authorization.Revoked, settings: WireSettings
+        self,
+        cluster_id: str,
+        clock: Clock,
+        revoked: authorization.RevocationList,
+        settings: TransportSettings,
     ) -> None:
-        self._rates = RateLimit(settings.stranger_calls, settings.all_stranger_calls)
+        self._rate_limit = RateLimiter(settings.anonymous_rate, settings.total_anonymous_rate)
         self._cluster_id = cluster_id
         self._clock = clock
         self._revoked = revoked
 
-    def look(self, transport: asyncio.BaseTransport | None) -> tuple[Peer, int]:
+    def authenticate(self, transport: asyncio.BaseTransport | None) -> tuple[Peer, int]:
         """The peer and when its certificate expires (ns; 0 without one). Raises RefusedError.
 
         The handshake has already proved the chain to our CA. Expiry is checked again because connections
         outlive it, and the cluster because a CA could be carried from one cluster to another.
         """
         if transport is None:
-            raise codec.refuse(authorization.BAD_REQUEST, "the connection is gone")
-        address = _address(transport)
-        der = shown(transport)
+            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone")
+        address = _peer_ip(transport)
+        der = peer_certificate(transport)
         if not der:
-            return Peer("", authorization.NONE, "", "", address), 0
+            return Peer("", authorization.NO_ROLE, "", "", address), 0
         try:
             certificate = load_der(der)
             certificate.check_cluster(self._cluster_id)
             certificate.check_time(self._clock.now())
         except CertificateError as error:
-            raise codec.refuse(authorization.FORBIDDEN, str(error)) from error
-        refusal = self._revoked.refuse(certificate.node_id, certificate.serial)
-        if refusal is not None:
-            raise codec.refused(refusal)
+            raise codec.rpc_error(authorization.FORBIDDEN, str(error)) from error
+        denial = self._revoked.check(certificate.node_id, certificate.serial)
+        if denial is not None:
+            raise codec.error_from_denial(denial)
         peer = Peer(
             certificate.node_id,
             certificate.role,
@@ -70,49 +76,49 @@ class Gate:
         )
         return peer, certificate.not_after
 
-    def charge(self, peer: Peer) -> None:
+    def check_rate_limit(self, peer: Peer) -> None:
         """Count a call; nodes call as they like. Raises RefusedError, which says when to try again."""
-        if peer.role != authorization.NONE:
+        if peer.role != authorization.NO_ROLE:
             return
         host = peer.address
-        wait = self._rates.admit(source_of(host), self._clock.monotonic())
+        wait = self._rate_limit.admit(source_key(host), self._clock.monotonic())
         if wait:
             seconds = math.ceil(wait)
-            refusal = codec.refuse(
+            error = codec.rpc_error(
                 authorization.RATE_LIMITED,
                 f"too many calls without a certificate from {host}: try again in {seconds} s",
             )
-            refusal.data["retry_after"] = round(wait, 3)
-            raise refusal
+            error.data["retry_after"] = round(wait, 3)
+            raise error
 
-    def trusted(self, transport: asyncio.BaseTransport | None) -> bool:
+    def is_trusted(self, transport: asyncio.BaseTransport | None) -> bool:
         """Whether `look` would let it pass."""
         try:
-            self.look(transport)
-        except RefusedError:
+            self.authenticate(transport)
+        except RemoteError:
             return False
         return True
 
-    def outdated(self, not_after: int) -> bool:
+    def is_expired(self, not_after: int) -> bool:
         """Whether a certificate that was good until `not_after` has expired."""
         return self._clock.now() > not_after
 
-    def distrusts(self, peer: Peer) -> RefusedError | None:
+    def revocation_error(self, peer: Peer) -> RemoteError | None:
         """Why a peer that was let in is no longer trusted; None when it is."""
-        refusal = self._revoked.refuse(peer.node_id, peer.serial)
-        return codec.refused(refusal) if refusal is not None else None
+        denial = self._revoked.check(peer.node_id, peer.serial)
+        return codec.error_from_denial(denial) if denial is not None else None
 
     @staticmethod
     def node_id(transport: asyncio.BaseTransport) -> str:
         """Whose connection this is; "" for a stranger's."""
         try:
-            der = shown(transport)
+            der = peer_certificate(transport)
             return load_der(der).node_id if der else ""
-        except (CertificateError, RefusedError):
+        except (CertificateError, RemoteError):
             return ""
 
 
-def _address(transport: asyncio.BaseTransport) -> str:
+def _peer_ip(transport: asyncio.BaseTransport) -> str:
     """The peer's IP without its port, which says nothing of where the peer listens. An IPv4 peer of an IPv6
     socket is told by its IPv4 address."""
     name = transport.get_extra_info("peername")

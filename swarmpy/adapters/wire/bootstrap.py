@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.adapters.wire import dialer
-from swarmpy.adapters.wire.settings import WireSettings
+from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki.ca import digest
 from swarmpy.pki.identity import bootstrap_context, unverified_context
 from swarmpy.pki.tokens import parse_token
-from swarmpy.ports import Body, WireError
+from swarmpy.ports import Body, TransportError
 
 
 async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> bytes:
@@ -22,11 +22,11 @@ async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> byt
     Raises TokenError, WrongClusterError, WireError, RefusedError.
     """
     pinned = parse_token(token)
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
         reply = await dialer.post(session, unverified_context(), address, "ca.bundle", {}, timeout)
     bundle = reply.get("bundle")
     if not isinstance(bundle, bytes):
-        raise WireError(f"{address} sent no CA bundle: is it a swarmpy manager?")
+        raise TransportError(f"{address} sent no CA bundle: is it a swarmpy manager?")
     pinned.check_digest(digest(bundle))
     return bundle
 
@@ -39,5 +39,5 @@ async def bootstrap_call(
     Raises WireError, RefusedError, CertificateError (the bundle is none).
     """
     context = bootstrap_context(bundle_pem)
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
         return await dialer.post(session, context, address, method, body, timeout)

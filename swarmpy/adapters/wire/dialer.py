@@ -19,28 +19,28 @@ import aiohttp
 from yarl import URL
 
 from swarmpy.adapters.wire import codec
-from swarmpy.adapters.wire.channel import amount
-from swarmpy.adapters.wire.errors import explain, parse_address
-from swarmpy.adapters.wire.frames import Frames
-from swarmpy.adapters.wire.settings import WireSettings
+from swarmpy.adapters.wire.channel import parse_credit
+from swarmpy.adapters.wire.errors import dial_error, parse_address
+from swarmpy.adapters.wire.frames import WebSocketProtocol
+from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki import authorization
-from swarmpy.ports import Body, WireError
+from swarmpy.ports import Body, TransportError
 
-_BROKEN = (aiohttp.ClientError, OSError, ssl.SSLError, TimeoutError, asyncio.IncompleteReadError)
+_CONNECTION_ERRORS = (aiohttp.ClientError, OSError, ssl.SSLError, TimeoutError, asyncio.IncompleteReadError)
 
-_KEY = "Sec-WebSocket-Key"
-_UPGRADE = {
+_KEY_HEADER = "Sec-WebSocket-Key"
+_UPGRADE_HEADERS = {
     "Connection": "Upgrade",
     "Upgrade": "websocket",
     "Sec-WebSocket-Version": "13",
     "User-Agent": "swarmpy",
 }
 
-_LARGE = 1 << 20
+_STREAM_THRESHOLD = 1 << 20
 """From here on aiohttp wants bodies as streams, which it sends in pieces."""
 
 
-def new_session(settings: WireSettings, *, pool: bool = True) -> aiohttp.ClientSession:
+def new_session(settings: TransportSettings, *, pool: bool = True) -> aiohttp.ClientSession:
     """A client session that keeps no state of HTTP's. It pools connections per address and TLS context, or
     dials each time."""
     idle = {"keepalive_timeout": settings.idle_seconds} if pool else {"force_close": True}
@@ -53,18 +53,18 @@ def new_session(settings: WireSettings, *, pool: bool = True) -> aiohttp.ClientS
     )
 
 
-def url_of(address: str, kind: str, method: str) -> URL:
+def build_url(address: str, kind: str, method: str) -> URL:
     """The request's address. Raises WireError for a malformed one."""
     host, port = parse_address(address)
     if not host or port == 0:
-        raise WireError(f"{address!r} is not an address to dial: write HOST:PORT, as in 10.0.0.1:2377")
+        raise TransportError(f"{address!r} is not an address to dial: write HOST:PORT, as in 10.0.0.1:2377")
     try:
         return URL.build(scheme="https", host=host, port=port, path=f"/{kind}/{method}")
     except ValueError as error:
-        raise WireError(f"{address!r} is not an address to dial: {error}") from error
+        raise TransportError(f"{address!r} is not an address to dial: {error}") from error
 
 
-def rule_of(method: str, kind: authorization.Kind) -> authorization.Rule:
+def require_rule(method: str, kind: authorization.MethodKind) -> authorization.Rule:
     """The method's row. Raises ValueError: dialling an unlisted method is a defect, not a refusal."""
     rule = authorization.find_rule(method, kind)
     if rule is None:
@@ -72,7 +72,7 @@ def rule_of(method: str, kind: authorization.Kind) -> authorization.Rule:
     return rule
 
 
-async def knock(host: str, port: int, timeout: float) -> bool:
+async def tcp_probe(host: str, port: int, timeout: float) -> bool:
     """See ports.Wire.knock."""
     try:
         address = ip_address(host)  # no name is looked up, and "" is not this machine
@@ -94,11 +94,11 @@ async def post(
     timeout: float,
 ) -> dict[str, Any]:
     """One call. Raises WireError, RefusedError, ValueError (unlisted method)."""
-    rule = rule_of(method, "call")
-    url = url_of(address, "rpc", method)
-    data = codec.pack(codec.plain_body(body))
+    rule = require_rule(method, "call")
+    url = build_url(address, "rpc", method)
+    data = codec.pack(codec.as_dict(body))
     if len(data) > rule.max_body:
-        raise codec.refuse(
+        raise codec.rpc_error(
             authorization.TOO_LARGE,
             f"the body of {method} has {len(data)} bytes, at most {rule.max_body} are allowed",
         )
@@ -106,25 +106,25 @@ async def post(
         async with asyncio.timeout(timeout):
             async with session.post(
                 url,
-                data=data if len(data) < _LARGE else io.BytesIO(data),
+                data=data if len(data) < _STREAM_THRESHOLD else io.BytesIO(data),
                 ssl=context,
                 allow_redirects=False,
                 headers={"Content-Type": codec.CONTENT_TYPE, "User-Agent": "swarmpy"},
                 timeout=aiohttp.ClientTimeout(total=None),
             ) as response:
-                reply = await _read(response, rule.max_reply + codec.SLACK)
-    except _BROKEN as error:
-        raise explain(address, error, timeout) from error
+                reply = await _read_body(response, rule.max_reply + codec.FRAME_OVERHEAD)
+    except _CONNECTION_ERRORS as error:
+        raise dial_error(address, error, timeout) from error
     try:
         value = codec.unpack_body(reply)
     except codec.FrameError as error:
-        raise WireError(f"{address} does not speak swarmpy's wire: {error}") from error
+        raise TransportError(f"{address} does not speak swarmpy's wire: {error}") from error
     if response.status != 200:
-        raise codec.refusal_from(value)
+        raise codec.error_from_body(value)
     return value
 
 
-async def _read(response: aiohttp.ClientResponse, limit: int) -> bytes:
+async def _read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     parts: list[bytes] = []
     size = 0
     while part := await response.content.readany():
@@ -140,41 +140,43 @@ async def connect(
     context: ssl.SSLContext,
     address: str,
     method: str,
-    settings: WireSettings,
-) -> tuple[Frames, Callable[[], None]]:
+    settings: TransportSettings,
+) -> tuple[WebSocketProtocol, Callable[[], None]]:
     """A websocket to a channel method, before its hello, and what lets go of it when it is over. Raises the
     errors of aiohttp and of sockets."""
-    rule, url = rule_of(method, "channel"), url_of(address, "channel", method)
+    rule, url = require_rule(method, "channel"), build_url(address, "channel", method)
     key = base64.b64encode(os.urandom(16)).decode()  # the server wants one; it is TLS that says who answers
     response = await session.get(
         url,
         ssl=context,
         allow_redirects=False,
-        headers=_UPGRADE | {_KEY: key},
+        headers=_UPGRADE_HEADERS | {_KEY_HEADER: key},
         timeout=aiohttp.ClientTimeout(total=None),
     )
     connection = response.connection
     if response.status != 101 or connection is None or connection.transport is None:
         response.close()
         raise aiohttp.ServerDisconnectedError
-    frames = Frames(connection.transport, rule.max_reply + codec.SLACK, settings.heartbeat, client=True)
+    frames = WebSocketProtocol(
+        connection.transport, rule.max_reply + codec.FRAME_OVERHEAD, settings.heartbeat, client=True
+    )
     assert connection.protocol is not None  # it has a transport
     connection.protocol.set_parser(frames, None)  # a refusal may have come with the answer
     return frames, response.close
 
 
-async def greet(frames: Frames, hello: Body, window: int) -> int:
+async def send_hello(frames: WebSocketProtocol, hello: Body, window: int) -> int:
     """Say hello and wait to be accepted; returns how much we may send.
 
     Raises RefusedError, FrameError, or ServerDisconnectedError.
     """
-    frames.send(codec.pack([codec.HELLO, codec.plain_body(hello), window]))
-    said = await frames.first()
-    if said is None:
+    frames.send(codec.pack([codec.HELLO, codec.as_dict(hello), window]))
+    message = await frames.next_message()
+    if message is None:
         raise aiohttp.ServerDisconnectedError
-    kind, rest = codec.unpack_frame(said)
+    kind, rest = codec.unpack_frame(message)
     if kind == codec.ACCEPT and len(rest) == 1:
-        return amount(rest[0])
-    if kind == codec.REFUSE and len(rest) == 1:
-        raise codec.refusal_from(codec.as_body(rest[0]))
+        return parse_credit(rest[0])
+    if kind == codec.REJECT and len(rest) == 1:
+        raise codec.error_from_body(codec.as_body(rest[0]))
     raise codec.FrameError("neither accepted nor refused")

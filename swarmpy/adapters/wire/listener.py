@@ -17,17 +17,17 @@ import ssl
 from collections import Counter
 from collections.abc import Callable
 
-from swarmpy.adapters.wire.errors import explain_listen, parse_address
-from swarmpy.adapters.wire.settings import WireSettings
-from swarmpy.pki.rate_limit import source_of
+from swarmpy.adapters.wire.errors import listen_error, parse_address
+from swarmpy.adapters.wire.settings import TransportSettings
+from swarmpy.pki.rate_limit import source_key
 
 log = logging.getLogger(__name__)
 
 _BACKLOG = 512
-_FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+_EXHAUSTED_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
-class Listener:
+class TlsListener:
     """A listening port; `factory` makes the protocol of a connection, `admit` sees it after its handshake."""
 
     def __init__(
@@ -35,14 +35,14 @@ class Listener:
         context: Callable[[], ssl.SSLContext],
         factory: Callable[[], asyncio.BaseProtocol],
         admit: Callable[[asyncio.Transport], None],
-        settings: WireSettings,
+        settings: TransportSettings,
     ) -> None:
         self._context = context
         self._factory = factory
         self._admit = admit
         self._settings = settings
         self._sockets: list[socket.socket] = []
-        self._loops: list[asyncio.Task[None]] = []
+        self._accept_tasks: list[asyncio.Task[None]] = []
         self._handshakes: dict[asyncio.Task[None], str] = {}  # and whence, in the order of their coming
 
     @property
@@ -53,37 +53,37 @@ class Listener:
     async def start(self, listen: str) -> None:
         """Bind HOST:PORT and accept. Raises WireError with a sentence."""
         self._sockets = await bind(listen)
-        self._loops = [asyncio.create_task(self._accept(one)) for one in self._sockets]
+        self._accept_tasks = [asyncio.create_task(self._accept_loop(item)) for item in self._sockets]
 
     async def stop(self) -> None:
         """Stop accepting and give up handshakes; accepted connections go on."""
-        tasks = [*self._loops, *self._handshakes]
+        tasks = [*self._accept_tasks, *self._handshakes]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
-        for one in self._sockets:
-            one.close()
+        for item in self._sockets:
+            item.close()
         self._sockets = []
 
-    async def _accept(self, listening: socket.socket) -> None:
+    async def _accept_loop(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         while True:
             try:
                 accepted, address = await loop.sock_accept(listening)
             except OSError as error:
-                if error.errno in _FULL:
+                if error.errno in _EXHAUSTED_ERRNOS:
                     log.warning("cannot accept connections: %s", error.strerror)
                     # The kernel does not say when descriptors are free again.
                     await asyncio.sleep(0.2)
                 continue
-            if len(self._handshakes) >= self._settings.handshakes:
-                self._give_up_one()
+            if len(self._handshakes) >= self._settings.max_handshakes:
+                self._evict_handshake()
             task = asyncio.create_task(self._handshake(accepted))
-            self._handshakes[task] = source_of(str(address[0]))
-            task.add_done_callback(self._forget)
+            self._handshakes[task] = source_key(str(address[0]))
+            task.add_done_callback(self._untrack_handshake)
 
-    def _give_up_one(self) -> None:
+    def _evict_handshake(self) -> None:
         """Make room: the oldest handshake of the source that has most of them.
 
         An honest one takes milliseconds. Refusing the newcomer instead would let anybody who opens enough
@@ -91,10 +91,10 @@ class Listener:
         """
         busiest, _ = Counter(self._handshakes.values()).most_common(1)[0]
         oldest = next(task for task, source in self._handshakes.items() if source == busiest)
-        self._forget(oldest)
+        self._untrack_handshake(oldest)
         oldest.cancel()
 
-    def _forget(self, task: asyncio.Task[None]) -> None:
+    def _untrack_handshake(self, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
 
     async def _handshake(self, accepted: socket.socket) -> None:
@@ -122,23 +122,25 @@ async def bind(listen: str) -> list[socket.socket]:
     loop = asyncio.get_running_loop()
     sockets: list[socket.socket] = []
     try:
-        found = await loop.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, _, _, _, address in dict.fromkeys(found):
+        addresses = await loop.getaddrinfo(
+            host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        for family, _, _, _, address in dict.fromkeys(addresses):
             sockets.append(socket.socket(family, socket.SOCK_STREAM))
             _bind(sockets[-1], family, (address[0], port, *address[2:]))
             # A second family of the same name must share the port that the first was given.
             port = int(sockets[0].getsockname()[1])
     except OSError as error:
-        for one in sockets:
-            one.close()
-        raise explain_listen(listen, error) from error
+        for item in sockets:
+            item.close()
+        raise listen_error(listen, error) from error
     return sockets
 
 
-def _bind(bound: socket.socket, family: int, address: tuple[object, ...]) -> None:
-    bound.setblocking(False)
-    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+def _bind(sock: socket.socket, family: int, address: tuple[object, ...]) -> None:
+    sock.setblocking(False)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if family == socket.AF_INET6:
-        bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-    bound.bind(address)
-    bound.listen(_BACKLOG)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+    sock.bind(address)
+    sock.listen(_BACKLOG)

@@ -13,17 +13,17 @@ import aiohttp
 from aiohttp import web
 
 from swarmpy.adapters.wire import codec
-from swarmpy.adapters.wire.authentication import Gate
-from swarmpy.adapters.wire.channel import WireChannel, amount
-from swarmpy.adapters.wire.frames import Frames
-from swarmpy.adapters.wire.settings import WireSettings
+from swarmpy.adapters.wire.authentication import Authenticator
+from swarmpy.adapters.wire.channel import WebSocketChannel, parse_credit
+from swarmpy.adapters.wire.frames import WebSocketProtocol
+from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki import authorization
-from swarmpy.ports import CallHandler, ChannelHandler, Peer, RefusedError, WireError
+from swarmpy.ports import CallHandler, ChannelHandler, Peer, RemoteError, TransportError
 
 log = logging.getLogger(__name__)
 
-_INTERNAL = "this manager met an internal error; its log has the details"
-_STATUS = {
+_INTERNAL_ERROR = "this manager met an internal error; its log has the details"
+_HTTP_STATUS = {
     "PermissionDenied": 403,
     "Unimplemented": 404,
     "Unavailable": 503,
@@ -31,22 +31,22 @@ _STATUS = {
 }
 
 
-class WireServer:
+class RpcServer:
     """Serves calls and channels; `channels` is shared with the dialling half, so both are cut alike."""
 
     def __init__(
         self,
-        gate: Gate,
-        settings: WireSettings,
-        channels: set[WireChannel],
+        authenticator: Authenticator,
+        settings: TransportSettings,
+        channels: set[WebSocketChannel],
     ) -> None:
-        self.calls: dict[str, CallHandler] = {}
-        self.openings: dict[str, ChannelHandler] = {}
-        self._gate = gate
+        self.call_handlers: dict[str, CallHandler] = {}
+        self.channel_handlers: dict[str, ChannelHandler] = {}
+        self._authenticator = authenticator
         self._settings = settings
         self._channels = channels
-        self._handlers: set[asyncio.Task[None]] = set()
-        self.asking: set[asyncio.BaseTransport] = set()
+        self._handler_tasks: set[asyncio.Task[None]] = set()
+        self.busy_connections: set[asyncio.BaseTransport] = set()
         """Connections on which a call is being served; not those that still owe a part of it."""
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -54,67 +54,67 @@ class WireServer:
         _, _, rest = request.path.partition("/")
         kind, _, method = rest.partition("/")
         if request.method == "GET" and kind == "channel":
-            return await self._open(request, method)
+            return await self._open_channel(request, method)
         try:
             if request.method != "POST" or kind != "rpc":
-                raise codec.refuse(authorization.UNKNOWN_METHOD, "this port speaks swarmpy's wire only")
-            return _reply(200, await self._served(request, method))
-        except RefusedError as refusal:
-            return _reply(_STATUS.get(refusal.code, 400), codec.pack_refusal(refusal))
+                raise codec.rpc_error(authorization.UNKNOWN_METHOD, "this port speaks swarmpy's wire only")
+            return _reply(200, await self._serve_call(request, method))
+        except RemoteError as error:
+            return _reply(_HTTP_STATUS.get(error.code, 400), codec.pack_error(error))
 
     async def stop(self) -> None:
         """Cancel what serves channels."""
-        tasks = list(self._handlers)
+        tasks = list(self._handler_tasks)
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
 
-    async def _served(self, request: web.BaseRequest, method: str) -> bytes:
+    async def _serve_call(self, request: web.BaseRequest, method: str) -> bytes:
         transport = request.transport
         if transport is None:
-            raise codec.refuse(authorization.BAD_REQUEST, "the connection is gone")
+            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone")
         try:
             return await self._call(request, transport, method)
         finally:
-            self.asking.discard(transport)
+            self.busy_connections.discard(transport)
 
     async def _call(self, request: web.BaseRequest, transport: asyncio.Transport, method: str) -> bytes:
-        peer, _ = self._gate.look(transport)
-        self._gate.charge(peer)
-        rule = self._rule(method, "call", peer)
-        handler = self.calls.get(method)
+        peer, _ = self._authenticator.authenticate(transport)
+        self._authenticator.check_rate_limit(peer)
+        rule = self._authorize(method, "call", peer)
+        handler = self.call_handlers.get(method)
         if handler is None:
-            raise _not_served(method)
-        data = await self._read(request, rule)
-        self.asking.add(transport)
+            raise _not_served_error(method)
+        data = await self._read_body(request, rule)
+        self.busy_connections.add(transport)
         try:
             body = codec.unpack_body(data)
         except codec.FrameError as error:
-            raise codec.refuse(authorization.BAD_REQUEST, str(error)) from error
-        self._own_node(method, peer, body)
+            raise codec.rpc_error(authorization.BAD_REQUEST, str(error)) from error
+        self._authorize_body(method, peer, body)
         try:
-            reply = codec.pack(codec.plain_body(await handler(peer, body)))
+            reply = codec.pack(codec.as_dict(await handler(peer, body)))
         except Exception as error:
-            raise _said(error, method, peer) from error
+            raise _handler_error(error, method, peer) from error
         if len(reply) > rule.max_reply:
             log.error("the reply to %s has %d bytes, the limit is %d", method, len(reply), rule.max_reply)
-            raise codec.refuse(authorization.INTERNAL, f"the answer to {method} is too large to send")
+            raise codec.rpc_error(authorization.INTERNAL, f"the answer to {method} is too large to send")
         return reply
 
-    def _rule(self, method: str, kind: authorization.Kind, peer: Peer) -> authorization.Rule:
-        refusal = authorization.authorize(method, kind, peer.role)
-        if refusal is not None:
-            raise codec.refused(refusal)
-        return authorization.TABLE[method]
+    def _authorize(self, method: str, kind: authorization.MethodKind, peer: Peer) -> authorization.Rule:
+        denial = authorization.authorize(method, kind, peer.role)
+        if denial is not None:
+            raise codec.error_from_denial(denial)
+        return authorization.RULES[method]
 
-    def _own_node(self, method: str, peer: Peer, body: dict[str, object]) -> None:
-        refusal = authorization.authorize_body(method, peer.node_id, body)
-        if refusal is not None:
-            raise codec.refused(refusal)
+    def _authorize_body(self, method: str, peer: Peer, body: dict[str, object]) -> None:
+        denial = authorization.authorize_body(method, peer.node_id, body)
+        if denial is not None:
+            raise codec.error_from_denial(denial)
 
-    async def _read(self, request: web.BaseRequest, rule: authorization.Rule) -> bytes:
-        too_large = codec.refuse(
+    async def _read_body(self, request: web.BaseRequest, rule: authorization.Rule) -> bytes:
+        too_large = codec.rpc_error(
             authorization.TOO_LARGE, f"the body of {rule.method} may have at most {rule.max_body} bytes"
         )
         if (request.content_length or 0) > rule.max_body:
@@ -129,62 +129,66 @@ class WireServer:
                         raise too_large
                     parts.append(part)
         except (TimeoutError, aiohttp.ClientError, web.RequestPayloadError, OSError) as error:
-            raise codec.refuse(authorization.BAD_REQUEST, "the body did not arrive in full") from error
+            raise codec.rpc_error(authorization.BAD_REQUEST, "the body did not arrive in full") from error
         return b"".join(parts)
 
-    async def _open(self, request: web.BaseRequest, method: str) -> web.StreamResponse:
+    async def _open_channel(self, request: web.BaseRequest, method: str) -> web.StreamResponse:
         rule = authorization.find_rule(method, "channel")
         socket = web.WebSocketResponse(compress=False)
         if not socket.can_prepare(request):
-            refusal = codec.refuse(authorization.BAD_REQUEST, "channels are opened by websocket")
-            return _reply(400, codec.pack_refusal(refusal))
+            error = codec.rpc_error(authorization.BAD_REQUEST, "channels are opened by websocket")
+            return _reply(400, codec.pack_error(error))
         try:
             await socket.prepare(request)
         except ConnectionError:  # whoever dialled has hung up
             return _reply(
-                400, codec.pack_refusal(codec.refuse(authorization.BAD_REQUEST, "the connection is gone"))
+                400, codec.pack_error(codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone"))
             )
         if request.transport is None:
             return socket
-        limit = (rule.max_body if rule else 0) + codec.SLACK
-        frames = Frames(request.transport, limit, self._settings.heartbeat, client=False)
+        limit = (rule.max_body if rule else 0) + codec.FRAME_OVERHEAD
+        frames = WebSocketProtocol(request.transport, limit, self._settings.heartbeat, client=False)
         try:
-            peer, not_after = self._gate.look(request.transport)
-            self._gate.charge(peer)
-            handler = self._opening(method, peer)
-            hello, credit = await self._hello(frames, method, peer)
-        except RefusedError as refusal:
-            frames.send(codec.pack([codec.REFUSE, codec.unpack(codec.pack_refusal(refusal))]))
+            peer, not_after = self._authenticator.authenticate(request.transport)
+            self._authenticator.check_rate_limit(peer)
+            handler = self._channel_handler(method, peer)
+            hello, credit = await self._read_hello(frames, method, peer)
+        except RemoteError as error:
+            frames.send(codec.pack([codec.REJECT, codec.unpack(codec.pack_error(error))]))
             await frames.close(self._settings.close_seconds)
             return socket
         assert rule is not None
-        channel = WireChannel(frames, peer, rule.max_reply + codec.SLACK, self._settings, not_after)
-        await self._serve(channel, method, handler, hello, credit)
+        channel = WebSocketChannel(
+            frames, peer, rule.max_reply + codec.FRAME_OVERHEAD, self._settings, not_after
+        )
+        await self._serve_channel(channel, method, handler, hello, credit)
         return socket
 
-    def _opening(self, method: str, peer: Peer) -> ChannelHandler:
-        self._rule(method, "channel", peer)
-        handler = self.openings.get(method)
+    def _channel_handler(self, method: str, peer: Peer) -> ChannelHandler:
+        self._authorize(method, "channel", peer)
+        handler = self.channel_handlers.get(method)
         if handler is None:
-            raise _not_served(method)
+            raise _not_served_error(method)
         return handler
 
-    async def _hello(self, frames: Frames, method: str, peer: Peer) -> tuple[dict[str, object], int]:
+    async def _read_hello(
+        self, frames: WebSocketProtocol, method: str, peer: Peer
+    ) -> tuple[dict[str, object], int]:
         try:
             async with asyncio.timeout(self._settings.body_seconds):
-                said = await frames.first()
-            kind, rest = codec.unpack_frame(said or b"")
+                message = await frames.next_message()
+            kind, rest = codec.unpack_frame(message or b"")
             if kind != codec.HELLO or len(rest) != 2:
                 raise codec.FrameError("a channel begins with a hello")
-            hello, credit = codec.as_body(rest[0]), amount(rest[1])
+            hello, credit = codec.as_body(rest[0]), parse_credit(rest[1])
         except (codec.FrameError, TimeoutError) as error:
-            raise codec.refuse(authorization.BAD_REQUEST, f"no hello: {error}") from error
-        self._own_node(method, peer, hello)
+            raise codec.rpc_error(authorization.BAD_REQUEST, f"no hello: {error}") from error
+        self._authorize_body(method, peer, hello)
         return hello, credit
 
-    async def _serve(
+    async def _serve_channel(
         self,
-        channel: WireChannel,
+        channel: WebSocketChannel,
         method: str,
         handler: ChannelHandler,
         hello: dict[str, object],
@@ -192,21 +196,21 @@ class WireServer:
     ) -> None:
         """Run the handler; the channel counts as accepted once it is used or the accept time is over."""
         self._channels.add(channel)
-        channel.begin(credit, self._channels.discard, accepted=False)
-        work = asyncio.create_task(self._run(channel, method, handler, hello))
-        self._handlers.add(work)
-        work.add_done_callback(self._handlers.discard)
+        channel.start(credit, self._channels.discard, accepted=False)
+        task = asyncio.create_task(self._run_handler(channel, method, handler, hello))
+        self._handler_tasks.add(task)
+        task.add_done_callback(self._handler_tasks.discard)
         try:
-            await asyncio.wait([work], timeout=self._settings.accept_seconds)
-            if not work.done():
+            await asyncio.wait([task], timeout=self._settings.accept_seconds)
+            if not task.done():
                 channel.accept()
-            await asyncio.wait([work])
+            await asyncio.wait([task])
         finally:
-            work.cancel()
+            task.cancel()
 
-    async def _run(
+    async def _run_handler(
         self,
-        channel: WireChannel,
+        channel: WebSocketChannel,
         method: str,
         handler: ChannelHandler,
         hello: dict[str, object],
@@ -215,27 +219,27 @@ class WireServer:
             await handler(channel, hello)
             channel.accept()
         except asyncio.CancelledError:
-            channel.cut("this node stops")
+            channel.abort("this node stops")
             raise
-        except WireError as error:
+        except TransportError as error:
             # The way in which handlers notice that their channel has ended.
             log.debug("%s of %s ended: %s", method, channel.peer.node_id, error)
         except Exception as error:
-            await channel.refuse(_said(error, method, channel.peer))
+            await channel.reject(_handler_error(error, method, channel.peer))
         finally:
             await channel.close()
 
 
-def _said(error: Exception, method: str, peer: Peer) -> RefusedError:
-    refusal = codec.refusal_of(error)
-    if refusal is not None:
-        return refusal
+def _handler_error(error: Exception, method: str, peer: Peer) -> RemoteError:
+    remote_error = codec.to_remote_error(error)
+    if remote_error is not None:
+        return remote_error
     log.error("the handler of %s failed for node %s", method, peer.node_id, exc_info=error)
-    return codec.refuse(authorization.INTERNAL, _INTERNAL)
+    return codec.rpc_error(authorization.INTERNAL, _INTERNAL_ERROR)
 
 
-def _not_served(method: str) -> RefusedError:
-    return codec.refuse(
+def _not_served_error(method: str) -> RemoteError:
+    return codec.rpc_error(
         authorization.NOT_SERVED, f"this node does not serve {method} at the moment: try another manager"
     )
 

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 
 from swarmpy.pki.rate_limit import Rate
 
-_EACH = Rate(burst=200, per_second=10)
-_TOTAL = Rate(burst=1000, per_second=100)
+_PER_SOURCE_RATE = Rate(burst=200, per_second=10)
+_TOTAL_RATE = Rate(burst=1000, per_second=100)
 
 
 @dataclass(frozen=True, slots=True)
-class WireSettings:
+class TransportSettings:
     """Times are seconds, sizes bytes.
 
     A silent peer of a channel is pinged after `heartbeat` and given up after half of that again, so the
@@ -29,20 +29,20 @@ class WireSettings:
     close_seconds: float = 1.0
     accept_seconds: float = 1.0
     """A channel handler that neither refuses nor uses its channel for so long has accepted it."""
-    connections: int = 4096
-    node_connections: int = 512
+    max_connections: int = 4096
+    max_node_connections: int = 512
     """Those of one node. A worker has one, and one more for each call and each log that is followed here; a
     manager may pass on hundreds of requests at a time."""
-    handshakes: int = 256
+    max_handshakes: int = 256
     """Connections whose TLS handshake is under way."""
-    strangers: int = 64
+    max_anonymous: int = 64
     """Connections without a certificate (bootstrap) at one time."""
-    stranger_seconds: float = 15.0
+    anonymous_seconds: float = 15.0
     """How long a connection without a certificate may live."""
-    stranger_calls: Rate = _EACH
+    anonymous_rate: Rate = _PER_SOURCE_RATE
     """Calls without a certificate from one address. 50 machines may join at once, with two calls each."""
-    all_stranger_calls: Rate = _TOTAL
-    expiry_sweep: float = 30.0
+    total_anonymous_rate: Rate = _TOTAL_RATE
+    expiry_check_seconds: float = 30.0
     """How often live channels are compared with the expiry of their certificates."""
     idle_seconds: float = 15.0
     """How long a pooled connection is kept for the next call."""

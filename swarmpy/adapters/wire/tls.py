@@ -17,13 +17,13 @@ import aiohttp
 from aiohttp import web
 
 from swarmpy.adapters.wire import codec, dialer
-from swarmpy.adapters.wire.authentication import Gate, shown
-from swarmpy.adapters.wire.channel import WireChannel
-from swarmpy.adapters.wire.errors import PeersFaults, explain
-from swarmpy.adapters.wire.frames import Frames, abort
-from swarmpy.adapters.wire.listener import Listener
-from swarmpy.adapters.wire.server import WireServer
-from swarmpy.adapters.wire.settings import WireSettings
+from swarmpy.adapters.wire.authentication import Authenticator, peer_certificate
+from swarmpy.adapters.wire.channel import WebSocketChannel
+from swarmpy.adapters.wire.errors import HttpServerLogger, dial_error
+from swarmpy.adapters.wire.frames import WebSocketProtocol, abort_transport
+from swarmpy.adapters.wire.listener import TlsListener
+from swarmpy.adapters.wire.server import RpcServer
+from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki import authorization
 from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.errors import CertificateError
@@ -33,14 +33,14 @@ from swarmpy.ports import (
     Channel,
     ChannelHandler,
     Clock,
-    RefusedError,
-    WireError,
+    RemoteError,
+    TransportError,
 )
 
 log = logging.getLogger(__name__)
 
 
-class WireIdentity(Protocol):
+class TlsIdentity(Protocol):
     """What the wire wants of the node's identity (pki.identity.Identity)."""
 
     @property
@@ -58,80 +58,80 @@ class WireIdentity(Protocol):
         """For the next dialled connection; the same object until the certificate is renewed."""
 
 
-class TlsWire:
+class TlsTransport:
     """ports.Wire with aiohttp over TLS 1.3. Usable for dialling before `start` and without it."""
 
     def __init__(
         self,
-        identity: WireIdentity,
+        identity: TlsIdentity,
         clock: Clock,
-        revoked: authorization.Revoked | None = None,
-        settings: WireSettings | None = None,
+        revoked: authorization.RevocationList | None = None,
+        settings: TransportSettings | None = None,
     ) -> None:
         self._identity = identity
         self._clock = clock
-        self._revoked = revoked if revoked is not None else authorization.Revoked()
-        self._settings = settings or WireSettings()
-        self._channels: set[WireChannel] = set()
-        self._gate = Gate(identity.cluster_id, clock, self._revoked, self._settings)
-        self._serving = WireServer(self._gate, self._settings, self._channels)
-        self._strangers: dict[asyncio.Transport, None] = {}  # in the order of their coming
-        self._nodes: dict[asyncio.Transport, str] = {}
+        self._revoked = revoked if revoked is not None else authorization.RevocationList()
+        self._settings = settings or TransportSettings()
+        self._channels: set[WebSocketChannel] = set()
+        self._authenticator = Authenticator(identity.cluster_id, clock, self._revoked, self._settings)
+        self._server = RpcServer(self._authenticator, self._settings, self._channels)
+        self._anonymous: dict[asyncio.Transport, None] = {}  # in the order of their coming
+        self._node_connections: dict[asyncio.Transport, str] = {}
         """Whose each connection with a certificate is."""
         self._http: web.Server | None = None
-        self._listener: Listener | None = None
+        self._listener: TlsListener | None = None
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         """Dialling each time (True), or by connections that wait for the next call (False)."""
         self._sweeper: asyncio.Task[None] | None = None
         self._stopped = False
-        self._deafen = self._revoked.listen(self._cut_revoked)
+        self._unsubscribe = self._revoked.subscribe(self._disconnect_revoked)
 
     def on_call(self, method: str, handler: CallHandler) -> None:
         """Serve a call of pki.rpc's table. Raises ValueError for an unlisted one."""
-        self._serving.calls[dialer.rule_of(method, "call").method] = handler
+        self._server.call_handlers[dialer.require_rule(method, "call").method] = handler
 
     def on_channel(self, method: str, handler: ChannelHandler) -> None:
         """Serve a channel of pki.rpc's table. Raises ValueError for an unlisted one."""
-        self._serving.openings[dialer.rule_of(method, "channel").method] = handler
+        self._server.channel_handlers[dialer.require_rule(method, "channel").method] = handler
 
     @property
     def port(self) -> int:
         """The port listened on. Raises WireError before `start`."""
         if self._listener is None:
-            raise WireError("this node does not listen")
+            raise TransportError("this node does not listen")
         return self._listener.port
 
     async def start(self, listen: str) -> None:
         """Listen on HOST:PORT. Raises WireError with a sentence (port in use, no such address)."""
         if self._listener is not None:
-            raise WireError("this node listens already")
+            raise TransportError("this node listens already")
         http = web.Server(
-            self._serving.handle,
+            self._server.handle,
             access_log=None,
             auto_decompress=False,
             keepalive_timeout=4 * self._settings.idle_seconds,
             lingering_time=2.0,
-            logger=PeersFaults(log),
+            logger=HttpServerLogger(log),
         )
-        listener = Listener(self._identity.server_context, http, self._admit, self._settings)
+        listener = TlsListener(self._identity.server_context, http, self._admit, self._settings)
         await listener.start(listen)
         self._http, self._listener = http, listener
-        self._sweeper = asyncio.create_task(self._sweep())
+        self._sweeper = asyncio.create_task(self._close_expired_loop())
 
     async def stop(self) -> None:
         """Stop listening, break all channels and connections; idempotent."""
         if self._stopped:
             return
         self._stopped = True
-        self._deafen()
+        self._unsubscribe()
         if self._sweeper is not None:
             self._sweeper.cancel()
             await asyncio.wait([self._sweeper])
         if self._listener is not None:
             await self._listener.stop()
-        await self._serving.stop()
-        ending = [channel.close() for channel in tuple(self._channels)]
-        await asyncio.gather(*ending)
+        await self._server.stop()
+        closing = [channel.close() for channel in tuple(self._channels)]
+        await asyncio.gather(*closing)
         if self._http is not None:
             # Idle connections first, or the shutdown would wait for their next request.
             self._http.pre_shutdown()
@@ -142,7 +142,7 @@ class TlsWire:
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
         """Call a method of the manager at HOST:PORT. Raises WireError or RefusedError."""
         context = self._identity.client_context()
-        session = self._dial(anew=dialer.rule_of(method, "call").anew)
+        session = self._get_session(fresh=dialer.require_rule(method, "call").new_connection)
         return await dialer.post(session, context, address, method, body, timeout)
 
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
@@ -151,122 +151,126 @@ class TlsWire:
         Over a connection of its own: one that waits for the next call may be dead, as all are whose address
         this machine has lost, and a channel is often opened because another one just broke.
         """
-        session, rule = self._dial(anew=True), dialer.rule_of(method, "channel")
+        session, rule = self._get_session(fresh=True), dialer.require_rule(method, "channel")
         context = self._identity.client_context()
-        frames: Frames | None = None
+        frames: WebSocketProtocol | None = None
         release: Callable[[], None]
         try:
             async with asyncio.timeout(timeout):
                 frames, release = await dialer.connect(session, context, address, method, self._settings)
-                peer, not_after = self._gate.look(frames.transport)
-                credit = await dialer.greet(frames, hello, self._settings.window)
+                peer, not_after = self._authenticator.authenticate(frames.transport)
+                credit = await dialer.send_hello(frames, hello, self._settings.window)
         except BaseException as error:
             if frames is not None:
-                abort(frames.transport)
+                abort_transport(frames.transport)
                 release()
-            if isinstance(error, RefusedError | WireError):
+            if isinstance(error, RemoteError | TransportError):
                 raise
             if isinstance(error, codec.FrameError):
-                raise WireError(f"{address} does not speak swarmpy's wire: {error}") from error
+                raise TransportError(f"{address} does not speak swarmpy's wire: {error}") from error
             if isinstance(error, aiohttp.ClientError | OSError | TimeoutError | RuntimeError):
-                raise explain(address, error, timeout) from error
+                raise dial_error(address, error, timeout) from error
             raise
-        channel = WireChannel(frames, peer, rule.max_body + codec.SLACK, self._settings, not_after)
+        channel = WebSocketChannel(
+            frames, peer, rule.max_body + codec.FRAME_OVERHEAD, self._settings, not_after
+        )
         self._channels.add(channel)
 
-        def end(ended: WireChannel) -> None:
-            self._channels.discard(ended)
+        def on_close(closed: WebSocketChannel) -> None:
+            self._channels.discard(closed)
             release()
 
-        channel.begin(credit, end)
+        channel.start(credit, on_close)
         return channel
 
-    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         """Whether a machine at that IP address takes or refuses a connection in time."""
-        return await dialer.knock(host, port, timeout)
+        return await dialer.tcp_probe(host, port, timeout)
 
-    def cut(self, node_id: str) -> None:
+    def disconnect(self, node_id: str) -> None:
         """Break every live channel and connection with a node, at once; it may come back."""
         for channel in tuple(self._channels):
             if channel.peer.node_id == node_id:
-                channel.cut(f"node {node_id} was cut off")
-        for transport in self._accepted():
-            if self._gate.node_id(transport) == node_id:
-                abort(transport)
+                channel.abort(f"node {node_id} was cut off")
+        for transport in self._inbound_connections():
+            if self._authenticator.node_id(transport) == node_id:
+                abort_transport(transport)
 
-    def _dial(self, *, anew: bool) -> aiohttp.ClientSession:
+    def _get_session(self, *, fresh: bool) -> aiohttp.ClientSession:
         if self._stopped:
-            raise WireError("this node's wire is stopped")
+            raise TransportError("this node's wire is stopped")
         try:
             # The other side only resets the connection, so the reason must come from here.
             self._identity.certificate.check_time(self._clock.now())
         except CertificateError as error:
-            raise WireError(f"this node cannot call others: {error}") from error
-        if anew not in self._sessions:
-            self._sessions[anew] = dialer.new_session(self._settings, pool=not anew)
-        return self._sessions[anew]
+            raise TransportError(f"this node cannot call others: {error}") from error
+        if fresh not in self._sessions:
+            self._sessions[fresh] = dialer.new_session(self._settings, pool=not fresh)
+        return self._sessions[fresh]
 
-    def _cut_revoked(self) -> None:
+    def _disconnect_revoked(self) -> None:
         """After a change of the revoked set: end what its nodes have open, both ways."""
         for channel in tuple(self._channels):
-            refusal = self._gate.distrusts(channel.peer)
-            if refusal is not None:
-                channel.cut(refusal)
-        for transport in self._accepted():
-            if not self._gate.trusted(transport):
-                abort(transport)
+            error = self._authenticator.revocation_error(channel.peer)
+            if error is not None:
+                channel.abort(error)
+        for transport in self._inbound_connections():
+            if not self._authenticator.is_trusted(transport):
+                abort_transport(transport)
 
-    def _accepted(self) -> list[asyncio.Transport]:
+    def _inbound_connections(self) -> list[asyncio.Transport]:
         """Live connections that others dialled."""
         handlers = self._http.connections if self._http is not None else []
-        return [one.transport for one in handlers if one.transport is not None]
+        return [handler.transport for handler in handlers if handler.transport is not None]
 
-    async def _sweep(self) -> None:
+    async def _close_expired_loop(self) -> None:
         """End channels whose certificate has expired since they were opened."""
         while True:
-            await asyncio.sleep(self._settings.expiry_sweep)
+            await asyncio.sleep(self._settings.expiry_check_seconds)
             for channel in tuple(self._channels):
-                if self._gate.outdated(channel.not_after):
-                    channel.cut(f"the certificate of node {channel.peer.node_id} has expired")
+                if self._authenticator.is_expired(channel.not_after):
+                    channel.abort(f"the certificate of node {channel.peer.node_id} has expired")
 
     def _admit(self, transport: asyncio.Transport) -> None:
         """Bound connections, those of each node, and those without a certificate more tightly and in time."""
-        if len(self._accepted()) > self._settings.connections:
-            log.warning("more than %d connections: one is refused", self._settings.connections)
-            abort(transport)
+        if len(self._inbound_connections()) > self._settings.max_connections:
+            log.warning("more than %d connections: one is refused", self._settings.max_connections)
+            abort_transport(transport)
             return
         try:
-            if shown(transport):
+            if peer_certificate(transport):
                 self._admit_node(transport)
                 return
-        except RefusedError:
-            abort(transport)
+        except RemoteError:
+            abort_transport(transport)
             return
-        self._strangers = {one: None for one in self._strangers if not one.is_closing()}
-        if len(self._strangers) >= self._settings.strangers and not self._make_room():
-            abort(transport)
+        self._anonymous = {item: None for item in self._anonymous if not item.is_closing()}
+        if len(self._anonymous) >= self._settings.max_anonymous and not self._evict_anonymous():
+            abort_transport(transport)
             return
-        self._strangers[transport] = None
+        self._anonymous[transport] = None
         loop = asyncio.get_running_loop()
-        loop.call_later(self._settings.stranger_seconds, abort, transport)
+        loop.call_later(self._settings.anonymous_seconds, abort_transport, transport)
 
     def _admit_node(self, transport: asyncio.Transport) -> None:
         """No node may take the room of all others."""
-        node_id, most = self._gate.node_id(transport), self._settings.node_connections
-        self._nodes = {one: whose for one, whose in self._nodes.items() if not one.is_closing()}
-        held = countOf(self._nodes.values(), node_id)
-        if held >= most:
-            abort(transport)
+        node_id, limit = self._authenticator.node_id(transport), self._settings.max_node_connections
+        self._node_connections = {
+            one: owner for one, owner in self._node_connections.items() if not one.is_closing()
+        }
+        count = countOf(self._node_connections.values(), node_id)
+        if count >= limit:
+            abort_transport(transport)
             return
-        self._nodes[transport] = node_id
-        if held + 1 == most:  # once, and not for each that is refused
-            log.warning("node %s has %d connections: it gets no more", node_id, most)
+        self._node_connections[transport] = node_id
+        if count + 1 == limit:  # once, and not for each that is refused
+            log.warning("node %s has %d connections: it gets no more", node_id, limit)
 
-    def _make_room(self) -> bool:
+    def _evict_anonymous(self) -> bool:
         """End the oldest stranger's connection that asks nothing: idle ones must not keep out a join."""
-        for one in self._strangers:
-            if one not in self._serving.asking:
-                abort(one)
-                del self._strangers[one]
+        for item in self._anonymous:
+            if item not in self._server.busy_connections:
+                abort_transport(item)
+                del self._anonymous[item]
                 return True
         return False

@@ -11,53 +11,55 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from swarmpy.model.diagnostics import Mended
-from swarmpy.ports import FabricError
+from swarmpy.model.diagnostics import RepairRecord
+from swarmpy.ports import NetworkError
 
 logger = logging.getLogger(__name__)
 
-MOST = 50
-KEEP = 600.0
+MAX_ENTRIES = 50
+RETENTION = 600.0
 """Seconds for which it is told."""
 
 
-class Drift:
+class DriftLog:
     """See the file's charter."""
 
     def __init__(self) -> None:
-        self._known: deque[tuple[float, str, str]] = deque(maxlen=MOST)
+        self._entries: deque[tuple[float, str, str]] = deque(maxlen=MAX_ENTRIES)
         self._suspected: dict[str, str] = {}
 
-    def note(self, network_id: str, what: str) -> None:
+    def record(self, network_id: str, description: str) -> None:
         """It was found, and is being mended."""
-        logger.info("%s%s: mended", f"network {network_id}: " if network_id else "", what)
-        self._known.append((asyncio.get_running_loop().time(), network_id, what))
+        logger.info("%s%s: mended", f"network {network_id}: " if network_id else "", description)
+        self._entries.append((asyncio.get_running_loop().time(), network_id, description))
 
-    def suspect(self, place: str, what: str) -> None:
+    def suspect(self, path: str, description: str) -> None:
         """It was found at a place that may just be going away: told once it is mended there."""
-        if len(self._suspected) >= MOST:
+        if len(self._suspected) >= MAX_ENTRIES:
             self._suspected.pop(next(iter(self._suspected)))
-        self._suspected[place] = what
+        self._suspected[path] = description
 
-    def mended(self, place: str) -> None:
+    def confirm_repaired(self, path: str) -> None:
         """All is well at the place."""
-        if what := self._suspected.pop(place, ""):
-            self.note("", what)
+        if description := self._suspected.pop(path, ""):
+            self.record("", description)
 
-    def recent(self) -> tuple[Mended, ...]:
+    def recent(self) -> tuple[RepairRecord, ...]:
         """What was found lately, newest first."""
         now = asyncio.get_running_loop().time()
         return tuple(
-            Mended(network, what, now - at) for at, network, what in reversed(self._known) if now - at <= KEEP
+            RepairRecord(network, description, now - at)
+            for at, network, description in reversed(self._entries)
+            if now - at <= RETENTION
         )
 
 
-async def holds(observe: Callable[[], Awaitable[str]], mark: str) -> bool:
+async def fingerprint_matches(observe: Callable[[], Awaitable[str]], expected: str) -> bool:
     """Whether the kernel holds what it should. It is asked twice: a look may fall into somebody's change."""
     for _ in range(2):
         try:
-            if await observe() == mark:
+            if await observe() == expected:
                 return True
-        except FabricError:
+        except NetworkError:
             continue
     return False

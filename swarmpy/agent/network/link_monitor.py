@@ -11,51 +11,55 @@ import logging
 from collections.abc import Callable, Mapping
 
 from swarmpy.agent.local_state import LocalState
-from swarmpy.model.dataplane import LinkSeen
+from swarmpy.model.dataplane import ObservedLink
 from swarmpy.model.network_tables import NetworkTable
 from swarmpy.plan.agent.network import link_monitor as p
 
 logger = logging.getLogger(__name__)
 
 
-class TetherKeeper:
+class LinkMonitor:
     """Detects running tasks whose network link has disappeared.
 
     `look` requests a new container listing; `lost` is called when a container has lost a link permanently.
     """
 
-    def __init__(self, state: LocalState, look: Callable[[], None], lost: Callable[[], None]) -> None:
+    def __init__(self, state: LocalState, refresh: Callable[[], None], on_lost: Callable[[], None]) -> None:
         self._state = state
-        self._look, self._lost = look, lost
-        self._engine_at = -1.0
-        self._missing: Mapping[p.Place, float] = {}
-        self._severed: dict[str, str] = {}
+        self._refresh, self._on_lost = refresh, on_lost
+        self._containers_polled_at = -1.0
+        self._missing_since: Mapping[p.LinkKey, float] = {}
+        self._errors: dict[str, str] = {}
 
-    def engine_seen(self, began: float) -> None:
+    def containers_polled(self, started_at: float) -> None:
         """The worker has looked at the Engine, from this time of the loop on."""
-        self._engine_at = began
+        self._containers_polled_at = started_at
 
-    def links_seen(
-        self, links: Mapping[str, LinkSeen], tables: Mapping[str, NetworkTable], began: float
+    def links_polled(
+        self, links: Mapping[str, ObservedLink], tables: Mapping[str, NetworkTable], started_at: float
     ) -> None:
         """The kernel's links were looked at, from this time of the loop on."""
         loop = asyncio.get_running_loop()
         running = {key: one.endpoints for key, one in (self._state.task_sandboxes or {}).items()}
-        world = p.Tethers(self._state.tasks, running, self._engine_at, links, began, self._missing)
-        verdict = p.judge(loop.time(), world)
-        if not verdict.missing.keys() <= self._missing.keys():
-            loop.call_later(p.HOLD, self._look)
-        self._missing = verdict.missing
-        severed = {
-            key: p.sentence(tuple(tables[one].name if one in tables else one for one in network_ids))
-            for key, network_ids in verdict.lost.items()
+        observed = p.LinkState(
+            self._state.tasks, running, self._containers_polled_at, links, started_at, self._missing_since
+        )
+        decision = p.check_links(loop.time(), observed)
+        if not decision.missing_since.keys() <= self._missing_since.keys():
+            loop.call_later(p.RECHECK_DELAY, self._refresh)
+        self._missing_since = decision.missing_since
+        errors = {
+            key: p.link_error_message(
+                tuple(tables[item].name if item in tables else item for item in network_ids)
+            )
+            for key, network_ids in decision.lost.items()
         }
-        for key in sorted(severed.keys() - self._severed.keys()):
-            logger.warning("task %s: %s", key, severed[key])
-        self._severed = severed
-        if severed:
-            self._lost()
+        for key in sorted(errors.keys() - self._errors.keys()):
+            logger.warning("task %s: %s", key, errors[key])
+        self._errors = errors
+        if errors:
+            self._on_lost()
 
-    def severed(self, task_id: str) -> str:
+    def link_error(self, task_id: str) -> str:
         """Why the task's container cannot run on, "" where it can."""
-        return self._severed.get(task_id, "")
+        return self._errors.get(task_id, "")

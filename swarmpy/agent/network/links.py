@@ -11,19 +11,19 @@ from collections.abc import Mapping
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
-from swarmpy.model.dataplane import Link, LinkSeen, Plug
-from swarmpy.plan.agent.network.reconcile import Forward
-from swarmpy.ports import FabricError, Overlay
+from swarmpy.model.dataplane import Link, ObservedLink, VethPort
+from swarmpy.plan.agent.network.reconcile import UpdateForwarding
+from swarmpy.ports import NetworkError, Overlay
 
 
-class Links:
+class LinkCache:
     """See the file's charter. All calls raise FabricError."""
 
     def __init__(self, overlay: Overlay) -> None:
         self._overlay = overlay
-        self.known: dict[str, LinkSeen] | None = None
+        self.cached: dict[str, ObservedLink] | None = None
         """By network, None while nobody has looked. A change makes a new one: who kept this can compare."""
-        self.doubtful = False
+        self.stale = False
         """Whether some were mended, which may have cost them entries: one look at all is to tell."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -31,59 +31,61 @@ class Links:
         """One change of a network's links at a time. Who makes or removes them holds it."""
         return self._locks.setdefault(network_id, asyncio.Lock())
 
-    async def look(self) -> Mapping[str, LinkSeen]:
+    async def refresh(self) -> Mapping[str, ObservedLink]:
         """Look at all networks."""
-        self.doubtful = False
+        self.stale = False
         try:
-            self.known = dict(await self._overlay.observe())
-        except FabricError:
-            self.doubtful = True
+            self.cached = dict(await self._overlay.observe())
+        except NetworkError:
+            self.stale = True
             raise
-        return self.known
+        return self.cached
 
     async def ensure(self, link: Link) -> None:
         """Make or mend a network's links."""
         await self._overlay.ensure(link)
-        seen = (self.known or {}).get(link.network_id)
-        self._know(link.network_id, replace(seen, link=link) if seen else LinkSeen(link.network_id, link))
-        self.doubtful |= seen is not None
+        observed = (self.cached or {}).get(link.network_id)
+        self._update(
+            link.network_id, replace(observed, link=link) if observed else ObservedLink(link.network_id, link)
+        )
+        self.stale |= observed is not None
 
-    async def forward(self, action: Forward) -> None:
+    async def update_forwarding(self, action: UpdateForwarding) -> None:
         """Change forwarding entries."""
-        await self._overlay.forward(action.network_id, action.add, action.remove)
-        if seen := (self.known or {}).get(action.network_id):
-            self._know(action.network_id, forwarded(seen, action))
+        await self._overlay.update_neighbors(action.network_id, action.add, action.remove)
+        if observed := (self.cached or {}).get(action.network_id):
+            self._update(action.network_id, apply_forwarding(observed, action))
 
-    async def plug(self, plug: Plug) -> str:
+    async def add_veth(self, veth: VethPort) -> str:
         """Make a container's link; returns the name of its free end."""
-        free = await self._overlay.plug(plug)
-        if seen := (self.known or {}).get(plug.network_id):
-            self._know(plug.network_id, replace(seen, plugs={**seen.plugs, plug.endpoint_id: plug}))
-        return free
+        peer_name = await self._overlay.add_veth(veth)
+        if observed := (self.cached or {}).get(veth.network_id):
+            self._update(veth.network_id, replace(observed, plugs={**observed.plugs, veth.endpoint_id: veth}))
+        return peer_name
 
-    async def unplug(self, network_id: str, endpoint_id: str) -> None:
+    async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
         """Remove a link that no container has."""
-        await self._overlay.unplug(network_id, endpoint_id)
-        if seen := (self.known or {}).get(network_id):
-            plugs = {key: one for key, one in seen.plugs.items() if key != endpoint_id}
-            self._know(network_id, replace(seen, plugs=plugs))
+        await self._overlay.remove_veth(network_id, endpoint_id)
+        if observed := (self.cached or {}).get(network_id):
+            veths = {key: one for key, one in observed.plugs.items() if key != endpoint_id}
+            self._update(network_id, replace(observed, plugs=veths))
 
     async def remove(self, network_id: str) -> None:
         """Remove a network's links."""
-        self._know(network_id, LinkSeen(network_id, None))  # what is left should this fail is not whole
+        self._update(network_id, ObservedLink(network_id, None))  # what is left should this fail is not whole
         await self._overlay.remove(network_id)
-        self._know(network_id, None)
+        self._update(network_id, None)
 
-    def _know(self, network_id: str, seen: LinkSeen | None) -> None:
-        if self.known is None:
+    def _update(self, network_id: str, observed: ObservedLink | None) -> None:
+        if self.cached is None:
             return
-        others = {key: one for key, one in self.known.items() if key != network_id}
-        self.known = others if seen is None else {**others, network_id: seen}
+        others = {key: one for key, one in self.cached.items() if key != network_id}
+        self.cached = others if observed is None else {**others, network_id: observed}
 
 
-def forwarded(seen: LinkSeen, action: Forward) -> LinkSeen:
+def apply_forwarding(observed: ObservedLink, action: UpdateForwarding) -> ObservedLink:
     """The links after the action."""
-    gone = {one.mac for one in action.remove}
-    known = {mac: one for mac, one in seen.neighbours.items() if mac not in gone}
-    known |= {one.mac: one for one in action.add}
-    return replace(seen, neighbours=known)
+    removed = {item.mac for item in action.remove}
+    neighbours = {mac: one for mac, one in observed.neighbours.items() if mac not in removed}
+    neighbours |= {item.mac: item for item in action.add}
+    return replace(observed, neighbours=neighbours)

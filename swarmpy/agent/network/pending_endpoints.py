@@ -8,41 +8,41 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarmpy.model.dataplane import LinkSeen
+from swarmpy.model.dataplane import ObservedLink
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.model import LocalTask
 
-PATIENCE = 60.0
+JOIN_TIMEOUT = 60.0
 """Seconds that a start may take between its first endpoint and the Engine's listing."""
 
 
-class Joining:
+class PendingEndpoints:
     """See the file's charter. Times are seconds of any one clock. `now` is when the Engine was last asked who
     runs: one that started since is in no listing, however long ago that is."""
 
     def __init__(self) -> None:
-        self._known: dict[str, tuple[str, float]] = {}
+        self._pending: dict[str, tuple[str, float]] = {}
 
-    def began(self, endpoint_id: str, path: str, now: float) -> None:
+    def add(self, endpoint_id: str, path: str, now: float) -> None:
         """The endpoint is plugged; its namespace is, or will be, at the path."""
-        self._known[endpoint_id] = (path, now + PATIENCE)
+        self._pending[endpoint_id] = (path, now + JOIN_TIMEOUT)
 
-    def ended(self, endpoint_id: str) -> None:
+    def remove(self, endpoint_id: str) -> None:
         """The endpoint is gone."""
-        self._known.pop(endpoint_id, None)
+        self._pending.pop(endpoint_id, None)
 
     def endpoints(self, now: float) -> frozenset[str]:
         """Those that must not be swept."""
-        self._known = {key: one for key, one in self._known.items() if one[1] > now}
-        return frozenset(self._known)
+        self._pending = {key: one for key, one in self._pending.items() if one[1] > now}
+        return frozenset(self._pending)
 
     def paths(self, now: float) -> set[str]:
         """Their namespaces."""
-        return {self._known[key][0] for key in self.endpoints(now)}
+        return {self._pending[key][0] for key in self.endpoints(now)}
 
 
-def unfinished(
-    links: Mapping[str, LinkSeen], tasks: Mapping[str, LocalTask], *, complete: bool
+def starting_endpoints(
+    links: Mapping[str, ObservedLink], tasks: Mapping[str, LocalTask], *, complete: bool
 ) -> frozenset[str]:
     """Endpoints that are plugged for nobody known, or for a task that has not come to run: its container may
     be in the middle of its start, begun in an earlier life of this process, which alone knew of it. Unless
@@ -51,6 +51,6 @@ def unfinished(
     return frozenset(
         endpoint
         for link in links.values()
-        for endpoint, plug in link.plugs.items()
-        if plug.task_id in starting or not (complete or plug.task_id in tasks)
+        for endpoint, veth in link.plugs.items()
+        if veth.task_id in starting or not (complete or veth.task_id in tasks)
     )

@@ -12,222 +12,241 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from math import inf
 
-from swarmpy.model.diagnostics import Path
+from swarmpy.model.diagnostics import UnderlayPath
 from swarmpy.model.network_tables import NetworkTable
 from swarmpy.plan.agent.network import probes as p
-from swarmpy.ports import Entropy, FabricError, Prober
+from swarmpy.ports import Entropy, NetworkError, Prober
 
 logger = logging.getLogger(__name__)
 
-FORGET = 2.0
+REPLY_TIMEOUT = 2.0
 """Seconds after which an answer says nothing any more."""
-TRY = 0.25
+PATH_PROBE_INTERVAL = 0.25
 """Seconds between two tries of a path."""
-PATIENCE = 2.0
+PATH_PROBE_TIMEOUT = 2.0
 """Seconds for the trial of a path."""
-AGAIN = 60.0
+PATH_RECHECK_INTERVAL = 60.0
 """Seconds until a path that is too narrow, or does not answer, is tried again."""
-RETRY = 5.0
+BIND_RETRY_INTERVAL = 5.0
 """Seconds until a port that could not be had is asked for again."""
-REVIEW = 1.0
+PEER_REFRESH_INTERVAL = 1.0
 """Seconds after which whom to ask is worked out again, though nobody said that anything changed."""
-AT_ONCE = 32
+MAX_CONCURRENT_PATH_PROBES = 32
 """Paths tried at the same time."""
-IDLE = 3600.0
-_NUMBERS = 2**64
+IDLE_INTERVAL = 3600.0
+_SEQ_MODULUS = 2**64
 
 
-class Probing:
+class PeerMonitor:
     """`local` is this node's underlay address, `tables` its networks, `changed` hears who is lost."""
 
     def __init__(
         self,
         prober: Prober,
         entropy: Entropy,
-        local: Callable[[], str],
+        local_address: Callable[[], str],
         tables: Callable[[], Mapping[str, NetworkTable]],
-        changed: Callable[[frozenset[str]], None],
+        on_lost_changed: Callable[[frozenset[str]], None],
     ) -> None:
-        self._prober, self._local, self._tables, self._changed = prober, local, tables, changed
-        self._watch = p.Watch()
-        self._number = int.from_bytes(entropy.token(8))
+        self._prober, self._local_address, self._tables, self._on_lost_changed = (
+            prober,
+            local_address,
+            tables,
+            on_lost_changed,
+        )
+        self._detector = p.DetectorState()
+        self._seq = int.from_bytes(entropy.token(8))
         self._sent: dict[int, tuple[str, float]] = {}
         """Whom a number was sent to, and when."""
         self._peers: tuple[str, ...] = ()
         self._awaited = set[int]()
         """Those that nobody answered by itself."""
-        self._answers: list[tuple[str, float]] = []
-        self._trials: dict[int, asyncio.Future[None]] = {}
+        self._replies: list[tuple[str, float]] = []
+        self._path_waiters: dict[int, asyncio.Future[None]] = {}
         self._checked: dict[str, tuple[int, float]] = {}
         self._key = b""
-        self._served: tuple[str, bytes] | None = None
-        self._tried_at = -inf
+        self._bound: tuple[str, bytes] | None = None
+        self._bind_attempted_at = -inf
         self._wake = asyncio.Event()
         self.problems: dict[str, str] = {}
-        prober.begin(self._heard)
+        prober.set_reply_callback(self._on_reply)
 
     @property
     def lost(self) -> tuple[str, ...]:
         """Addresses of nodes that are not heard any more."""
-        return tuple(sorted(self._watch.lost))
+        return tuple(sorted(self._detector.lost))
 
     @property
-    def serving(self) -> bool:
+    def is_bound(self) -> bool:
         """Whether it asks and answers."""
-        return self._served is not None
+        return self._bound is not None
 
-    def know(self, key: bytes) -> None:
+    def set_key(self, key: bytes) -> None:
         """The cluster's key."""
         self._key = key
-        self.look()
+        self.wake_up()
 
-    def look(self) -> None:
+    def wake_up(self) -> None:
         """Something changed: look again, soon."""
         self._wake.set()
 
     async def run(self) -> None:
         """Work until cancelled."""
-        checking = asyncio.ensure_future(self._check_for_ever())
+        path_checker = asyncio.ensure_future(self._check_paths_loop())
         clock, due = asyncio.get_running_loop().time, -inf
         try:
-            while not checking.done():
+            while not path_checker.done():
                 if self._wake.is_set() or clock() >= due:
                     self._wake.clear()
-                    await self._serve()
-                    self._peers = p.chosen(self._local(), p.stations(self._tables())) if self._served else ()
-                    due = clock() + REVIEW
-                wake_at = self._turn()
+                    await self._bind()
+                    self._peers = (
+                        p.select_peers(self._local_address(), p.peer_addresses(self._tables()))
+                        if self._bound
+                        else ()
+                    )
+                    due = clock() + PEER_REFRESH_INTERVAL
+                wake_at = self._tick()
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(wake_at):
                         await self._wake.wait()
-            checking.result()
+            path_checker.result()
         finally:
-            checking.cancel()
-            await asyncio.gather(checking, return_exceptions=True)
+            path_checker.cancel()
+            await asyncio.gather(path_checker, return_exceptions=True)
 
     # ------------------------------------------------------------ questions
 
-    async def _serve(self) -> None:
-        now, wanted = asyncio.get_running_loop().time(), (self._local(), self._key)
-        if not all(wanted) or wanted == self._served or now < self._tried_at + RETRY:
+    async def _bind(self) -> None:
+        now, wanted = asyncio.get_running_loop().time(), (self._local_address(), self._key)
+        if not all(wanted) or wanted == self._bound or now < self._bind_attempted_at + BIND_RETRY_INTERVAL:
             return
-        self._tried_at, self._served = now, None
+        self._bind_attempted_at, self._bound = now, None
         try:
             await self._prober.serve(wanted[0], p.PORT, wanted[1])
-        except FabricError as error:
-            self._complain("probes", str(error))
+        except NetworkError as error:
+            self._report_problem("probes", str(error))
         else:
-            self._served, self._tried_at = wanted, -inf
+            self._bound, self._bind_attempted_at = wanted, -inf
             self.problems.pop("probes", None)
 
-    def _turn(self) -> float:
+    def _tick(self) -> float:
         now = asyncio.get_running_loop().time()
-        for peer, number, ago in self._prober.greeted():
-            asked = self._sent.get(number)
-            if asked is not None and asked[0] == peer:
-                self._answers.append((peer, p.vouched(asked[1], now - ago, len(self._peers))))
-        answers, self._answers = self._answers, []
-        before = self._watch.lost
-        found = p.turn(self._watch, now, self._peers, answers)
-        self._watch = found.watch
-        self._send(found, now)
-        lost = found.watch.lost
-        if lost != before:
-            for peer in sorted(lost - before):
+        for peer, seq, ago in self._prober.take_keepalive_replies():
+            sent = self._sent.get(seq)
+            if sent is not None and sent[0] == peer:
+                self._replies.append((peer, p.alive_until(sent[1], now - ago, len(self._peers))))
+        replies, self._replies = self._replies, []
+        previously_lost = self._detector.lost
+        result = p.tick(self._detector, now, self._peers, replies)
+        self._detector = result.state
+        self._send(result, now)
+        lost = result.state.lost
+        if lost != previously_lost:
+            for peer in sorted(lost - previously_lost):
                 logger.warning(
                     "node at %s does not answer any more: its tasks get no traffic from here", peer
                 )
-            for peer in sorted(before - lost):
+            for peer in sorted(previously_lost - lost):
                 logger.info("node at %s answers again", peer)
-            self._changed(lost)
-        return found.wake_at or now + (IDLE if self._served or not self._key else RETRY)
+            self._on_lost_changed(lost)
+        return result.wake_at or now + (
+            IDLE_INTERVAL if self._bound or not self._key else BIND_RETRY_INTERVAL
+        )
 
-    def _send(self, found: p.Turn, now: float) -> None:
-        for number in [key for key, (_, at) in self._sent.items() if at < now - FORGET]:
-            del self._sent[number]
-            self._awaited.discard(number)
-        for peers, send in ((found.ask, self._prober.ask), (found.greet, self._prober.greet)):
+    def _send(self, result: p.TickResult, now: float) -> None:
+        for seq in [key for key, (_, at) in self._sent.items() if at < now - REPLY_TIMEOUT]:
+            del self._sent[seq]
+            self._awaited.discard(seq)
+        for peers, send in (
+            (result.probe, self._prober.send_probe),
+            (result.keepalive, self._prober.send_keepalive),
+        ):
             for peer in peers:
-                number = self._next()
-                self._sent[number] = (peer, now)
-                self._awaited.add(number)
-                send(peer, number)
+                seq = self._next_seq()
+                self._sent[seq] = (peer, now)
+                self._awaited.add(seq)
+                send(peer, seq)
 
-    def _next(self) -> int:
-        self._number = (self._number + 1) % _NUMBERS
-        return self._number
+    def _next_seq(self) -> int:
+        self._seq = (self._seq + 1) % _SEQ_MODULUS
+        return self._seq
 
-    def _ask(self, peer: str, size: int) -> int:
-        number = self._next()
-        self._prober.ask(peer, number, size)
-        return number
+    def _send_probe(self, peer: str, size: int) -> int:
+        seq = self._next_seq()
+        self._prober.send_probe(peer, seq, size)
+        return seq
 
-    def _heard(self, peer: str, number: int, _size: int) -> None:
-        if number in self._awaited and self._sent[number][0] == peer:
-            self._awaited.remove(number)
-            self._answers.append((peer, asyncio.get_running_loop().time()))
-        trial = self._trials.pop(number, None)
-        if trial is not None and not trial.done():
-            trial.set_result(None)
+    def _on_reply(self, peer: str, seq: int, _size: int) -> None:
+        if seq in self._awaited and self._sent[seq][0] == peer:
+            self._awaited.remove(seq)
+            self._replies.append((peer, asyncio.get_running_loop().time()))
+        waiter = self._path_waiters.pop(seq, None)
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
 
     # ------------------------------------------------------------ paths
 
-    async def try_paths(self, sizes: Mapping[str, int], patience: float = PATIENCE) -> list[Path]:
+    async def probe_paths(
+        self, sizes: Mapping[str, int], timeout: float = PATH_PROBE_TIMEOUT
+    ) -> list[UnderlayPath]:
         """Try the ways to these peers with small and with full packets."""
-        names = sorted(sizes)
-        found: list[Path] = []
-        for start in range(0, len(names), AT_ONCE):
-            some = names[start : start + AT_ONCE]
-            found += await asyncio.gather(*(self._try(peer, sizes[peer], patience) for peer in some))
-        return found
+        peers = sorted(sizes)
+        paths: list[UnderlayPath] = []
+        for start in range(0, len(peers), MAX_CONCURRENT_PATH_PROBES):
+            batch = peers[start : start + MAX_CONCURRENT_PATH_PROBES]
+            paths += await asyncio.gather(*(self._probe_path(peer, sizes[peer], timeout) for peer in batch))
+        return paths
 
-    async def _try(self, peer: str, size: int, patience: float) -> Path:
+    async def _probe_path(self, peer: str, size: int, timeout: float) -> UnderlayPath:
         small, full = await asyncio.gather(
-            self._passes(peer, 0, patience), self._passes(peer, size, patience)
+            self._is_reachable(peer, 0, timeout), self._is_reachable(peer, size, timeout)
         )
-        return Path(peer, size, small or full, full)
+        return UnderlayPath(peer, size, small or full, full)
 
-    async def _passes(self, peer: str, size: int, patience: float) -> bool:
-        answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        numbers: list[int] = []
+    async def _is_reachable(self, peer: str, size: int, timeout: float) -> bool:
+        reply: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        seqs: list[int] = []
         try:
-            async with asyncio.timeout(patience):
-                while not answered.done():
-                    number = self._ask(peer, size)
-                    self._trials[number] = answered
-                    numbers.append(number)
-                    await asyncio.wait({answered}, timeout=TRY)
+            async with asyncio.timeout(timeout):
+                while not reply.done():
+                    seq = self._send_probe(peer, size)
+                    self._path_waiters[seq] = reply
+                    seqs.append(seq)
+                    await asyncio.wait({reply}, timeout=PATH_PROBE_INTERVAL)
         except TimeoutError:
-            return answered.done()
+            return reply.done()
         finally:
-            for number in numbers:
-                self._trials.pop(number, None)
+            for seq in seqs:
+                self._path_waiters.pop(seq, None)
         return True
 
-    async def _check_for_ever(self) -> None:
+    async def _check_paths_loop(self) -> None:
         """Try each path once it is there, and those that failed now and then."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(1.0)
-            wanted = p.widths(self._tables()) if self._served else {}
-            wanted.pop(self._local(), None)
-            self._checked = {key: one for key, one in self._checked.items() if wanted.get(key) == one[0]}
-            for gone in [key for key in self.problems if key not in {"probes", *map(_path, wanted)}]:
-                del self.problems[gone]
-            due = {key: size for key, size in wanted.items()
+            sizes = p.probe_sizes(self._tables()) if self._bound else {}
+            sizes.pop(self._local_address(), None)
+            self._checked = {key: one for key, one in self._checked.items() if sizes.get(key) == one[0]}
+            for stale_key in [key for key in self.problems if key not in {"probes", *map(_path_key, sizes)}]:
+                del self.problems[stale_key]
+            due = {key: size for key, size in sizes.items()
                    if key not in self._checked or self._checked[key][1] <= loop.time()}  # fmt: skip
-            for path in await self.try_paths(due) if due else ():
-                self._checked[path.peer] = (path.size, inf if path.full else loop.time() + AGAIN)
+            for path in await self.probe_paths(due) if due else ():
+                self._checked[path.peer] = (
+                    path.size,
+                    inf if path.full else loop.time() + PATH_RECHECK_INTERVAL,
+                )
                 if path.small and not path.full:
-                    self._complain(_path(path.peer), p.narrow(path.peer, path.size))
+                    self._report_problem(_path_key(path.peer), p.mtu_error_message(path.peer, path.size))
                 elif path.full:
-                    self.problems.pop(_path(path.peer), None)
+                    self.problems.pop(_path_key(path.peer), None)
 
-    def _complain(self, key: str, text: str) -> None:
-        if self.problems.get(key) != text:
-            self.problems[key] = text
-            logger.warning("%s", text)
+    def _report_problem(self, key: str, message: str) -> None:
+        if self.problems.get(key) != message:
+            self.problems[key] = message
+            logger.warning("%s", message)
 
 
-def _path(peer: str) -> str:
+def _path_key(peer: str) -> str:
     return f"path {peer}"

@@ -15,79 +15,91 @@ from msgspec.structs import replace
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import Sockets
 
-OUTAGE = 15.0
+OUTAGE_TIMEOUT = 15.0
 """Seconds for which the Engine may be away before its containers are judged without it: one that is only
 restarted says itself how they ended."""
-UPGRADE = 180.0
+FINITE_OUTAGE_TIMEOUT = 180.0
 """The same for those that may have done their work, which would be done again: an upgrade takes longer."""
-HESITATION = 1.0
+ADOPTED_START_DELAY = 1.0
 """Seconds for which a container that an earlier life of the daemon made is not started: that life may have
 asked for it, and one that has ended by then would run once more..."""
-GIVES_UP = 30.0
+DRIVER_RETRY_TIMEOUT = 30.0
 """...and if it had surely begun the start, for as long as that is ago, up to this: so long an Engine asks for
 its network driver, which is the daemon, after pauses that double each time."""
-FORGOTTEN = 300.0
+CREATED_TTL = 300.0
 """Seconds after which a container that this process made, and that is nowhere to be seen, is gone."""
 
 
-class Lives:
+class ExitTracker:
     """See the file's charter."""
 
-    def __init__(self, sockets: Sockets, look: Callable[[], None], asked: Callable[[str], float]) -> None:
+    def __init__(
+        self, sockets: Sockets, refresh: Callable[[], None], start_age: Callable[[str], float]
+    ) -> None:
         """`look`: ask the Engine again; `asked`: seconds since a task's start was begun, 0 for never."""
-        self._sockets, self._look, self._asked = sockets, look, asked
-        self._made: dict[str, float] = {}
+        self._sockets, self._refresh, self._start_age = sockets, refresh, start_age
+        self._created: dict[str, float] = {}
         """Containers that this process made, and when: a look that began before does not show them."""
-        self._found: dict[str, float] = {}
+        self._start_not_before: dict[str, float] = {}
         """Containers that others made and nobody started yet, and until when others may do it."""
-        self._lived: frozenset[str] = frozenset()
+        self._seen_alive: frozenset[str] = frozenset()
         self._processes: dict[int, str] = {}
         """Tasks by their containers' processes, where this node can see those at all."""
-        self._away: float | None = None
+        self._outage_since: float | None = None
 
-    async def observed(self, found: Iterable[Container]) -> tuple[Container, ...]:
+    async def update(self, containers: Iterable[Container]) -> tuple[Container, ...]:
         """The Engine told of its containers. Whom this process saw alive did not go down with the machine,
         whatever the clock was set to since: when they started is left out."""
-        found, self._away = tuple(map(self._doubted, found)), None
-        there, recent = {one.id for one in found}, asyncio.get_running_loop().time() - FORGOTTEN
-        self._made = {key: at for key, at in self._made.items() if key in there or at > recent}
-        self._found = {key: at for key, at in self._found.items() if key in there}
-        self._lived = frozenset(one.id for one in found if one.alive or one.id in self._lived)
-        running = {one.pid: one.task_id for one in found if one.alive and one.pid}
-        known = {pid for pid, task_id in self._processes.items() if running.get(pid) == task_id}
-        known |= await self._there(running.keys() - known)
-        self._processes = {pid: running[pid] for pid in sorted(known)}
-        return tuple(replace(one, started_at=0) if one.id in self._lived else one for one in found)
+        containers, self._outage_since = tuple(map(self._mark_starting, containers)), None
+        listed, cutoff = (
+            {container.id for container in containers},
+            asyncio.get_running_loop().time() - CREATED_TTL,
+        )
+        self._created = {key: at for key, at in self._created.items() if key in listed or at > cutoff}
+        self._start_not_before = {key: at for key, at in self._start_not_before.items() if key in listed}
+        self._seen_alive = frozenset(
+            container.id for container in containers if container.alive or container.id in self._seen_alive
+        )
+        running = {
+            container.pid: container.task_id for container in containers if container.alive and container.pid
+        }
+        visible = {pid for pid, task_id in self._processes.items() if running.get(pid) == task_id}
+        visible |= await self._live_pids(running.keys() - visible)
+        self._processes = {pid: running[pid] for pid in sorted(visible)}
+        return tuple(
+            replace(container, started_at=0) if container.id in self._seen_alive else container
+            for container in containers
+        )
 
-    def made(self, container_id: str) -> None:
+    def record_created(self, container_id: str) -> None:
         """This process made the container."""
-        self._made[container_id] = asyncio.get_running_loop().time()
+        self._created[container_id] = asyncio.get_running_loop().time()
 
-    def _doubted(self, one: Container) -> Container:
+    def _mark_starting(self, one: Container) -> Container:
         """The container, marked for a moment if somebody else may have asked for its start."""
-        if one.state != "created" or one.id in self._made:
-            self._found.pop(one.id, None)
+        if one.state != "created" or one.id in self._created:
+            self._start_not_before.pop(one.id, None)
             return one
         loop = asyncio.get_running_loop()
-        if one.id not in self._found:
-            ago = self._asked(one.task_id)
-            patience = HESITATION + (ago if 0 < ago < GIVES_UP else 0.0)
-            self._found[one.id] = loop.time() + patience
-            loop.call_later(patience, self._look)
-        return replace(one, starting=loop.time() < self._found[one.id])
+        if one.id not in self._start_not_before:
+            age = self._start_age(one.task_id)
+            delay = ADOPTED_START_DELAY + (age if 0 < age < DRIVER_RETRY_TIMEOUT else 0.0)
+            self._start_not_before[one.id] = loop.time() + delay
+            loop.call_later(delay, self._refresh)
+        return replace(one, maybe_starting=loop.time() < self._start_not_before[one.id])
 
-    async def ended(self, finite: Collection[str]) -> tuple[str, ...]:
+    async def exited_tasks(self, finite: Collection[str]) -> tuple[str, ...]:
         """The Engine is away: tasks whose containers have ended, once it has been so for long; for longer
         where they are `finite`, so that it matters how."""
         now = asyncio.get_running_loop().time()
-        self._away = now if self._away is None else self._away
-        if now - self._away < OUTAGE:
+        self._outage_since = now if self._outage_since is None else self._outage_since
+        if now - self._outage_since < OUTAGE_TIMEOUT:
             return ()
-        late = now - self._away >= UPGRADE
-        asked = {pid for pid, task_id in self._processes.items() if late or task_id not in finite}
-        gone = asked - await self._there(asked)
-        return tuple(self._processes.pop(pid) for pid in sorted(gone))
+        long_outage = now - self._outage_since >= FINITE_OUTAGE_TIMEOUT
+        pids = {pid for pid, task_id in self._processes.items() if long_outage or task_id not in finite}
+        exited = pids - await self._live_pids(pids)
+        return tuple(self._processes.pop(pid) for pid in sorted(exited))
 
-    async def _there(self, processes: Iterable[int]) -> set[int]:
-        asked = dict.fromkeys(processes, frozenset[int]())
-        return set(await self._sockets.listening(asked)) if asked else set()
+    async def _live_pids(self, processes: Iterable[int]) -> set[int]:
+        query = dict.fromkeys(processes, frozenset[int]())
+        return set(await self._sockets.listening_ports(query)) if query else set()

@@ -10,47 +10,47 @@ import asyncio
 import logging
 from dataclasses import dataclass
 
-from swarmpy.agent.limiter import Turns
-from swarmpy.ports import Engine, EngineError, EngineGoneError
+from swarmpy.agent.limiter import ConcurrencyLimiter
+from swarmpy.ports import Engine, EngineError, EngineUnavailableError
 
 logger = logging.getLogger(__name__)
 
-PULLS = 3
+MAX_CONCURRENT_PULLS = 3
 """Pulls in flight."""
 
 
 @dataclass(slots=True)
-class _Queue:
+class _PullQueue:
     """Who wants one image with the same credentials, numbered as they came."""
 
-    came: int = 0
-    went: int = 0
-    served: int = 0
+    requested: int = 0
+    finished: int = 0
+    satisfied: int = 0
     """Those up to this number had come before a pull began that went well."""
 
 
-class Pulls:
+class ImagePuller:
     """One pull does for all who asked before it began: registries count and limit requests. It does not for
     who asked later (a tag may have moved), nor for who has other credentials."""
 
     def __init__(self, engine: Engine) -> None:
-        self._engine, self._turns = engine, Turns(PULLS)
-        self._queues: dict[tuple[str, str], _Queue] = {}
+        self._engine, self._limiter = engine, ConcurrencyLimiter(MAX_CONCURRENT_PULLS)
+        self._queues: dict[tuple[str, str], _PullQueue] = {}
 
     async def fetch(self, image: str, auth: str) -> None:
         """Return once the image is here. Raises EngineError."""
-        queue = self._queues.setdefault((image, auth), _Queue())
-        number = queue.came = queue.came + 1
+        queue = self._queues.setdefault((image, auth), _PullQueue())
+        ticket = queue.requested = queue.requested + 1
         try:
             await asyncio.sleep(0)  # those of the same plan are counted before the first one begins
-            async with self._turns.turn():
-                if number > queue.served:
-                    came = queue.came
+            async with self._limiter.acquire():
+                if ticket > queue.satisfied:
+                    requested = queue.requested
                     await self._pull(image, auth)
-                    queue.served = max(queue.served, came)
+                    queue.satisfied = max(queue.satisfied, requested)
         finally:
-            queue.went += 1
-            if queue.went == queue.came:
+            queue.finished += 1
+            if queue.finished == queue.requested:
                 del self._queues[image, auth]
 
     async def _pull(self, image: str, auth: str) -> None:
@@ -60,7 +60,7 @@ class Pulls:
             return
         try:
             await self._engine.pull(image, auth)
-        except EngineGoneError:
+        except EngineUnavailableError:
             raise
         except EngineError as error:
             if not await self._engine.has_image(image):

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Container, Create
-from swarmpy.ports import ContainerSeen
+from swarmpy.ports import ObservedContainer
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Sandbox:
     endpoints: tuple[str, ...]
 
 
-def seen(container: ContainerSeen) -> Container:
+def to_container(container: ObservedContainer) -> Container:
     """The part of an observed container that planning looks at."""
     return Container(
         id=container.id,
@@ -39,22 +39,28 @@ def seen(container: ContainerSeen) -> Container:
     )
 
 
-def made(container_id: str, action: Create) -> Container:
+def created_container(container_id: str, action: Create) -> Container:
     """What a look will show of a container that was just made."""
     labels = action.config.get("Labels")
     assert isinstance(labels, Mapping)
     return Container(
-        container_id, "created", labels, networks=tuple(one.network for one in action.connections)
+        container_id,
+        "created",
+        labels,
+        networks=tuple(connection.network for connection in action.connections),
     )
 
 
-def sandboxes(
-    found: Iterable[ContainerSeen],
-    key: Callable[[ContainerSeen], str] = lambda one: one.labels.get(TASK_LABEL, ""),
+def running_sandboxes(
+    containers: Iterable[ObservedContainer],
+    key: Callable[[ObservedContainer], str] = lambda item: item.labels.get(TASK_LABEL, ""),
 ) -> dict[str, Sandbox]:
     """Namespaces of running containers, by task id unless another `key` is given."""
     return {
-        key(one): Sandbox(one.sandbox if one.pid else "", tuple(end for _, end in one.networks if end))
-        for one in found
-        if one.state in ("running", "paused", "restarting")
+        key(container): Sandbox(
+            container.sandbox if container.pid else "",
+            tuple(endpoint_id for _, endpoint_id in container.networks if endpoint_id),
+        )
+        for container in containers
+        if container.state in ("running", "paused", "restarting")
     }

@@ -17,16 +17,16 @@ from typing import Protocol
 from msgspec.structs import asdict, replace
 
 from swarmpy.agent import journal
-from swarmpy.agent.backoff import Setbacks
+from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.poll_interval import Pace
-from swarmpy.agent.tasks.executor import Hands, MadeAlreadyError
-from swarmpy.agent.tasks.exit_tracker import Lives
-from swarmpy.agent.tasks.observed import made, sandboxes, seen
-from swarmpy.agent.tasks.readiness import Listeners
+from swarmpy.agent.poll_interval import Throttle
+from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
+from swarmpy.agent.tasks.exit_tracker import ExitTracker
+from swarmpy.agent.tasks.observed import created_container, running_sandboxes, to_container
+from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.messages import Assignments, Manager, Payload, Payloads
+from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks import reconcile as p
@@ -39,25 +39,25 @@ from swarmpy.plan.agent.tasks.model import (
     EngineAction,
     Forget,
     LocalTask,
-    NodeWorld,
     Pull,
     Remove,
     Report,
     Start,
     Stop,
+    WorkerState,
 )
-from swarmpy.plan.agent.tasks.readiness import Await
-from swarmpy.plan.template import NodeFacts
-from swarmpy.ports import Disk, Engine, EngineError, EngineGoneError, NodeClock, Sockets, TaskMounts
+from swarmpy.plan.agent.tasks.readiness import AwaitPorts
+from swarmpy.plan.template import NodeContext
+from swarmpy.ports import Disk, Engine, EngineError, EngineUnavailableError, NodeClock, Sockets, TaskMounts
 
 logger = logging.getLogger(__name__)
 
-LOOK_ROUND = 10.0
+POLL_INTERVAL = 10.0
 """Seconds between looks at the Engine when no event came: events may be lost."""
-SILENT = 15.0
+ENGINE_SLOW_THRESHOLD = 15.0
 """Seconds for which the Engine may think about what it has before the node is in trouble."""
-SILENCE = f"the container engine has not answered for {SILENT:.0f} seconds: see `systemctl status docker`"
-RETRY = 0.5
+ENGINE_SLOW_MESSAGE = f"the container engine has not answered for {ENGINE_SLOW_THRESHOLD:.0f} seconds: see `systemctl status docker`"
+RETRY_INTERVAL = 0.5
 """Seconds before an action that waits for the Engine is judged again."""
 
 
@@ -131,7 +131,7 @@ class Worker:
         trigger: Trigger,
         network: TaskNetwork,
         session: ManagerSession,
-        facts: Callable[[], NodeFacts],
+        facts: Callable[[], NodeContext],
         on_engine_status: Callable[[str], None],
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
@@ -142,72 +142,72 @@ class Worker:
         self.payloads: dict[str, Payload] = {}
         """The secrets and configs of this node's tasks, by ID. Never written to the journal."""
         self._containers: tuple[Container, ...] | None = None
-        self._busy: dict[str, tuple[asyncio.Task[None], EngineAction]] = {}
-        self._ended: set[str] = set()
+        self._in_flight: dict[str, tuple[asyncio.Task[None], EngineAction]] = {}
+        self._just_finished: set[str] = set()
         """Keys whose action ended since the last look began: that look may not show what came of it."""
-        self._made: dict[str, Container] = {}
+        self._just_created: dict[str, Container] = {}
         """New containers by task, until a look began that shows them: they need not wait for it to start."""
         self._empty = asyncio.Event()
-        self._pace = Pace(rest=9.0, longest=0.25)
-        self._unsaved, self._setbacks = False, Setbacks(logger)
-        self._lives = Lives(sockets, trigger.refresh, self._asked)
-        self.looked = asyncio.Event()
+        self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
+        self._unsaved, self._backoff = False, Backoff(logger)
+        self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
+        self.polled = asyncio.Event()
         """Set at the next look at the containers."""
-        self._hands = Hands(engine, network.engine_networks, sockets, mounts)
-        self.listeners = Listeners(sockets, trigger.wake, trigger.refresh)
+        self._executor = TaskExecutor(engine, network.engine_networks, sockets, mounts)
+        self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """What the containers of starting tasks listen on; its `run` goes beside ours."""
 
     # ------------------------------------------------------------ what is wanted
 
-    def remember(self, memory: journal.Memory) -> None:
+    def restore(self, saved: journal.SavedState) -> None:
         """Begin with what was known before the restart."""
-        for one in memory.tasks:
-            if one.status.state < TaskState.READY:
+        for task in saved.tasks:
+            if task.status.state < TaskState.READY:
                 continue  # it may need a pull, and credentials are not kept: the managers tell it again
-            self.tasks[one.assigned.id] = LocalTask(**asdict(one))
+            self.tasks[task.assigned.id] = LocalTask(**asdict(task))
 
     def assign(self, message: Assignments) -> None:
         """Take over assignments."""
         for assigned in message.tasks:
             self.tasks[assigned.id] = p.adopt(assigned, self.tasks.get(assigned.id))
-        kept = {assigned.id for assigned in message.tasks}
-        gone: Iterable[str] = message.removed
+        assigned_ids = {assigned.id for assigned in message.tasks}
+        removed: Iterable[str] = message.removed
         if message.full:
-            gone = [key for key in self.tasks if key not in kept]
+            removed = [key for key in self.tasks if key not in assigned_ids]
             self._state.tasks_complete = True
-        for key in gone:
+        for key in removed:
             self._release(key)
         self._unsaved = True
         self._trigger.wake()
 
-    def receive(self, message: Payloads) -> None:
+    def update_payloads(self, message: Payloads) -> None:
         """Take over secrets and configs."""
         for key in message.removed:
             self.payloads.pop(key, None)
-        self.payloads.update((one.id, one) for one in message.added)
+        self.payloads.update((item.id, item) for item in message.added)
         self._trigger.wake()
 
-    def abandon(self) -> None:
+    def release_all(self) -> None:
         """Nothing is wanted any more: everything of the cluster goes."""
         for key in list(self.tasks):
             self._release(key)
         self._state.tasks_complete = True
-        self._setbacks.forget()
+        self._backoff.reset_all()
         self._empty.clear()
         self._trigger.refresh()
 
-    async def emptied(self) -> None:
+    async def wait_empty(self) -> None:
         """Return once nothing is known and nothing is to do."""
         await self._empty.wait()
 
     def _release(self, key: str) -> None:
         local = self.tasks.get(key)
         if local is not None:
-            self.tasks[key] = replace(local, leaving=True)
+            self.tasks[key] = replace(local, unassigned=True)
 
     @property
-    def _idle(self) -> bool:
-        return not self.tasks and not self._busy and not self._made and self._containers == ()
+    def _is_idle(self) -> bool:
+        return not self.tasks and not self._in_flight and not self._just_created and self._containers == ()
 
     def save_soon(self) -> None:
         """The memory changed."""
@@ -219,211 +219,222 @@ class Worker:
     async def run(self) -> None:
         """Work until cancelled; containers stay as they are then."""
         loop = asyncio.get_running_loop()
-        listening = asyncio.create_task(self._listen(), name="engine-events")
+        event_watcher = asyncio.create_task(self._watch_events(), name="engine-events")
         try:
             while True:
                 self._trigger.event.clear()
-                began = loop.time()
-                looks = self._trigger.stale and not self._pace.wait(began)
-                if looks:
-                    await self._observe()
+                started = loop.time()
+                should_poll = self._trigger.stale and not self._throttle.delay(started)
+                if should_poll:
+                    await self._poll_containers()
                 if self._containers is not None:
-                    self._turn(self._containers)
-                    await self._mounts.retain(self._unfinished(self._containers))
-                    if self._idle and not self._trigger.stale:
+                    self._reconcile(self._containers)
+                    await self._mounts.retain(self._active_task_ids(self._containers))
+                    if self._is_idle and not self._trigger.stale:
                         self._empty.set()
                     if self._engine_networks.stale:
-                        await self._engine_networks.tidy(self._needed())
-                if looks:
-                    self._pace.worked(began, loop.time())
+                        await self._engine_networks.prune(self._needed_networks())
+                if should_poll:
+                    self._throttle.record_run(started, loop.time())
                 await self._save()
-                await self._rest(loop.time())
+                await self._wait_for_work(loop.time())
         finally:
-            tasks = [listening, *(task for task, _ in self._busy.values())]
+            tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _rest(self, now: float) -> None:
+    async def _wait_for_work(self, now: float) -> None:
         """Until something is to be done, or it is time to look."""
-        resting = self._trigger.stale and self._containers is not None
-        round_ = LOOK_ROUND if self._containers is not None else RETRY
+        throttled = self._trigger.stale and self._containers is not None
+        interval = POLL_INTERVAL if self._containers is not None else RETRY_INTERVAL
         try:
-            async with asyncio.timeout(self._pace.wait(now) if resting else round_):
+            async with asyncio.timeout(self._throttle.delay(now) if throttled else interval):
                 await self._trigger.event.wait()
         except TimeoutError:
             self._trigger.stale = True
 
-    async def _observe(self) -> None:
-        self._trigger.stale, began = False, asyncio.get_running_loop().time()
-        self._ended.clear()
-        shown = self._made.copy()
+    async def _poll_containers(self) -> None:
+        self._trigger.stale, started = False, asyncio.get_running_loop().time()
+        self._just_finished.clear()
+        created_before = self._just_created.copy()
         try:
-            with _call_if_slow(SILENT, lambda: self._on_engine_status(SILENCE)):
-                found = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
+            with _call_if_slow(ENGINE_SLOW_THRESHOLD, lambda: self._on_engine_status(ENGINE_SLOW_MESSAGE)):
+                containers = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
         except EngineError as error:
             if self._containers is not None:
                 logger.warning("the Engine does not answer: %s", error)
             self._on_engine_status(str(error))
             self._containers, self._trigger.stale = None, True
-            for key in await self._lives.ended(p.finite(self.tasks)):
+            for key in await self._exits.exited_tasks(p.finite_task_ids(self.tasks)):
                 if key in self.tasks and self.tasks[key].status.state not in TERMINAL:
-                    self._begin(p.end_unheard(self._clock.now(), self.tasks[key]))
+                    self._dispatch(p.report_lost_exit(self._clock.now(), self.tasks[key]))
             return
         self._on_engine_status("")
-        self._containers = await self._lives.observed(seen(one) for one in found)
-        self._made = {key: one for key, one in self._made.items() if shown.get(key) is not one}
-        self.listeners.observed(self._containers)
-        self._state.task_sandboxes = sandboxes(found)
-        self._network.containers_polled(began)
-        self.looked.set()
-        self.looked = asyncio.Event()
+        self._containers = await self._exits.update(to_container(container) for container in containers)
+        self._just_created = {
+            key: one for key, one in self._just_created.items() if created_before.get(key) is not one
+        }
+        self.readiness.update(self._containers)
+        self._state.task_sandboxes = running_sandboxes(containers)
+        self._network.containers_polled(started)
+        self.polled.set()
+        self.polled = asyncio.Event()
 
-    def _asked(self, task_id: str) -> float:
+    def _start_age(self, task_id: str) -> float:
         """How many seconds ago the task's start was begun, 0 for one that is only prepared."""
         local = self.tasks.get(task_id)
         if local is None or local.status.state is not TaskState.STARTING:
             return 0.0
         return (self._clock.now() - local.status.at) / 1e9
 
-    async def _listen(self) -> None:
+    async def _watch_events(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             # What happened before the Engine heard of us is in no event: look once more when it surely has.
-            settled = loop.call_later(RETRY, self._trigger.refresh)
+            refresh_timer = loop.call_later(RETRY_INTERVAL, self._trigger.refresh)
             try:
                 async for event in self._engine.events():
                     key = event.labels.get(TASK_LABEL)
-                    if event.action != "create" or not (key in self._busy or key in self._made):
+                    if event.action != "create" or not (key in self._in_flight or key in self._just_created):
                         self._trigger.refresh()  # but what is made here is known without
             except EngineError as error:
                 logger.debug("Engine events ended: %s", error)
             finally:
-                settled.cancel()
+                refresh_timer.cancel()
             self._trigger.refresh()
-            await asyncio.sleep(RETRY)
+            await asyncio.sleep(RETRY_INTERVAL)
 
-    def _known(self, one: Container) -> Container:
+    def _annotate(self, one: Container) -> Container:
         """The container, with what is known of its connections and sockets by now."""
-        one = self.listeners.known(one)
-        if not self._attached(one.task_id):
+        one = self.readiness.annotate(one)
+        if not self._has_networks(one.task_id):
             return one
         return replace(
-            one, wired=self._network.is_ready(one.task_id), severed=self._network.link_error(one.task_id)
+            one,
+            network_ready=self._network.is_ready(one.task_id),
+            link_error=self._network.link_error(one.task_id),
         )
 
-    def _needed(self) -> set[str]:
+    def _needed_networks(self) -> set[str]:
         """Networks for which a container is being made, and the node-local ones of tasks."""
-        made = [action for _, action in self._busy.values() if isinstance(action, Create)]
-        node_local = {one.id for local in self.tasks.values() for one in local.assigned.node_networks}
-        return node_local | {place.network_id for action in made for place in action.connections}
+        creates = [action for _, action in self._in_flight.values() if isinstance(action, Create)]
+        node_local = {network.id for local in self.tasks.values() for network in local.assigned.node_networks}
+        return node_local | {connection.network_id for action in creates for connection in action.connections}
 
-    def _unfinished(self, containers: tuple[Container, ...]) -> set[str]:
+    def _active_task_ids(self, containers: tuple[Container, ...]) -> set[str]:
         """Tasks that run, or may yet."""
         wanted = {key for key, local in self.tasks.items() if local.status.state not in TERMINAL}
-        return wanted | self._busy.keys() | {one.task_id for one in containers if one.alive}
+        return (
+            wanted
+            | self._in_flight.keys()
+            | {container.task_id for container in containers if container.alive}
+        )
 
-    def _attached(self, task_id: str) -> bool:
+    def _has_networks(self, task_id: str) -> bool:
         local = self.tasks.get(task_id)
         return local is not None and bool(local.assigned.networks)
 
-    def _turn(self, containers: tuple[Container, ...]) -> None:
+    def _reconcile(self, containers: tuple[Container, ...]) -> None:
         """Plan and set going until nothing more is decided at once."""
         # The last look may have met a new one half-way, before it was connected to all of its networks.
-        new = {one.id: one for one in self._made.values()}
-        looked = (one for one in containers if one.id not in new)
-        containers = tuple(self._known(one) for one in (*looked, *new.values()))
+        new = {item.id: item for item in self._just_created.values()}
+        listed = (container for container in containers if container.id not in new)
+        containers = tuple(self._annotate(item) for item in (*listed, *new.values()))
         while True:
-            world = NodeWorld(
+            node_state = WorkerState(
                 node=self._facts(),
                 cluster_id=self._cluster_id,
                 tasks=self.tasks,
                 containers=containers,
                 complete=self._state.tasks_complete,
-                busy=frozenset(self._busy) | self._ended,
+                in_flight=frozenset(self._in_flight) | self._just_finished,
                 interruptible=frozenset(
                     key
-                    for key, (_, action) in self._busy.items()
-                    if isinstance(action, Pull) or key in self._hands.hanging
+                    for key, (_, action) in self._in_flight.items()
+                    if isinstance(action, Pull) or key in self._executor.stalled_creates
                 ),
                 networks=self._network.local_networks(),
-                booted=self._clock.booted(),
+                booted_at=self._clock.boot_time(),
                 payloads=self.payloads,
             )
-            actions = p.plan(self._clock.now(), world)
+            actions = p.plan(self._clock.now(), node_state)
             for action in actions:
-                self._begin(action)
+                self._dispatch(action)
             if not any(isinstance(action, Report | Forget) for action in actions):
-                self.listeners.awaits(one for one in actions if isinstance(one, Await))
+                self.readiness.set_awaited(action for action in actions if isinstance(action, AwaitPorts))
                 return
 
-    def _begin(self, action: Action) -> None:
+    def _dispatch(self, action: Action) -> None:
         match action:
             case Report():
                 local = self.tasks[action.key]
                 self.tasks[action.key] = replace(
-                    local, status=action.status, doomed=action.doomed or local.doomed, problem=""
+                    local,
+                    status=action.status,
+                    stop_reason=action.stop_reason or local.stop_reason,
+                    engine_error="",
                 )
                 self._unsaved = True
-                if action.remark:
-                    logger.warning("task %s runs, but %s", local.assigned.name, action.remark)
+                if action.warning:
+                    logger.warning("task %s runs, but %s", local.assigned.name, action.warning)
                 self._session.report(action.key, action.status)
             case Forget():
                 self._engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
                 self._unsaved = True
             case Cancel():
-                self._busy[action.key][0].cancel()
-            case Await():
+                self._in_flight[action.key][0].cancel()
+            case AwaitPorts():
                 pass  # of all of them at once, when this turn is over
-            case Stop() | Remove() if self._setbacks.rests(action.container_id):
+            case Stop() | Remove() if self._backoff.is_backing_off(action.container_id):
                 pass  # it failed just now: there is a look when its pause is over
             case _:
-                task = asyncio.create_task(self._carry_out(action), name=f"{type(action).__name__}")
-                self._busy[action.key] = (task, action)
+                task = asyncio.create_task(self._execute(action), name=f"{type(action).__name__}")
+                self._in_flight[action.key] = (task, action)
 
-    async def _carry_out(self, action: EngineAction) -> None:
-        looks = True
+    async def _execute(self, action: EngineAction) -> None:
+        needs_poll = True
         try:
-            container_id = await self._hands.act(action)
+            container_id = await self._executor.execute(action)
             if isinstance(action, Pull):
-                self._note(action.key, prepared=True)
-                looks = False
+                self._update_task(action.key, prepared=True)
+                needs_poll = False
             if isinstance(action, Create):
-                self._made[action.key], looks = made(container_id, action), False
-                self._lives.made(container_id)
-        except (EngineGoneError, MadeAlreadyError) as error:
-            self._setbacks.failed(action.key, f"{type(action).__name__} waits for the Engine: {error}")
-            await asyncio.sleep(RETRY)
+                self._just_created[action.key], needs_poll = created_container(container_id, action), False
+                self._exits.record_created(container_id)
+        except (EngineUnavailableError, AlreadyCreatedError) as error:
+            self._backoff.record_failure(action.key, f"{type(action).__name__} waits for the Engine: {error}")
+            await asyncio.sleep(RETRY_INTERVAL)
         except EngineError as error:
-            self._refused(action, error)
+            self._handle_error(action, error)
         except Exception as error:
             # A defect: it ends this task, with a sentence, and is told; the others go on.
             asyncio.get_running_loop().call_exception_handler(
                 {"message": f"{type(action).__name__} of {action.key} failed", "exception": error}
             )
-            what = f"this node failed in its {type(action).__name__.lower()} step ({error!r}): see its log"
-            self._refused(action, EngineError(what))
+            message = f"this node failed in its {type(action).__name__.lower()} step ({error!r}): see its log"
+            self._handle_error(action, EngineError(message))
         finally:
-            self._busy.pop(action.key, None)
-            if looks:
-                self._ended.add(action.key)
+            self._in_flight.pop(action.key, None)
+            if needs_poll:
+                self._just_finished.add(action.key)
                 self._trigger.refresh()
             else:
                 self._trigger.wake()
 
-    def _refused(self, action: EngineAction, error: EngineError) -> None:
+    def _handle_error(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
             if not error.missing:
-                what = f"{type(action).__name__} of {action.container_id}"
-                pause = self._setbacks.failed(action.container_id, f"{what} failed: {error}")
-                asyncio.get_running_loop().call_later(pause, self._trigger.refresh)
+                operation = f"{type(action).__name__} of {action.container_id}"
+                delay = self._backoff.record_failure(action.container_id, f"{operation} failed: {error}")
+                asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
-        if isinstance(action, Start) and error.conflict and not self.tasks[action.key].spent:
-            self._note(action.key, spent=action.container_id)
+        if isinstance(action, Start) and error.conflict and not self.tasks[action.key].unstartable_id:
+            self._update_task(action.key, unstartable_id=action.container_id)
         else:
-            self._note(action.key, problem=str(error))
+            self._update_task(action.key, engine_error=str(error))
 
-    def _note(self, key: str, **changes: bool | str) -> None:
+    def _update_task(self, key: str, **changes: bool | str) -> None:
         local = self.tasks.get(key)
         if local is not None:
             self.tasks[key] = replace(local, **changes)
@@ -434,14 +445,14 @@ class Worker:
         if not self._unsaved:
             return
         self._unsaved = False
-        managers = tuple(Manager(*one) for one in self._session.managers)
-        memory = journal.memory_of(self.tasks, managers)
-        if not await self._setbacks.save("the agent's memory", self._disk, journal.save, memory):
+        managers = tuple(ManagerPeer(*manager) for manager in self._session.managers)
+        saved = journal.build_saved_state(self.tasks, managers)
+        if not await self._backoff.save("the agent's memory", self._disk, journal.save, saved):
             self._unsaved = True
 
     def container_of(self, task_id: str) -> Container | None:
         """The container of a task, as it was seen last."""
-        return next((one for one in self._containers or () if one.task_id == task_id), None)
+        return next((container for container in self._containers or () if container.task_id == task_id), None)
 
 
 @contextmanager

@@ -19,14 +19,14 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site, finished
-from swarmpy.api.errors import HttpError, text_of
+from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.errors import HttpError, error_text
 from swarmpy.api.proxy import endpoints
-from swarmpy.api.proxy.engine_client import Reply
-from swarmpy.api.proxy.forward import handed_on, passed, seen
-from swarmpy.api.resources.networks import FREED_SECONDS, LABEL, counterparts
-from swarmpy.model.errors import FailedPrecondition, NotFound, Refusal, Unavailable
-from swarmpy.model.objects import Attachment, Guest
+from swarmpy.api.proxy.engine_client import EngineResponse
+from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
+from swarmpy.api.resources.networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
+from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import AttachRequest
@@ -36,11 +36,11 @@ log = logging.getLogger("swarmpy.api")
 Json = dict[str, Any]
 
 
-class Containers:
+class ContainerProxy:
     """Handlers of the requests that may concern both the Engine and the cluster's networks."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -57,201 +57,216 @@ class Containers:
     async def create(self, request: web.Request) -> web.Response:
         """POST /containers/create."""
         data = await request.read()
-        raw = _object(data)
-        asked = endpoints.wanted(raw) if self._active else {}
-        ours = {one: called for one in asked if (called := await self._ours(one))}
-        if not ours:
-            return passed(await self._engine(request, data))
+        raw = _parse_object(data)
+        requested = endpoints.requested_networks(raw) if self._in_swarm else {}
+        cluster_networks = {
+            item: resolved for item in requested if (resolved := await self._resolve_network(item))
+        }
+        if not cluster_networks:
+            return to_response(await self._forward(request, data))
         # What is begun is brought to an end, whether the client still listens or not.
-        return await finished(self._create(request, raw, asked, ours))
+        return await shielded(self._create(request, raw, requested, cluster_networks))
 
     async def _create(
-        self, request: web.Request, raw: Json, asked: dict[str, Json], ours: dict[str, str]
+        self, request: web.Request, raw: Json, asked: dict[str, Json], cluster_networks: dict[str, str]
     ) -> web.Response:
-        places = [_called(endpoints.place(one, asked[one]), called) for one, called in ours.items()]
+        attachments = [
+            _with_network_id(endpoints.to_attachment(one, asked[one]), resolved)
+            for one, resolved in cluster_networks.items()
+        ]
         if raw.get("MacAddress"):
-            endpoints.place(next(iter(ours)), {"MacAddress": raw["MacAddress"]})
+            endpoints.to_attachment(next(iter(cluster_networks)), {"MacAddress": raw["MacAddress"]})
         hostname = raw.get("Hostname")
-        asking = AttachRequest(
-            guest_id=self._site.fresh_id(),
-            networks=tuple(places),
+        attach_request = AttachRequest(
+            standalone_id=self._context.new_id(),
+            networks=tuple(attachments),
             name=request.query.get("name", "").lstrip("/"),
             hostname=hostname if isinstance(hostname, str) else "",
         )
         try:
-            guest, local_networks = await self._attach(asking, next(iter(ours)))
+            standalone, local_networks = await self._attach(attach_request, next(iter(cluster_networks)))
         except NotFound:
             # Nobody's: the Engine says so in its own words.
-            return passed(await self._engine(request, await request.read()))
-        made = False
+            return to_response(await self._forward(request, await request.read()))
+        succeeded = False
         try:
-            sent = msgspec.json.encode(endpoints.rewritten(raw, guest, local_networks, ours))
-            reply = await self._engine(request, sent)
-            made = reply.status < 300
+            payload = msgspec.json.encode(
+                endpoints.rewrite_create(raw, standalone, local_networks, cluster_networks)
+            )
+            reply = await self._forward(request, payload)
+            succeeded = reply.status < 300
         finally:
-            self._site.local.arrived(guest.id)
-            if not made:
-                await self._forget(guest.id)
-        return passed(reply)
+            self._context.local.finish_attach(standalone.id)
+            if not succeeded:
+                await self._detach(standalone.id)
+        return to_response(reply)
 
     async def list(self, request: web.Request) -> web.Response:
         """GET /containers/json: networks of ours under the cluster's ids, also where they are asked for."""
         path = ""
-        asked = filters.parse(request.query.get("filters", ""))
-        if "network" in asked:
-            wanted = asked.get("network")
+        query = filters.parse(request.query.get("filters", ""))
+        if "network" in query:
+            networks = query.get("network")
             names = [
-                str(one["Name"])
-                for one in await counterparts(self._site) if one["Labels"][LABEL].startswith(wanted)
+                str(item["Name"])
+                for item in await backing_networks(self._context) if item["Labels"][NETWORK_LABEL].startswith(networks)
             ]  # fmt: skip
-            text = filters.text({**asked.values, "network": (*wanted, *names)})
+            text = filters.encode({**query.by_key, "network": (*networks, *names)})
             path = str(request.rel_url.update_query(filters=text))
-        reply = await self._engine(request, path=path)
+        reply = await self._forward(request, path=path)
         if reply.status == 200:
             found = msgspec.json.decode(reply.body, type=list[Json])
-            changed = [endpoints.shown(one) for one in found]
+            changed = [endpoints.rewrite_inspect(item) for item in found]
             if any(changed):
-                return render.respond(found)
-        return passed(reply)
+                return render.json_response(found)
+        return to_response(reply)
 
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /containers/{id}/json: networks of ours under the cluster's ids."""
-        reply = await self._engine(request)
+        reply = await self._forward(request)
         if reply.status == 200:
-            found = _object(reply.body)
-            if endpoints.shown(found):
-                return render.respond(found)
-        return passed(reply)
+            found = _parse_object(reply.body)
+            if endpoints.rewrite_inspect(found):
+                return render.json_response(found)
+        return to_response(reply)
 
     async def connect(self, request: web.Request) -> web.Response:
         """POST /networks/{id}/connect."""
         data = await request.read()
-        reference, raw = request.match_info["id"], _object(data)
-        called = await self._ours(reference) if self._active else ""
-        if not called:
-            return passed(await self._engine(request, data))
-        container = await self._container(raw)
+        reference, raw = request.match_info["id"], _parse_object(data)
+        resolved = await self._resolve_network(reference) if self._in_swarm else ""
+        if not resolved:
+            return to_response(await self._forward(request, data))
+        container = await self._find_container(raw)
         if container is None:
-            return passed(await self._engine(request, data))
-        return await finished(self._connect(request, raw, called, container))
+            return to_response(await self._forward(request, data))
+        return await shielded(self._connect(request, raw, resolved, container))
 
-    async def _connect(self, request: web.Request, raw: Json, called: str, container: Json) -> web.Response:
+    async def _connect(self, request: web.Request, raw: Json, resolved: str, container: Json) -> web.Response:
         reference = request.match_info["id"]
         config = raw.get("EndpointConfig")
         config = config if isinstance(config, dict) else {}
         name = str(container.get("Name", "")).lstrip("/")
-        asking = AttachRequest(
-            guest_id=endpoints.owner(container) or self._site.fresh_id(),
-            networks=(_called(endpoints.place(reference, config), called),),
+        attach_request = AttachRequest(
+            standalone_id=endpoints.owner_id(container) or self._context.new_id(),
+            networks=(_with_network_id(endpoints.to_attachment(reference, config), resolved),),
             name=name,
             container_id=str(container["Id"]),
             hostname=str((container.get("Config") or {}).get("Hostname") or ""),
         )
         try:
-            guest, local_networks = await self._attach(asking, reference)
+            standalone, local_networks = await self._attach(attach_request, reference)
         except NotFound:
-            return passed(await self._engine(request, await request.read()))
-        made = False
-        found: Attachment | None = None
+            return to_response(await self._forward(request, await request.read()))
+        succeeded = False
+        attachment: Attachment | None = None
         try:
-            found = endpoints.find(guest, local_networks, called)
-            if found is None:
+            attachment = endpoints.find_attachment(standalone, local_networks, resolved)
+            if attachment is None:
                 raise HttpError(500, f"network {reference} was removed meanwhile")
-            network = local_networks[found.network_id]
+            network = local_networks[attachment.network_id]
             if network.name in ((container.get("NetworkSettings") or {}).get("Networks") or {}):
-                made = True
+                succeeded = True
                 raise HttpError(403, f"endpoint with name {name} already exists in network {network.name}")
-            settings = endpoints.config_of(config, guest, found, network, isolated=network.internal)
-            sent = {**raw, "EndpointConfig": settings}
-            reply = await self._engine(request, msgspec.json.encode(sent), self._path(request, network.name))
-            made = reply.status < 300
+            settings = endpoints.endpoint_config(
+                config, standalone, attachment, network, isolated=network.internal
+            )
+            payload = {**raw, "EndpointConfig": settings}
+            reply = await self._forward(
+                request, msgspec.json.encode(payload), self._backing_path(request, network.name)
+            )
+            succeeded = reply.status < 300
         finally:
-            self._site.local.arrived(guest.id)
-            if not made and found is not None:
-                await self._forget(guest.id, found.network_id)
-        return passed(reply)
+            self._context.local.finish_attach(standalone.id)
+            if not succeeded and attachment is not None:
+                await self._detach(standalone.id, attachment.network_id)
+        return to_response(reply)
 
     async def disconnect(self, request: web.Request) -> web.Response:
         """POST /networks/{id}/disconnect."""
         data = await request.read()
-        counterpart = await self._counterpart(request.match_info["id"])
-        if counterpart is None:
-            return passed(await self._engine(request, data))
-        container = await self._container(_object(data))
-        reply = await self._engine(request, data, self._path(request, str(counterpart["Name"])))
+        backing = await self._find_backing_network(request.match_info["id"])
+        if backing is None:
+            return to_response(await self._forward(request, data))
+        container = await self._find_container(_parse_object(data))
+        reply = await self._forward(request, data, self._backing_path(request, str(backing["Name"])))
         if reply.status < 300 and container is not None:
-            guest_id = endpoints.owner(container)
-            if guest_id:
-                await self._forget(guest_id, str(counterpart["Labels"][LABEL]))
-        return passed(reply)
+            standalone_id = endpoints.owner_id(container)
+            if standalone_id:
+                await self._detach(standalone_id, str(backing["Labels"][NETWORK_LABEL]))
+        return to_response(reply)
 
     # ------------------------------------------------------------ the cluster's part
 
     @property
-    def _active(self) -> bool:
-        return self._site.local.view().state not in ("inactive", "locked")
+    def _in_swarm(self) -> bool:
+        return self._context.local.view().state not in ("inactive", "locked")
 
-    async def _attach(self, asking: AttachRequest, reference: str) -> tuple[Guest, dict[str, LocalNetwork]]:
+    async def _attach(
+        self, attach_request: AttachRequest, reference: str
+    ) -> tuple[StandaloneContainer, dict[str, LocalNetwork]]:
         """Raises NotFound where there is no such network, and HttpError with Docker's words. A fixed address
         may be that of a container that was just removed, and is free in a moment."""
         clock = asyncio.get_running_loop().time
-        fixed = any(place.addresses for place in asking.networks)
-        until = clock() + (FREED_SECONDS if fixed else 0.0)
+        has_static_ip = any(attachment.addresses for attachment in attach_request.networks)
+        deadline = clock() + (DETACH_TIMEOUT if has_static_ip else 0.0)
         while True:
             try:
-                guest, local_networks = await self._site.local.attach(asking)
-                return guest, dict(local_networks)
+                standalone, local_networks = await self._context.local.attach(attach_request)
+                return standalone, dict(local_networks)
             except (NotFound, Unavailable):
                 raise
-            except Refusal as refusal:
-                if clock() >= until or not isinstance(refusal, FailedPrecondition):
-                    text = f"Could not attach to network {reference}: {text_of(refusal)}"
+            except ClusterError as error:
+                if clock() >= deadline or not isinstance(error, FailedPrecondition):
+                    text = f"Could not attach to network {reference}: {error_text(error)}"
                     raise HttpError(500, text) from None
-            await asyncio.sleep(FREED_SECONDS / 10)
+            await asyncio.sleep(DETACH_TIMEOUT / 10)
 
-    async def _forget(self, guest_id: str, *networks: str) -> None:
+    async def _detach(self, standalone_id: str, *networks: str) -> None:
         """Give places up. What the leader cannot be told now, the agent finds and tells later."""
         try:
-            await self._site.local.detach(guest_id, networks)
-        except Refusal as refusal:
-            log.info("a container's place in a network is given up later: %s", refusal)
+            await self._context.local.detach(standalone_id, networks)
+        except ClusterError as error:
+            log.info("a container's place in a network is given up later: %s", error)
 
-    async def _ours(self, reference: str) -> str:
+    async def _resolve_network(self, reference: str) -> str:
         """What the cluster is asked for (an id or a name); "" where the network is the Engine's, or surely
         nobody's."""
-        reply = await seen(self._site, f"/networks/{quote(reference, safe='')}")
-        found = _object(reply.body) if reply.status == 200 else None
-        if found and LABEL in (found.get("Labels") or {}):
+        reply = await engine_get(self._context, f"/networks/{quote(reference, safe='')}")
+        found = _parse_object(reply.body) if reply.status == 200 else None
+        if found and NETWORK_LABEL in (found.get("Labels") or {}):
             return str(found["Name"])
         if found and reference in (found["Name"], found["Id"]):
             return ""
-        if self._site.local.control is None:  # only a manager knows
+        if self._context.local.control is None:  # only a manager knows
             return "" if found else reference
-        world = await self._site.control().world()
+        state = await self._context.control().read_state()
         with suppress(HttpError):
-            return lookup.network(world, reference).id
+            return lookup.network(state, reference).id
         return ""
 
-    async def _counterpart(self, reference: str) -> Json | None:
+    async def _find_backing_network(self, reference: str) -> Json | None:
         """The Engine's network for one of ours, called as users or the Engine call it; None without one."""
-        reply = await seen(self._site, f"/networks/{quote(reference, safe='')}")
+        reply = await engine_get(self._context, f"/networks/{quote(reference, safe='')}")
         if reply.status == 200:
-            found = _object(reply.body)
-            return found if LABEL in (found.get("Labels") or {}) else None
-        fitting = [
-            one for one in await counterparts(self._site) if one["Labels"][LABEL].startswith(reference)
+            found = _parse_object(reply.body)
+            return found if NETWORK_LABEL in (found.get("Labels") or {}) else None
+        matching = [
+            item
+            for item in await backing_networks(self._context)
+            if item["Labels"][NETWORK_LABEL].startswith(reference)
         ]
-        return fitting[0] if len(fitting) == 1 else None
+        return matching[0] if len(matching) == 1 else None
 
-    async def _container(self, raw: Json) -> Json | None:
+    async def _find_container(self, raw: Json) -> Json | None:
         """The container that is meant; None where the Engine knows none. Raises HttpError for tasks."""
         reference = raw.get("Container")
         if not isinstance(reference, str) or not reference:
             return None
-        reply = await seen(self._site, f"/containers/{quote(reference, safe='')}/json")
+        reply = await engine_get(self._context, f"/containers/{quote(reference, safe='')}/json")
         if reply.status != 200:
             return None
-        found = _object(reply.body)
+        found = _parse_object(reply.body)
         if TASK_LABEL in ((found.get("Config") or {}).get("Labels") or {}):
             raise HttpError(
                 403,
@@ -263,21 +278,21 @@ class Containers:
     # ------------------------------------------------------------ the Engine's part
 
     @staticmethod
-    def _path(request: web.Request, network: str) -> str:
+    def _backing_path(request: web.Request, network: str) -> str:
         """The same request for the Engine's counterpart of the network."""
         version = request.match_info.get("version")
         verb = request.path.rsplit("/", 1)[1]
         return f"{f'/v{version}' if version else ''}/networks/{quote(network, safe='')}/{verb}"
 
-    async def _engine(self, request: web.Request, data: bytes = b"", path: str = "") -> Reply:
-        return await handed_on(self._site, request, data, path)
+    async def _forward(self, request: web.Request, data: bytes = b"", path: str = "") -> EngineResponse:
+        return await forward_to_engine(self._context, request, data, path)
 
 
-def _called(place: Attachment, called: str) -> Attachment:
-    return msgspec.structs.replace(place, network_id=called)
+def _with_network_id(attachment: Attachment, resolved: str) -> Attachment:
+    return msgspec.structs.replace(attachment, network_id=resolved)
 
 
-def _object(data: bytes) -> Json:
+def _parse_object(data: bytes) -> Json:
     """The JSON object; an empty one where it is none: the Engine has its own words for that."""
     try:
         return body.parse_object(data)

@@ -9,44 +9,48 @@ import asyncio
 
 from aiohttp import web
 
-from swarmpy.api.context import Site
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineAbsentError, Reply
-from swarmpy.api.proxy.passthrough import QUIET_SECONDS
-from swarmpy.api.resources.info import ENGINE_AWAY
+from swarmpy.api.proxy.engine_client import EngineResponse, EngineUnavailableError
+from swarmpy.api.proxy.passthrough import ENGINE_IDLE_TIMEOUT
+from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 
-_FORWARDED = ("Content-Type", "User-Agent", "X-Registry-Auth")
-SECONDS = 120.0
+_FORWARDED_HEADERS = ("Content-Type", "User-Agent", "X-Registry-Auth")
+GET_TIMEOUT = 120.0
 """How long the Engine may take to show something: a container that it starts is shown afterwards."""
 
 
-async def handed_on(site: Site, request: web.Request, data: bytes = b"", path: str = "") -> Reply:
+async def forward_to_engine(
+    context: ApiContext, request: web.Request, data: bytes = b"", path: str = ""
+) -> EngineResponse:
     """The Engine's answer to the request, with this body, to this path ("" for its own). 503 where it gives
     none. It may take as long as it lives: creating a container fills its new volumes."""
-    kept = {name: request.headers[name] for name in _FORWARDED if name in request.headers}
-    asking = asyncio.ensure_future(
-        site.engine.request(request.method, path or request.raw_path, body=data, headers=kept, timeout=None)
+    headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
+    pending = asyncio.ensure_future(
+        context.engine.request(
+            request.method, path or request.raw_path, body=data, headers=headers, timeout=None
+        )
     )
     try:
-        while not (await asyncio.wait({asking}, timeout=QUIET_SECONDS))[0]:
-            await site.engine.ping()
-        return asking.result()
-    except EngineAbsentError as error:
-        raise HttpError(503, ENGINE_AWAY.format(reason=error)) from None
+        while not (await asyncio.wait({pending}, timeout=ENGINE_IDLE_TIMEOUT))[0]:
+            await context.engine.ping()
+        return pending.result()
+    except EngineUnavailableError as error:
+        raise HttpError(503, ENGINE_UNAVAILABLE.format(reason=error)) from None
     finally:
-        asking.cancel()
-        await asyncio.gather(asking, return_exceptions=True)
+        pending.cancel()
+        await asyncio.gather(pending, return_exceptions=True)
 
 
-async def seen(site: Site, path: str) -> Reply:
+async def engine_get(context: ApiContext, path: str) -> EngineResponse:
     """What the Engine shows at this path, whatever the request was. 503 where it does not answer."""
     try:
-        return await site.engine.request("GET", path, timeout=SECONDS)
-    except EngineAbsentError as error:
-        raise HttpError(503, ENGINE_AWAY.format(reason=error)) from None
+        return await context.engine.request("GET", path, timeout=GET_TIMEOUT)
+    except EngineUnavailableError as error:
+        raise HttpError(503, ENGINE_UNAVAILABLE.format(reason=error)) from None
 
 
-def passed(reply: Reply) -> web.Response:
+def to_response(reply: EngineResponse) -> web.Response:
     """The Engine's answer as ours."""
-    kind = reply.headers.get("Content-Type", "application/json").partition(";")[0]
-    return web.Response(status=reply.status, body=reply.body, content_type=kind)
+    content_type = reply.headers.get("Content-Type", "application/json").partition(";")[0]
+    return web.Response(status=reply.status, body=reply.body, content_type=content_type)

@@ -15,82 +15,86 @@ import re
 from collections.abc import Callable
 from typing import cast
 
-MAX_HEAD = 1024 * 1024
+MAX_HEAD_BYTES = 1024 * 1024
 """Bytes, as many as the Engine takes: `docker build` sends the credentials for all registries in it."""
-HEAD_SECONDS = 60.0
-LINGER_SECONDS = 2.0
+HEAD_TIMEOUT = 60.0
+LINGER_TIMEOUT = 2.0
 """How long a client that was answered may go on sending before the connection is cut."""
-QUIET_SECONDS = 10.0
+ENGINE_IDLE_TIMEOUT = 10.0
 """How long the Engine may say nothing to a request before it is asked whether it lives."""
-PING_SECONDS = 5.0
+PING_TIMEOUT = 5.0
 """How long it may take to answer that; it is on this machine."""
 
-OURS = frozenset(
+CLUSTER_PREFIXES = frozenset(
     {"swarm", "nodes", "services", "tasks", "secrets", "configs", "events", "info", "_ping", "swarmpy"}
 )
-_TARGET = re.compile(rb"([A-Z]+) (?:https?://[^/ ]*)?(/[^ ]*) HTTP/1\.[01]\Z")
+_REQUEST_LINE = re.compile(rb"([A-Z]+) (?:https?://[^/ ]*)?(/[^ ]*) HTTP/1\.[01]\Z")
 _VERSION = re.compile(r"/v[0-9]+(?:\.[0-9]+)*(?=/)")
 _CONNECTION = re.compile(rb"(?mi)^connection:[ \t]*+([^\r\n]*)\r\n")
 _UPGRADE = re.compile(rb"(?mi)^upgrade:")
 
 
-def is_ours(method: str, path: str) -> bool:
+def is_cluster_request(method: str, path: str) -> bool:
     """Whether the request is for the cluster (or needs a look first) rather than for the Engine."""
-    bare = _VERSION.sub("", path.split("?", 1)[0], count=1)
-    first = bare.lstrip("/").split("/", 1)[0]
-    return first in OURS or _is_network(method, bare) or _is_container(method, bare)
+    bare_path = _VERSION.sub("", path.split("?", 1)[0], count=1)
+    first = bare_path.lstrip("/").split("/", 1)[0]
+    return (
+        first in CLUSTER_PREFIXES
+        or _is_network_request(method, bare_path)
+        or _is_container_request(method, bare_path)
+    )
 
 
-def _is_network(method: str, bare: str) -> bool:
+def _is_network_request(method: str, bare_path: str) -> bool:
     """Whether it asks for networks, changes them, or connects to one."""
-    words = bare.strip("/").split("/")
-    if words[0] != "networks":
+    segments = bare_path.strip("/").split("/")
+    if segments[0] != "networks":
         return False
     if method == "POST":
-        return words[1:] in (["create"], ["prune"]) or (
-            len(words) == 3 and words[2] in {"connect", "disconnect"}
+        return segments[1:] in (["create"], ["prune"]) or (
+            len(segments) == 3 and segments[2] in {"connect", "disconnect"}
         )
-    return len(words) <= 2 and method in {"GET", "HEAD", "DELETE"}
+    return len(segments) <= 2 and method in {"GET", "HEAD", "DELETE"}
 
 
-def _is_container(method: str, bare: str) -> bool:
+def _is_container_request(method: str, bare_path: str) -> bool:
     """Whether it may name networks of the cluster: a container is made, or some are shown."""
-    words = bare.strip("/").split("/")
-    if words[0] != "containers":
+    segments = bare_path.strip("/").split("/")
+    if segments[0] != "containers":
         return False
     if method == "POST":
-        return words[1:] == ["create"]
-    return method == "GET" and len(words) in {2, 3} and words[-1] == "json"
+        return segments[1:] == ["create"]
+    return method == "GET" and len(segments) in {2, 3} and segments[-1] == "json"
 
 
-def closing(head: bytes) -> bytes:
+def with_connection_close(head: bytes) -> bytes:
     """The request's head (up to and including the empty line) asking to close after the answer."""
-    found = _CONNECTION.search(head)
+    match = _CONNECTION.search(head)
     if _UPGRADE.search(head):
-        if found is None:
+        if match is None:
             return head
-        return head[: found.end(1)] + b", close" + head[found.end(1) :]
+        return head[: match.end(1)] + b", close" + head[match.end(1) :]
     return _CONNECTION.sub(b"", head)[:-2] + b"Connection: close\r\n\r\n"
 
 
-class FrontDoor:
+class ConnectionRouter:
     """Makes the protocol of each accepted connection, and knows which are open."""
 
     def __init__(self, engine_path: str, application: Callable[[], asyncio.Protocol]) -> None:
         self.engine_path = engine_path
         self.application = application
-        self.open: set[asyncio.Transport] = set()
+        self.transports: set[asyncio.Transport] = set()
         self.connecting: set[asyncio.Task[None]] = set()
 
     def __call__(self) -> asyncio.Protocol:
         """A protocol for a new connection."""
-        return _Head(self)
+        return _HeadReader(self)
 
-    async def engine_lives(self) -> bool:
+    async def is_engine_alive(self) -> bool:
         """Whether the Engine answers a ping; a slow answer to anything else is the Engine's right."""
         writer: asyncio.StreamWriter | None = None
         try:
-            async with asyncio.timeout(PING_SECONDS):
+            async with asyncio.timeout(PING_TIMEOUT):
                 reader, writer = await asyncio.open_unix_connection(self.engine_path)
                 writer.write(b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n")
                 return bool(await reader.read(1))
@@ -105,65 +109,67 @@ class FrontDoor:
         for task in list(self.connecting):
             task.cancel()
         await asyncio.gather(*self.connecting, return_exceptions=True)
-        for transport in list(self.open):
+        for transport in list(self.transports):
             transport.abort()
 
 
-class _Head(asyncio.Protocol):
+class _HeadReader(asyncio.Protocol):
     """Reads a request's head and decides."""
 
-    def __init__(self, door: FrontDoor) -> None:
-        self._door = door
+    def __init__(self, router: ConnectionRouter) -> None:
+        self._router = router
         self._buffer = bytearray()
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._decided = False
+        self._routed = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._door.open.add(self._transport)
-        self._timer = asyncio.get_running_loop().call_later(HEAD_SECONDS, self._transport.abort)
+        self._router.transports.add(self._transport)
+        self._timer = asyncio.get_running_loop().call_later(HEAD_TIMEOUT, self._transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stop_timer()
         if self._transport is not None:
-            self._door.open.discard(self._transport)
+            self._router.transports.discard(self._transport)
 
     def data_received(self, data: bytes) -> None:
-        if self._decided:
+        if self._routed:
             return  # a refused client that still sends
-        seen = max(0, len(self._buffer) - 3)  # there it does not end: a head may come byte by byte
+        scan_from = max(0, len(self._buffer) - 3)  # there it does not end: a head may come byte by byte
         self._buffer += data
-        end = self._buffer.find(b"\r\n\r\n", seen, MAX_HEAD) + 4
+        end = self._buffer.find(b"\r\n\r\n", scan_from, MAX_HEAD_BYTES) + 4
         if end >= 4:
-            self._decide(bytes(self._buffer[:end]), bytes(self._buffer[end:]))
-        elif len(self._buffer) >= MAX_HEAD:
-            self.refuse(431, f"the request's head is larger than {MAX_HEAD} bytes")
+            self._route(bytes(self._buffer[:end]), bytes(self._buffer[end:]))
+        elif len(self._buffer) >= MAX_HEAD_BYTES:
+            self.reject(431, f"the request's head is larger than {MAX_HEAD_BYTES} bytes")
 
-    def _decide(self, head: bytes, rest: bytes) -> None:
-        self._decided = True
+    def _route(self, head: bytes, rest: bytes) -> None:
+        self._routed = True
         self._stop_timer()
         head = head.lstrip(b"\r\n")
-        found = _TARGET.match(head.split(b"\r\n", 1)[0])
-        if found is None:
-            self.refuse(400, "this is not a request of HTTP/1.0 or HTTP/1.1")
+        match = _REQUEST_LINE.match(head.split(b"\r\n", 1)[0])
+        if match is None:
+            self.reject(400, "this is not a request of HTTP/1.0 or HTTP/1.1")
             return
-        head = found[1] + b" " + head[found.start(2) :]  # clients of proxies send the whole URL
-        if is_ours(found[1].decode("ascii"), found[2].decode("latin-1")):
-            self._to_application(closing(head) + rest)
+        head = match[1] + b" " + head[match.start(2) :]  # clients of proxies send the whole URL
+        if is_cluster_request(match[1].decode("ascii"), match[2].decode("latin-1")):
+            self._to_application(with_connection_close(head) + rest)
         else:
             assert self._transport is not None
             self._transport.pause_reading()
             upgrade = _UPGRADE.search(head) is not None
-            task = asyncio.get_running_loop().create_task(self._to_engine(closing(head) + rest, upgrade))
-            self._door.connecting.add(task)
-            task.add_done_callback(self._door.connecting.discard)
+            task = asyncio.get_running_loop().create_task(
+                self._to_engine(with_connection_close(head) + rest, upgrade)
+            )
+            self._router.connecting.add(task)
+            task.add_done_callback(self._router.connecting.discard)
 
     def _to_application(self, data: bytes) -> None:
         transport = self._transport
         assert transport is not None
-        self._door.open.discard(transport)  # from here on the application looks after it
-        handler = self._door.application()
+        self._router.transports.discard(transport)  # from here on the application looks after it
+        handler = self._router.application()
         transport.set_protocol(handler)
         handler.connection_made(transport)
         handler.data_received(data)
@@ -172,40 +178,40 @@ class _Head(asyncio.Protocol):
         client = self._transport
         assert client is not None
         loop = asyncio.get_running_loop()
-        far = _Pipe(self._door, client, close_at_end=not upgrade)
+        engine_end = _TunnelEnd(self._router, client, close_on_eof=not upgrade)
         try:
-            upstream, _ = await loop.create_unix_connection(lambda: far, self._door.engine_path)
+            upstream, _ = await loop.create_unix_connection(lambda: engine_end, self._router.engine_path)
         except OSError as error:
             client.resume_reading()
-            self.refuse(503, f"the Docker Engine of this node does not answer ({error}): is it running?")
+            self.reject(503, f"the Docker Engine of this node does not answer ({error}): is it running?")
             return
         if client.is_closing():
             upstream.abort()
             return
-        near = _Pipe(self._door, upstream, close_at_end=False)
-        near.other, far.other = far, near
-        client.set_protocol(near)
-        near.connection_made(client)
+        client_end = _TunnelEnd(self._router, upstream, close_on_eof=False)
+        client_end.other, engine_end.other = engine_end, client_end
+        client.set_protocol(client_end)
+        client_end.connection_made(client)
         upstream.write(data)
         client.resume_reading()
-        await self._watch(far, upstream)
+        await self._watch_engine(engine_end, upstream)
 
-    async def _watch(self, far: _Pipe, upstream: asyncio.Transport) -> None:
+    async def _watch_engine(self, engine_end: _TunnelEnd, upstream: asyncio.Transport) -> None:
         """An Engine that takes connections and answers nothing would keep its clients for ever."""
-        while not far.heard and not upstream.is_closing():
-            await asyncio.sleep(QUIET_SECONDS)
-            if far.heard or upstream.is_closing() or await self._door.engine_lives():
+        while not engine_end.received and not upstream.is_closing():
+            await asyncio.sleep(ENGINE_IDLE_TIMEOUT)
+            if engine_end.received or upstream.is_closing() or await self._router.is_engine_alive():
                 continue
-            if not far.heard and not upstream.is_closing():
-                self.refuse(504, "the Docker Engine of this node takes requests but does not answer them: "
+            if not engine_end.received and not upstream.is_closing():
+                self.reject(504, "the Docker Engine of this node takes requests but does not answer them: "
                                  "it hangs; restart it if it stays so")  # fmt: skip
                 upstream.abort()
 
-    def refuse(self, status: int, message: str) -> None:
+    def reject(self, status: int, message: str) -> None:
         """Answer without the application, then let the client finish sending for a moment."""
         transport = self._transport
         assert transport is not None
-        self._decided = True
+        self._routed = True
         self._stop_timer()
         body = json.dumps({"message": message}).encode() + b"\n"
         head = (
@@ -213,7 +219,7 @@ class _Head(asyncio.Protocol):
             f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
         )
         transport.write(head.encode() + body)
-        self._timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, transport.close)
+        self._timer = asyncio.get_running_loop().call_later(LINGER_TIMEOUT, transport.close)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -221,43 +227,43 @@ class _Head(asyncio.Protocol):
             self._timer = None
 
 
-class _Pipe(asyncio.Protocol):
+class _TunnelEnd(asyncio.Protocol):
     """One end of a tunnel: what arrives here goes to the peer, at the pace at which the peer takes it."""
 
-    def __init__(self, door: FrontDoor, peer: asyncio.Transport, *, close_at_end: bool) -> None:
-        self._door = door
+    def __init__(self, router: ConnectionRouter, peer: asyncio.Transport, *, close_on_eof: bool) -> None:
+        self._router = router
         self._peer = peer
-        self._close_at_end = close_at_end
+        self._close_on_eof = close_on_eof
         self._transport: asyncio.Transport | None = None
-        self.heard = False
+        self.received = False
         """Whether anything arrived here, if only the end."""
-        self.ended = False
+        self.eof = False
         """Whether nothing will arrive here any more."""
-        self.other: _Pipe | None = None
+        self.other: _TunnelEnd | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._door.open.add(self._transport)
+        self._router.transports.add(self._transport)
 
     def data_received(self, data: bytes) -> None:
-        self.heard = True
+        self.received = True
         if not self._peer.is_closing():
             self._peer.write(data)
 
     def eof_received(self) -> bool:
-        self.heard = self.ended = True
-        if self.other is not None and self.other.ended:
+        self.received = self.eof = True
+        if self.other is not None and self.other.eof:
             self._peer.close()  # flushes what is still to be written
             return False
         if not self._peer.is_closing() and self._peer.can_write_eof():
             self._peer.write_eof()
-        if self._close_at_end:  # but not at once: who still uploads would fail before it reads why
-            asyncio.get_running_loop().call_later(LINGER_SECONDS, self._peer.close)
+        if self._close_on_eof:  # but not at once: who still uploads would fail before it reads why
+            asyncio.get_running_loop().call_later(LINGER_TIMEOUT, self._peer.close)
         return True  # the other direction goes on
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._transport is not None:
-            self._door.open.discard(self._transport)
+            self._router.transports.discard(self._transport)
         self._peer.close()
 
     def pause_writing(self) -> None:

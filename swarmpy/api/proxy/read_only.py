@@ -12,29 +12,29 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from swarmpy.api.context import Site
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.forward import handed_on, passed
-from swarmpy.api.routes import Request, Routes
+from swarmpy.api.proxy.forward import forward_to_engine, to_response
+from swarmpy.api.routes import Request, Router
 from swarmpy.plan.agent.tasks.api_socket import LABEL, READ_ONLY
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"
-_ALLOWED = re.compile(
+_ALLOWED_PATHS = re.compile(
     rf"(?:/v[0-9.]+)?/(?P<route>_ping|version|info|events|(?:services|tasks|nodes|networks)(?:/{_ID})?"
     rf"|containers(?:/{_ID})?/json)"
 )
-_OPTIONS = {"LogDriver": "Options", "LogConfig": "Config", "DriverConfig": "Options"}
+_REDACTED_OPTIONS = {"LogDriver": "Options", "LogConfig": "Config", "DriverConfig": "Options"}
 
 
 class ReadOnlyApi:
     """Serves the allowed requests with the handlers of the full API."""
 
-    def __init__(self, site: Site, routes: Routes) -> None:
-        self._site, self._routes = site, routes
+    def __init__(self, context: ApiContext, routes: Router) -> None:
+        self._context, self._routes = context, routes
 
     async def serve(self, request: Request) -> web.StreamResponse:
         """The redacted reply. Raises HttpError 403."""
-        allowed = _ALLOWED.fullmatch(request.rel_url.raw_path)
+        allowed = _ALLOWED_PATHS.fullmatch(request.rel_url.raw_path)
         if allowed is None or request.method not in ("GET", "HEAD"):
             raise HttpError(
                 403,
@@ -42,24 +42,24 @@ class ReadOnlyApi:
                 "list and inspect services, tasks, nodes, networks and containers, and read events",
             )
         if allowed["route"] == "version":
-            return passed(await handed_on(self._site, request, path="/version"))
+            return to_response(await forward_to_engine(self._context, request, path="/version"))
         response = await self._routes.serve(request)
         body = response.body if isinstance(response, web.Response) else None
         if isinstance(response, web.Response) and isinstance(body, bytes) and body[:1] in (b"{", b"["):
-            response.body = msgspec.json.encode(redacted(msgspec.json.decode(body))) + b"\n"
+            response.body = msgspec.json.encode(redact(msgspec.json.decode(body))) + b"\n"
         return response
 
 
-def redacted(value: Any) -> Any:
+def redact(value: Any) -> Any:
     """The JSON value with the names of variables and driver options kept, and their values empty."""
     if isinstance(value, list):
-        return [redacted(one) for one in value]
+        return [redact(item) for item in value]
     if not isinstance(value, dict):
         return value
-    result = {key: redacted(one) for key, one in value.items()}
+    result = {key: redact(one) for key, one in value.items()}
     if isinstance(result.get("Env"), list):
         result["Env"] = [f"{str(entry).partition('=')[0]}=" for entry in result["Env"]]
-    for driver, options in _OPTIONS.items():
+    for driver, options in _REDACTED_OPTIONS.items():
         if isinstance(result.get(driver), dict) and isinstance(result[driver].get(options), dict):
             result[driver][options] = dict.fromkeys(result[driver][options], "")
     return result

@@ -12,30 +12,30 @@ from aiohttp import web
 
 from swarmpy import __version__
 from swarmpy.api import render
-from swarmpy.api.context import Route, Site
+from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, error_response
-from swarmpy.api.proxy.engine_client import EngineAbsentError
-from swarmpy.model.errors import Refusal
+from swarmpy.api.proxy.engine_client import EngineUnavailableError
+from swarmpy.model.errors import ClusterError
 
-ENGINE_AWAY = "the Docker Engine of this node does not answer ({reason}): is it running?"
-TWO_MANAGERS = (
+ENGINE_UNAVAILABLE = "the Docker Engine of this node does not answer ({reason}): is it running?"
+TWO_MANAGERS_WARNING = (
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides\n"
     "         no fault tolerance, and poses a high risk to lose control over the cluster.\n"
     "         Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the\n"
     "         Swarm for fault-tolerance."
 )
-NO_LIVE_RESTORE = (
+LIVE_RESTORE_WARNING = (
     'WARNING: a restart of this node\'s Docker Engine ends its containers. Set "live-restore": true in\n'
     "         /etc/docker/daemon.json and reload the Engine (systemctl reload docker)."
 )
-INFO_SECONDS = 30.0
+INFO_TIMEOUT = 30.0
 
 
-class Info:
+class InfoApi:
     """Handler of /info."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -44,46 +44,50 @@ class Info:
     async def info(self, request: web.Request) -> web.Response:
         """GET /info. While the Engine is away the cluster's part is still answered, with a warning."""
         try:
-            path = await self._site.engine_path(request)
-            reply = await self._site.engine.request("GET", path, timeout=INFO_SECONDS)
+            path = await self._context.engine_path(request)
+            reply = await self._context.engine.request("GET", path, timeout=INFO_TIMEOUT)
             if reply.status != 200:
                 return web.Response(status=reply.status, body=reply.body, content_type="application/json")
-            shown = msgspec.json.decode(reply.body, type=dict[str, Any])
-        except EngineAbsentError as error:
-            shown = {"Name": "", "ServerVersion": "", "ServerErrors": [ENGINE_AWAY.format(reason=error)]}
-            shown["Warnings"] = list(shown["ServerErrors"])
+            result = msgspec.json.decode(reply.body, type=dict[str, Any])
+        except EngineUnavailableError as error:
+            result = {
+                "Name": "",
+                "ServerVersion": "",
+                "ServerErrors": [ENGINE_UNAVAILABLE.format(reason=error)],
+            }
+            result["Warnings"] = list(result["ServerErrors"])
         except msgspec.DecodeError as error:
             return error_response(500, f"the Docker Engine's answer to GET /info is not JSON: {error}")
-        shown["Swarm"] = await self.swarm()
-        if shown["Swarm"].get("Managers") == 2:
-            shown["Warnings"] = [*(shown.get("Warnings") or []), TWO_MANAGERS]
-        if shown["Swarm"]["LocalNodeState"] == "active" and shown.get("LiveRestoreEnabled") is False:
-            shown["Warnings"] = [*(shown.get("Warnings") or []), NO_LIVE_RESTORE]
-        return render.respond(shown)
+        result["Swarm"] = await self.swarm_info()
+        if result["Swarm"].get("Managers") == 2:
+            result["Warnings"] = [*(result.get("Warnings") or []), TWO_MANAGERS_WARNING]
+        if result["Swarm"]["LocalNodeState"] == "active" and result.get("LiveRestoreEnabled") is False:
+            result["Warnings"] = [*(result.get("Warnings") or []), LIVE_RESTORE_WARNING]
+        return render.json_response(result)
 
-    async def swarm(self) -> render.Json:
+    async def swarm_info(self) -> render.Json:
         """The `Swarm` part: this node's state, and on managers the cluster without its tokens."""
-        view = self._site.local.view()
+        view = self._context.local.view()
         remote = [{"NodeID": key, "Addr": address} for key, address in view.managers]
-        shown: render.Json = {
+        result: render.Json = {
             "NodeID": view.node_id,
             "NodeAddr": view.address,
             "SwarmpyVersion": __version__,
             "LocalNodeState": view.state,
-            "ControlAvailable": view.is_manager and self._site.local.control is not None,
+            "ControlAvailable": view.is_manager and self._context.local.control is not None,
             "Error": view.error,
             "RemoteManagers": remote or None,
         }
-        if not shown["ControlAvailable"] or view.error:
-            return shown
+        if not result["ControlAvailable"] or view.error:
+            return result
         try:
-            world = await self._site.control().world()
-        except Refusal as refusal:
-            return {**shown, "Error": refusal.message}
+            state = await self._context.control().read_state()
+        except ClusterError as rejection:
+            return {**result, "Error": rejection.message}
         except HttpError as error:  # it stopped being a manager just now
-            return {**shown, "Error": error.message, "ControlAvailable": False}
-        shown["Nodes"] = len(world.nodes)
-        shown["Managers"] = sum(bool(node.manager_address) for node in world.nodes)
-        if world.cluster is not None:
-            shown["Cluster"] = render.cluster(world.cluster)
-        return shown
+            return {**result, "Error": error.message, "ControlAvailable": False}
+        result["Nodes"] = len(state.nodes)
+        result["Managers"] = sum(bool(node.manager_address) for node in state.nodes)
+        if state.cluster is not None:
+            result["Cluster"] = render.cluster(state.cluster)
+        return result

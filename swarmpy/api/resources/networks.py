@@ -18,42 +18,42 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
 from swarmpy.api import request as body
-from swarmpy.api.context import NO_SWARM, Route, Site, api_version
-from swarmpy.api.errors import HttpError, plain
-from swarmpy.api.proxy.engine_client import EngineAbsentError, Reply
-from swarmpy.api.proxy.forward import handed_on, passed, seen
+from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.proxy.engine_client import EngineResponse, EngineUnavailableError
+from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Network
-from swarmpy.model.specs import NetworkSpec, compact, network_view, spelled
-from swarmpy.plan.admission.network import PREDEFINED, is_being_left, without_removed
+from swarmpy.model.specs import NetworkSpec, compact_json, network_view, normalize_keys
+from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_stopping_tasks, without_removed
 from swarmpy.plan.admission.network import create as create_network
-from swarmpy.plan.agent.network.attachments import GONE
-from swarmpy.plan.allocator.attachments import USABLE
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.agent.network.attachments import RELEASE_DELAY
+from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.state.snapshot import ClusterState
 
 Json = dict[str, Any]
 
-LABEL = "io.swarmpy.network"
+NETWORK_LABEL = "io.swarmpy.network"
 _FILTERS = ("driver", "id", "label", "name", "scope", "type", "dangling")
-_WITH_STATUS = (1, 52)
+_STATUS_API_VERSION = (1, 52)
 """The API version from which an inspected network has address counts."""
-_NO = ("0", "false")
-LEAVING_SECONDS = 20.0
+_FALSE_VALUES = ("0", "false")
+TASK_STOP_TIMEOUT = 20.0
 """How long a request waits for stopping tasks to free a removed network's subnet, or for a node that is down
 to confirm that they have ended. Docker's timeout for such a call."""
-FREED_SECONDS = 3 * GONE
+DETACH_TIMEOUT = 3 * RELEASE_DELAY
 """How long who needs the place of a container in a network waits for it: the container may have been removed
 just now, and its node looks twice before it gives the place up."""
 
 
-class Networks:
+class NetworksApi:
     """Handlers of /networks."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -69,123 +69,136 @@ class Networks:
 
     async def list(self, request: web.Request) -> web.Response:
         """GET /networks: the cluster's, then the Engine's own."""
-        asked = filters.parse(request.query.get("filters", "")).only(_FILTERS)
-        world = await self._world()
-        if world is not None:
-            ours = [
-                render_networks.network(item, {}, whole=False)
-                for item in world.listed(NETWORK)
-                if asked.exact("driver", item.view.driver or "overlay")
-                and _chosen(asked, item.id, item.name, item.view.labels, partial(_used, world, item))
+        selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
+        state = await self._state()
+        if state is not None:
+            cluster_networks = [
+                render_networks.network(item, {}, with_containers=False)
+                for item in state.listed(NETWORK)
+                if selector.match_exact("driver", item.view.driver or "overlay")
+                and _matches_filters(
+                    selector, item.id, item.name, item.view.labels, partial(_is_in_use, state, item)
+                )
             ]
         else:
-            known = [_from_below(one) for one in await counterparts(self._site)]
-            ours = [
-                one for one in known
-                if asked.exact("driver", one["Driver"])
-                and _chosen(asked, one["Id"], one["Name"], one["Labels"] or {}, lambda: True)
+            backing = [_from_backing_network(item) for item in await backing_networks(self._context)]
+            cluster_networks = [
+                item for item in backing
+                if selector.match_exact("driver", item["Driver"])
+                and _matches_filters(selector, item["Id"], item["Name"], item["Labels"] or {}, lambda: True)
             ]  # fmt: skip
-        reply = await self._engine(request)
-        if reply.status != 200 and (reply.status < 500 or not ours):
-            return passed(reply)
-        theirs = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
-        return render.respond([*ours, *(one for one in theirs if LABEL not in (one.get("Labels") or {}))])
+        reply = await self._forward(request)
+        if reply.status != 200 and (reply.status < 500 or not cluster_networks):
+            return to_response(reply)
+        engine_networks = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
+        return render.json_response(
+            [
+                *cluster_networks,
+                *(
+                    network
+                    for network in engine_networks
+                    if NETWORK_LABEL not in (network.get("Labels") or {})
+                ),
+            ]
+        )
 
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /networks/{id}."""
         verbose = body.strict_flag(request, "verbose")
-        if request.query.get("scope") == "swarm" and request.match_info["id"] in USABLE:
-            return await self._of_the_node(request.match_info["id"])
-        world = await self._world()
-        item = await self._find(world, request)
+        if request.query.get("scope") == "swarm" and request.match_info["id"] in SERVICE_PREDEFINED:
+            return await self._inspect_predefined(request.match_info["id"])
+        state = await self._state()
+        item = await self._find(state, request)
         if item is None:
-            reply = await self._engine(request)
-            found = _labelled(reply)
+            reply = await self._forward(request)
+            found = _as_backing_network(reply)
             if found is None:
-                return passed(reply)
-            if _asks_elsewhere(request):
+                return to_response(reply)
+            if _wants_other_scope(request):
                 raise HttpError(404, f"network {request.match_info['id']} not found")
-            item = world.networks.get(found["Labels"][LABEL]) if world is not None else None
+            item = state.networks.get(found["Labels"][NETWORK_LABEL]) if state is not None else None
             if item is not None and item.view.removed:
                 raise HttpError(404, f"network {request.match_info['id']} not found")
             if item is None:
-                return render.respond(_from_below(found))
-        if world is None:
+                return render.json_response(_from_backing_network(found))
+        if state is None:
             raise AssertionError("a network of the cluster was found without its world")
-        shown = render_networks.network(item, await self._containers(item))
-        shown["Peers"] = render_networks.peers(world, item)
-        if (api_version(request) or _WITH_STATUS) >= _WITH_STATUS:
-            shown["Status"] = render_networks.status(world, item)
+        result = render_networks.network(item, await self._containers(item))
+        result["Peers"] = render_networks.peers(state, item)
+        if (api_version(request) or _STATUS_API_VERSION) >= _STATUS_API_VERSION:
+            result["Status"] = render_networks.status(state, item)
         if verbose:
-            shown["Services"] = render_networks.services(world, item)
-            shown["Nodes"] = render_networks.followers(world, item, await self._site.control().told(item.id))
-        return render.respond(shown)
+            result["Services"] = render_networks.services(state, item)
+            result["Nodes"] = render_networks.sync_status(
+                state, item, await self._context.control().network_sync_status(item.id)
+            )
+        return render.json_response(result)
 
-    async def _of_the_node(self, name: str) -> web.Response:
+    async def _inspect_predefined(self, name: str) -> web.Response:
         """The network that every node has by itself, as clients look for it before they attach a service to
         it: its id is its name, since on each node it is another one."""
-        reply = await seen(self._site, f"/networks/{quote(name)}")
+        reply = await engine_get(self._context, f"/networks/{quote(name)}")
         if reply.status != 200:
-            return passed(reply)
+            return to_response(reply)
         found = msgspec.json.decode(reply.body, type=Json)
-        return render.respond({**found, "Id": name, "Scope": "swarm"})
+        return render.json_response({**found, "Id": name, "Scope": "swarm"})
 
     async def create(self, request: web.Request) -> web.Response:
         """POST /networks/create: ours where the driver is overlay or the scope is the swarm."""
         data = await request.read()
-        raw = spelled(NetworkSpec, body.parse_object(data) if data else {})
+        raw = normalize_keys(NetworkSpec, body.parse_object(data) if data else {})
         name = raw.get("Name")
         if raw.get("Driver") != "overlay" and raw.get("Scope") != "swarm":
-            world = await self._world()
-            if world is not None and isinstance(name, str) and world.network_named(name) is not None:
+            state = await self._state()
+            if state is not None and isinstance(name, str) and state.network_named(name) is not None:
                 raise HttpError(409, f"network with name {name} already exists")
-            return passed(await self._engine(request, data))
-        with plain():
-            name = network_view(compact(raw)).name
-        if name in PREDEFINED:
+            return to_response(await self._forward(request, data))
+        with plain_errors():
+            name = network_view(compact_json(raw)).name
+        if name in PREDEFINED_NAMES:
             raise HttpError(403, f"operation is not permitted on predefined {name} network")
-        if self._site.local.view().state == "inactive":
+        if self._context.local.view().state == "inactive":
             raise HttpError(
                 500,
                 NO_SWARM,
             )
-        self._site.control()
-        await check_name_free(self._site, name)
+        self._context.control()
+        await check_name_free(self._context, name)
         command = CreateNetwork(
-            request_id=self._site.request_id(request), id=self._site.fresh_id(), spec=compact(raw)
+            request_id=self._context.request_id(request), id=self._context.new_id(), spec=compact_json(raw)
         )
         try:
-            result = await submit_network(self._site, command)
-        except AlreadyExists as refusal:  # Swarm gives this one without the "rpc error" prefix
-            raise HttpError(409, refusal.message) from None
-        return render.respond({"Id": result.id, "Warning": "; ".join(result.warnings)}, 201)
+            result = await submit_network(self._context, command)
+        except AlreadyExists as error:  # Swarm gives this one without the "rpc error" prefix
+            raise HttpError(409, error.message) from None
+        return render.json_response({"Id": result.id, "Warning": "; ".join(result.warnings)}, 201)
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /networks/{id}."""
-        world = await self._world()
-        item = await self._find(world, request)
+        state = await self._state()
+        item = await self._find(state, request)
         if item is None:
             # Not the Engine's counterpart of one of ours: containers of the cluster are to use it.
             path = f"/networks/{quote(request.match_info['id'], safe='')}"
-            found = _labelled(await seen(self._site, path))
+            found = _as_backing_network(await engine_get(self._context, path))
             if found is None:
-                return passed(await self._engine(request))
-            world = await self._site.control().world()
-            item = lookup.network(world, found["Labels"][LABEL])
-        command = RemoveNetwork(request_id=self._site.request_id(request), network=item.id)
+                return to_response(await self._forward(request))
+            state = await self._context.control().read_state()
+            item = lookup.network(state, found["Labels"][NETWORK_LABEL])
+        command = RemoveNetwork(request_id=self._context.request_id(request), network=item.id)
         clock = asyncio.get_running_loop().time
-        began = clock()
+        started = clock()
         while True:
             try:
-                await self._site.submit(command)
+                await self._context.submit(command)
                 return web.Response(status=204)
             except FailedPrecondition:
-                control = self._site.control()
-                world = await control.world()
-                left = began + _patience(world, item) - clock()
-                if left <= 0:
+                control = self._context.control()
+                state = await control.read_state()
+                remaining = started + _removal_timeout(state, item) - clock()
+                if remaining <= 0:
                     raise
-                await control.changed(world.version, timeout=left)
+                await control.wait_changed(state.version, timeout=remaining)
 
     async def prune(self, request: web.Request) -> web.Response:
         """POST /networks/prune: the Engine's unused networks, on a manager the cluster's too.
@@ -193,181 +206,203 @@ class Networks:
         The Engine's counterparts of ours stay: they come and go with tasks and guests. With a filter
         `until` the cluster's networks stay as well.
         """
-        asked = filters.parse(request.query.get("filters", ""))
-        kept = {key: list(values) for key, values in asked.values.items()}
-        kept["label!"] = [*kept.get("label!", ()), LABEL]
-        path = f"{request.raw_path.partition('?')[0]}?filters={quote(filters.text(kept))}"
-        reply = await self._engine(request, path=path)
+        selector = filters.parse(request.query.get("filters", ""))
+        engine_filters = {key: list(values) for key, values in selector.by_key.items()}
+        engine_filters["label!"] = [*engine_filters.get("label!", ()), NETWORK_LABEL]
+        path = f"{request.raw_path.partition('?')[0]}?filters={quote(filters.encode(engine_filters))}"
+        reply = await self._forward(request, path=path)
         if reply.status != 200:
-            return passed(reply)
-        shown = msgspec.json.decode(reply.body, type=Json)
-        gone: list[str] = list(shown.get("NetworksDeleted") or [])
-        world = await self._world()
-        idle = (
-            [one for one in world.listed(NETWORK) if _prunable(asked, world, one)]
-            if world is not None
+            return to_response(reply)
+        result = msgspec.json.decode(reply.body, type=Json)
+        deleted: list[str] = list(result.get("NetworksDeleted") or [])
+        state = await self._state()
+        unused = (
+            [entry for entry in state.listed(NETWORK) if _is_prunable(selector, state, entry)]
+            if state is not None
             else []
         )
-        for item in idle:
+        for item in unused:
             try:
-                await self._site.submit(RemoveNetwork(network=item.id))
+                await self._context.submit(RemoveNetwork(network=item.id))
             except (FailedPrecondition, NotFound):
                 continue  # something began to use it, or it is gone already
-            gone.append(item.name)
-        return render.respond({**shown, "NetworksDeleted": gone or None})
+            deleted.append(item.name)
+        return render.json_response({**result, "NetworksDeleted": deleted or None})
 
     # ------------------------------------------------------------ finding
 
-    async def _world(self) -> Snapshot | None:
+    async def _state(self) -> ClusterState | None:
         """The cluster's world; None on a node that is no manager, where only the Engine is asked."""
-        if self._site.local.control is None:
+        if self._context.local.control is None:
             return None
-        return await self._site.control().world()
+        return await self._context.control().read_state()
 
-    async def _find(self, world: Snapshot | None, request: web.Request) -> Network | None:
+    async def _find(self, state: ClusterState | None, request: web.Request) -> Network | None:
         """The network of ours that is meant; None where it is the Engine's, if anybody's. A whole name of the
         Engine's goes before the beginning of an id of ours."""
-        if world is None or _asks_elsewhere(request):
+        if state is None or _wants_other_scope(request):
             return None
-        reference, ours_only = request.match_info["id"], bool(request.query.get("scope"))
+        reference, swarm_only = request.match_info["id"], bool(request.query.get("scope"))
         try:
-            found = lookup.network(world, reference)
+            found = lookup.network(state, reference)
         except HttpError as error:
-            if not ours_only and (error.status == 404 or await _engine_has(self._site, reference)):
+            if not swarm_only and (
+                error.status == 404 or await _engine_has_network(self._context, reference)
+            ):
                 return None
             raise
-        if ours_only or reference in (found.id, found.name) or not await _engine_has(self._site, reference):
+        if (
+            swarm_only
+            or reference in (found.id, found.name)
+            or not await _engine_has_network(self._context, reference)
+        ):
             return found
         return None
 
     async def _containers(self, item: Network) -> Mapping[str, Any]:
         """Containers of this node on the network."""
         try:
-            reply = await self._site.engine.request("GET", f"/networks/{quote(item.name)}")
-        except EngineAbsentError:
+            reply = await self._context.engine.request("GET", f"/networks/{quote(item.name)}")
+        except EngineUnavailableError:
             return {}
         if reply.status != 200:
             return {}
         found = msgspec.json.decode(reply.body, type=Json)
-        if (found.get("Labels") or {}).get(LABEL) != item.id:
+        if (found.get("Labels") or {}).get(NETWORK_LABEL) != item.id:
             return {}
         containers: Mapping[str, Any] = found.get("Containers") or {}
         return containers
 
     # ------------------------------------------------------------ the Engine's
 
-    async def _engine(self, request: web.Request, data: bytes = b"", path: str = "") -> Reply:
-        return await handed_on(self._site, request, data, await self._site.engine_path(request, path))
+    async def _forward(self, request: web.Request, data: bytes = b"", path: str = "") -> EngineResponse:
+        return await forward_to_engine(
+            self._context, request, data, await self._context.engine_path(request, path)
+        )
 
 
-async def _engine_has(site: Site, name: str) -> bool:
+async def _engine_has_network(context: ApiContext, name: str) -> bool:
     """Whether this node's Engine has a network of that name which is no counterpart of ours."""
     try:
-        reply = await site.engine.request("GET", f"/networks/{quote(name, safe='')}")
-    except EngineAbsentError:
+        reply = await context.engine.request("GET", f"/networks/{quote(name, safe='')}")
+    except EngineUnavailableError:
         return False
-    if reply.status != 200 or _labelled(reply) is not None:
+    if reply.status != 200 or _as_backing_network(reply) is not None:
         return False
     return str(msgspec.json.decode(reply.body, type=Json).get("Name")) == name
 
 
-async def check_name_free(site: Site, name: str) -> None:
+async def check_name_free(context: ApiContext, name: str) -> None:
     """Raises HttpError if a network of this node's Engine has the name."""
-    if name and await _engine_has(site, name):
+    if name and await _engine_has_network(context, name):
         raise HttpError(409, f"network with name {name} already exists")
 
 
-async def submit_network(site: Site, command: CreateNetwork) -> Result:
+async def submit_network(context: ApiContext, command: CreateNetwork) -> Result:
     """Create a network. If a removed one still holds its subnet or VXLAN ID, wait until that is deleted."""
-    deadline = asyncio.get_running_loop().time() + LEAVING_SECONDS
+    deadline = asyncio.get_running_loop().time() + TASK_STOP_TIMEOUT
     while True:
         try:
-            return await site.submit(command)
+            return await context.submit(command)
         except InvalidArgument:
-            world, left = await site.control().world(), deadline - asyncio.get_running_loop().time()
-            if left <= 0:
+            state, remaining = (
+                await context.control().read_state(),
+                deadline - asyncio.get_running_loop().time(),
+            )
+            if remaining <= 0:
                 raise
-            create_network(world.at, without_removed(world), command)  # raises if waiting cannot help
-            if any(one.view.removed for one in world.networks):
-                await site.control().changed(world.version, timeout=left)
+            create_network(state.at, without_removed(state), command)  # raises if waiting cannot help
+            if any(network.view.removed for network in state.networks):
+                await context.control().wait_changed(state.version, timeout=remaining)
 
 
-def _asks_elsewhere(request: web.Request) -> bool:
+def _wants_other_scope(request: web.Request) -> bool:
     """Whether the client wants networks of another scope than the cluster's; an empty one is any."""
     return (request.query.get("scope") or "swarm") != "swarm"
 
 
-async def counterparts(site: Site) -> list[Json]:
+async def backing_networks(context: ApiContext) -> list[Json]:
     """The Engine's networks for those of ours that this node uses."""
-    reply = await seen(site, f"/networks?filters={quote(filters.text({'label': [LABEL]}))}")
+    reply = await engine_get(
+        context, f"/networks?filters={quote(filters.encode({'label': [NETWORK_LABEL]}))}"
+    )
     found = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
-    return [one for one in found if LABEL in (one.get("Labels") or {})]
+    return [item for item in found if NETWORK_LABEL in (item.get("Labels") or {})]
 
 
-def _labelled(reply: Reply) -> Json | None:
+def _as_backing_network(reply: EngineResponse) -> Json | None:
     """The Engine's counterpart of a network of ours; None where it is none."""
     if reply.status != 200:
         return None
     found = msgspec.json.decode(reply.body, type=Json)
-    return found if LABEL in (found.get("Labels") or {}) else None
+    return found if NETWORK_LABEL in (found.get("Labels") or {}) else None
 
 
-def _used(world: Snapshot, item: Network) -> bool:
+def _is_in_use(state: ClusterState, item: Network) -> bool:
     """Whether anything would miss the network."""
-    live = (task.status.state not in TERMINAL for task in (world.bucket_in(item.id) or {}).values())
-    return _wanted(world, item) or any(live) or bool(world.guests_in(item.id))
+    live = (task.status.state not in TERMINAL for task in (state.task_map_in(item.id) or {}).values())
+    return _is_used_by_service(state, item) or any(live) or bool(state.standalones_in(item.id))
 
 
-def _wanted(world: Snapshot, item: Network) -> bool:
+def _is_used_by_service(state: ClusterState, item: Network) -> bool:
     """Whether a service is to use it."""
-    services = (service.view.task_template.networks for service in world.services)
-    return item.view.ingress or any(one.target == item.id for networks in services for one in networks)
+    services = (service.view.task_template.networks for service in state.services)
+    return item.view.ingress or any(
+        network.target == item.id for networks in services for network in networks
+    )
 
 
-def _patience(world: Snapshot, item: Network) -> float:
+def _removal_timeout(state: ClusterState, item: Network) -> float:
     """For how many seconds the network's removal waits for those who use it."""
-    if world.guests_in(item.id):
-        return 0.0 if _wanted(world, item) else FREED_SECONDS
-    return LEAVING_SECONDS if is_being_left(world, item) else 0.0
+    if state.standalones_in(item.id):
+        return 0.0 if _is_used_by_service(state, item) else DETACH_TIMEOUT
+    return TASK_STOP_TIMEOUT if is_only_used_by_stopping_tasks(state, item) else 0.0
 
 
-def _prunable(asked: filters.Filters, world: Snapshot, item: Network) -> bool:
+def _is_prunable(selector: filters.Filters, state: ClusterState, item: Network) -> bool:
     labels = item.view.labels
     return (
-        "until" not in asked
-        and not _used(world, item)
-        and asked.labels("label", labels)
-        and not any(filters.Filters({"x": (one,)}).labels("x", labels) for one in asked.get("label!"))
+        "until" not in selector
+        and not _is_in_use(state, item)
+        and selector.match_labels("label", labels)
+        and not any(
+            filters.Filters({"x": (entry,)}).match_labels("x", labels) for entry in selector.get("label!")
+        )
     )
 
 
-def _chosen(
-    asked: filters.Filters, key: str, name: str, labels: Mapping[str, str], used: Callable[[], bool]
+def _matches_filters(
+    selector: filters.Filters, key: str, name: str, labels: Mapping[str, str], is_in_use: Callable[[], bool]
 ) -> bool:
     """Whether the filters let this network of ours pass."""
-    words, dangling = asked.get("type"), asked.get("dangling")
+    types, dangling = selector.get("type"), selector.get("dangling")
     return (
-        asked.exact("scope", "swarm")
-        and asked.prefix("id", key)
-        and (not asked.get("name") or any(_names(one, name) for one in asked.get("name")))
-        and asked.labels("label", labels)
-        and (not words or "custom" in words)
-        and (not dangling or used() is (dangling[0] in _NO))
+        selector.match_exact("scope", "swarm")
+        and selector.match_prefix("id", key)
+        and (not selector.get("name") or any(_matches_name(item, name) for item in selector.get("name")))
+        and selector.match_labels("label", labels)
+        and (not types or "custom" in types)
+        and (not dangling or is_in_use() is (dangling[0] in _FALSE_VALUES))
     )
 
 
-def _names(asked: str, name: str) -> bool:
+def _matches_name(pattern: str, name: str) -> bool:
     """Whether a filter means the name: a part of it, held to its beginning by `^` and to its end by `$`. More
     of the Engine's regular expressions would let a client keep this manager busy."""
-    part = asked.removeprefix("^").removesuffix("$")
-    if asked.startswith("^"):
-        return name == part if asked.endswith("$") else name.startswith(part)
-    return name.endswith(part) if asked.endswith("$") else part in name
+    part = pattern.removeprefix("^").removesuffix("$")
+    if pattern.startswith("^"):
+        return name == part if pattern.endswith("$") else name.startswith(part)
+    return name.endswith(part) if pattern.endswith("$") else part in name
 
 
-def _from_below(found: Json) -> Json:
+def _from_backing_network(found: Json) -> Json:
     """A network of ours as a worker's Engine knows it, under its own name and id."""
-    labels = {key: value for key, value in (found.get("Labels") or {}).items() if key != LABEL}
+    labels = {key: value for key, value in (found.get("Labels") or {}).items() if key != NETWORK_LABEL}
     driver = "overlay" if found.get("Driver") == "swarmpy" else found.get("Driver")
-    known = {"Id": found["Labels"][LABEL], "Scope": "swarm", "Driver": driver, "Labels": labels or None}
-    return {**found, **known}
+    overrides = {
+        "Id": found["Labels"][NETWORK_LABEL],
+        "Scope": "swarm",
+        "Driver": driver,
+        "Labels": labels or None,
+    }
+    return {**found, **overrides}

@@ -9,21 +9,21 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site
-from swarmpy.api.errors import HttpError, plain
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
-from swarmpy.model.specs import NodeSpec, compact, node_view, spelled
+from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
-_ROLES = tuple(role.word for role in Role)
+_ROLES = tuple(role.api_name for role in Role)
 
 
-class Nodes:
+class NodesApi:
     """Handlers of /nodes."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -36,58 +36,58 @@ class Nodes:
 
     async def list(self, request: web.Request) -> web.Response:
         """GET /nodes."""
-        asked = filters.parse(request.query.get("filters", "")).only(_FILTERS)
-        roles = asked.words("role", _ROLES)
-        membership = asked.words("membership", ("accepted", "pending"))
-        world, managers = await self._site.control().world_and_managers()
-        chosen = [
+        selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
+        roles = selector.choices("role", _ROLES)
+        membership = selector.choices("membership", ("accepted", "pending"))
+        state, managers = await self._context.control().read_state_and_managers()
+        matching = [
             item
-            for item in world.nodes
-            if not asked.values
+            for item in state.nodes
+            if not selector.by_key
             or (
-                asked.prefix("name", item.description.hostname, item.view.name)
-                and asked.prefix("id", item.id)
-                and asked.labels("label", item.description.engine_labels)
-                and asked.labels("node.label", item.view.labels)
-                and (not roles or item.role.word in roles)
+                selector.match_prefix("name", item.description.hostname, item.view.name)
+                and selector.match_prefix("id", item.id)
+                and selector.match_labels("label", item.description.engine_labels)
+                and selector.match_labels("node.label", item.view.labels)
+                and (not roles or item.role.api_name in roles)
                 and (not membership or "accepted" in membership)
             )
         ]
-        return render.respond([render.node(item, world.cluster, managers) for item in chosen])
+        return render.json_response([render.node(item, state.cluster, managers) for item in matching])
 
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /nodes/{id}."""
-        world, managers = await self._site.control().world_and_managers()
-        found = lookup.node(world, request.match_info["id"])
-        return render.respond(render.node(found, world.cluster, managers))
+        state, managers = await self._context.control().read_state_and_managers()
+        found = lookup.node(state, request.match_info["id"])
+        return render.json_response(render.node(found, state.cluster, managers))
 
     async def update(self, request: web.Request) -> web.Response:
         """POST /nodes/{id}/update: the whole spec is replaced."""
-        raw = spelled(NodeSpec, await body.read_object(request))
+        raw = normalize_keys(NodeSpec, await body.read_object(request))
         version = body.version_index(request, "node")
-        text = compact(raw)
-        with plain():
+        text = compact_json(raw)
+        with plain_errors():
             node_view(text)
         role, availability = raw.get("Role") or "", raw.get("Availability") or ""
         if role.lower() not in _ROLES:
             raise HttpError(400, f'invalid Role: "{role}"')
-        if availability.lower() not in {one.word for one in Availability}:
+        if availability.lower() not in {item.api_name for item in Availability}:
             raise HttpError(400, f'invalid Availability: "{availability}"')
-        world = await self._site.control().world()
+        state = await self._context.control().read_state()
         command = UpdateNode(
-            request_id=self._site.request_id(request),
-            node=lookup.node(world, request.match_info["id"]).id,
+            request_id=self._context.request_id(request),
+            node=lookup.node(state, request.match_info["id"]).id,
             version=version,
-            spec=compact({**raw, "Role": role.lower(), "Availability": availability.lower()}),
+            spec=compact_json({**raw, "Role": role.lower(), "Availability": availability.lower()}),
         )
-        await self._site.submit(command)
+        await self._context.submit(command)
         return web.Response()
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /nodes/{id}."""
         force = body.loose_flag(request, "force")
-        world = await self._site.control().world()
-        found = lookup.node(world, request.match_info["id"])
-        request_id = self._site.request_id(request)
-        await self._site.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
+        state = await self._context.control().read_state()
+        found = lookup.node(state, request.match_info["id"])
+        request_id = self._context.request_id(request)
+        await self._context.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
         return web.Response()

@@ -7,24 +7,24 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site
+from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.progress import finished_slots, gave_up, progress
-from swarmpy.plan.orchestrator.restart_policy import ended_itself
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.state.snapshot import ClusterState
 
 
-class _Query(msgspec.Struct, frozen=True, rename="pascal"):
+class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
     services: tuple[str, ...] = ()
 
 
-class Progress:
+class ProgressApi:
     """The handler."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -32,10 +32,10 @@ class Progress:
 
     async def progress(self, request: web.Request) -> web.Response:
         """{"Services": [ID, ...]}; services that do not exist are left out."""
-        ids = dict.fromkeys(body.convert(_Query, await body.read_object(request)).services)
-        world = await self._site.control().world()
-        found = (world.services[key] for key in ids if key in world.services)
-        return render.respond({"services": [_progress(world, one) for one in found]})
+        ids = dict.fromkeys(body.convert(_ProgressBody, await body.read_object(request)).services)
+        state = await self._context.control().read_state()
+        found = (state.services[key] for key in ids if key in state.services)
+        return render.json_response({"services": [_progress(state, item) for item in found]})
 
 
 def _is_failure(task: Task) -> bool:
@@ -43,11 +43,11 @@ def _is_failure(task: Task) -> bool:
     return bool(task.status.err) or (not task.job and task.view.restart_policy.condition in ("", "any"))
 
 
-def _update(world: Snapshot, service: Service) -> render.Json | None:
+def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     """All tasks are searched for the error: the one that caused a rollback has another spec."""
     if service.update is None:
         return None
-    failed = (task for task in world.tasks_of(service.id) if ended_itself(task) and task.status.err)
+    failed = (task for task in state.tasks_of(service.id) if exited_on_its_own(task) and task.status.err)
     last = max(failed, key=lambda task: task.state_since, default=None)
     return {
         "state": service.update.state,
@@ -56,10 +56,10 @@ def _update(world: Snapshot, service: Service) -> render.Json | None:
     }
 
 
-def _progress(world: Snapshot, service: Service) -> render.Json:
-    counts = progress(world, service)
-    tasks = [task for task in world.tasks_of(service.id) if task.spec_version == service.spec_version]
-    failed = [task for task in tasks if ended_itself(task) and _is_failure(task)]
+def _progress(state: ClusterState, service: Service) -> render.Json:
+    counts = compute_progress(state, service)
+    tasks = [task for task in state.tasks_of(service.id) if task.spec_version == service.spec_version]
+    failed = [task for task in tasks if exited_on_its_own(task) and _is_failure(task)]
     pending = (task for task in tasks if task.status.state == TaskState.PENDING)
     return {
         "id": service.id,
@@ -69,17 +69,17 @@ def _progress(world: Snapshot, service: Service) -> render.Json:
         "running": counts.current,
         "completed": counts.completed,
         "converged": counts.converged,
-        "finished": finished_slots(world, service),
-        "gave_up": gave_up(world, service),
+        "finished": count_finished_slots(state, service),
+        "gave_up": has_exhausted_restarts(state, service),
         "monitor": service.view.update.monitor,
-        "update": _update(world, service),
+        "update": _update_status(state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "failures": [
             {
                 "task": task.id,
-                "slot": str(task.place),
+                "slot": str(task.slot_key),
                 "error": task.status.err or "the container exited with 0",
             }
-            for task in sorted(failed, key=lambda one: one.state_since)
+            for task in sorted(failed, key=lambda item: item.state_since)
         ],
     }

@@ -10,34 +10,34 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site
-from swarmpy.api.errors import plain
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import plain_errors
 from swarmpy.model.commands import CreateFile, RemoveFile, ReviseFile, UpdateFile
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import StoredFile
-from swarmpy.model.specs import FileSpec, compact, parsed, spelled, typed
+from swarmpy.model.specs import FileSpec, compact_json, convert_spec, normalize_keys, parse_spec
 
 _FILTERS = ("id", "label", "name", "names")
 
 
-class _Revision(msgspec.Struct, frozen=True, rename="pascal"):
+class _RevisionBody(msgspec.Struct, frozen=True, rename="pascal"):
     data: bytes
 
 
 def split_data(raw: dict[str, Any]) -> tuple[str, bytes]:
     """A request's spec as it is stored, and its decoded Data. Raises HttpError."""
-    with plain():
-        spec = parsed(compact(spelled(FileSpec, raw)))
-        data = typed(FileSpec, spec).data
+    with plain_errors():
+        spec = parse_spec(compact_json(normalize_keys(FileSpec, raw)))
+        data = convert_spec(FileSpec, spec).data
     spec.pop("Data", None)
-    return compact(spec), data
+    return compact_json(spec), data
 
 
-class Files:
+class SecretsConfigsApi:
     """Handlers of /secrets or of /configs."""
 
-    def __init__(self, site: Site, kind: Literal["secret", "config"]) -> None:
-        self._site, self._name, self._kind = site, kind, REGISTRY[kind]
+    def __init__(self, context: ApiContext, kind: Literal["secret", "config"]) -> None:
+        self._context, self._name, self._kind = context, kind, REGISTRY[kind]
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -53,36 +53,36 @@ class Files:
 
     async def list(self, request: web.Request) -> web.Response:
         """The current revision of each."""
-        asked = filters.parse(request.query.get("filters", "")).only(_FILTERS)
-        world = await self._site.control().world()
-        return render.respond(
+        selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
+        state = await self._context.control().read_state()
+        return render.json_response(
             [
-                self._shown(item)
-                for item in world.listed(self._kind)
-                if asked.prefix("id", item.id)
-                and asked.prefix("name", item.name)
-                and asked.exact("names", item.name)
-                and asked.labels("label", item.view.labels)
+                self._render(item)
+                for item in state.listed(self._kind)
+                if selector.match_prefix("id", item.id)
+                and selector.match_prefix("name", item.name)
+                and selector.match_exact("names", item.name)
+                and selector.match_labels("label", item.view.labels)
             ]
         )
 
     async def inspect(self, request: web.Request) -> web.Response:
         """One; an old revision is found by its full ID only."""
-        return render.respond(self._shown(await self._find(request)))
+        return render.json_response(self._render(await self._find(request)))
 
     async def create(self, request: web.Request) -> web.Response:
         """The first revision."""
         spec, data = split_data(await body.read_object(request))
-        request_id, key = self._site.request_id(request), self._site.fresh_id()
+        request_id, key = self._context.request_id(request), self._context.new_id()
         command = CreateFile(request_id=request_id, kind=self._name, id=key, spec=spec, data=data)
-        return render.respond({"ID": (await self._site.submit(command)).id}, 201)
+        return render.json_response({"ID": (await self._context.submit(command)).id}, 201)
 
     async def update(self, request: web.Request) -> web.Response:
         """Docker's update, of labels only."""
         spec, data = split_data(await body.read_object(request))
         version = body.version_index(request, self._name)
-        request_id, item = self._site.request_id(request), await self._find(request)
-        await self._site.submit(
+        request_id, item = self._context.request_id(request), await self._find(request)
+        await self._context.submit(
             UpdateFile(
                 request_id=request_id, kind=self._name, id=item.id, version=version, spec=spec, data=data
             )
@@ -91,31 +91,31 @@ class Files:
 
     async def revise(self, request: web.Request) -> web.Response:
         """{"Data": BASE64} -> the current ID, and the services that are being updated to it."""
-        data = body.convert(_Revision, await body.read_object(request)).data
-        before = await self._site.control().world()
+        data = body.convert(_RevisionBody, await body.read_object(request)).data
+        before = await self._context.control().read_state()
         item = lookup.find(self._kind, before, request.match_info["id"])
-        request_id, key = self._site.request_id(request), self._site.fresh_id()
-        result = await self._site.submit(
+        request_id, key = self._context.request_id(request), self._context.new_id()
+        result = await self._context.submit(
             ReviseFile(request_id=request_id, kind=self._name, id=item.id, new_id=key, data=data)
         )
-        old = {one.id for one in before.revisions(self._kind, item.name)} - {result.id}
-        services = [{"ID": one.id, "Name": one.name} for one in before.users(self._kind, old)]
-        return render.respond({"ID": result.id, "Services": services})
+        old = {revision.id for revision in before.revisions(self._kind, item.name)} - {result.id}
+        services = [{"ID": entry.id, "Name": entry.name} for entry in before.services_using(self._kind, old)]
+        return render.json_response({"ID": result.id, "Services": services})
 
     async def remove(self, request: web.Request) -> web.Response:
         """All revisions."""
-        request_id, item = self._site.request_id(request), await self._find(request)
-        await self._site.submit(RemoveFile(request_id=request_id, kind=self._name, id=item.id))
+        request_id, item = self._context.request_id(request), await self._find(request)
+        await self._context.submit(RemoveFile(request_id=request_id, kind=self._name, id=item.id))
         return web.Response(status=204)
 
     async def _find(self, request: web.Request) -> StoredFile:
         item: StoredFile = lookup.find(
-            self._kind, await self._site.control().world(), request.match_info["id"]
+            self._kind, await self._context.control().read_state(), request.match_info["id"]
         )
         return item
 
-    def _shown(self, item: StoredFile) -> render.Json:
-        spec = {"Labels": {}, **parsed(item.spec)}
+    def _render(self, item: StoredFile) -> render.Json:
+        spec = {"Labels": {}, **parse_spec(item.spec)}
         if "data" not in self._kind.redacted:
             spec["Data"] = base64.b64encode(item.data).decode()
-        return {**render.head(item), "Spec": spec, "Revision": item.revision}
+        return {**render.object_meta(item), "Spec": spec, "Revision": item.revision}

@@ -9,19 +9,19 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, name_generator, render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site
-from swarmpy.api.errors import HttpError, plain
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
-from swarmpy.model.specs import ServiceSpec, compact, service_view, spelled
+from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 
 
-class Services:
+class ServicesApi:
     """Handlers of /services."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -35,51 +35,51 @@ class Services:
 
     async def list(self, request: web.Request) -> web.Response:
         """GET /services."""
-        asked = filters.parse(request.query.get("filters", "")).only(_FILTERS)
+        selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
         status = body.strict_flag(request, "status")
-        world = await self._site.control().world()
-        chosen = [
+        state = await self._context.control().read_state()
+        matching = [
             item
-            for item in world.services
-            if asked.prefix("name", item.name)
-            and asked.prefix("id", item.id)
-            and asked.labels("label", item.view.labels)
-            and asked.exact("mode", item.view.mode.word)
-            and asked.exact("runtime", "container")
+            for item in state.services
+            if selector.match_prefix("name", item.name)
+            and selector.match_prefix("id", item.id)
+            and selector.match_labels("label", item.view.labels)
+            and selector.match_exact("mode", item.view.mode.api_name)
+            and selector.match_exact("runtime", "container")
         ]
-        return render.respond(
+        return render.json_response(
             [
-                render.service(item, status=render.service_status(world, item) if status else None)
-                for item in chosen
+                render.service(item, status=render.service_status(state, item) if status else None)
+                for item in matching
             ]
         )
 
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /services/{id}."""
         defaults = body.strict_flag(request, "insertDefaults")
-        world = await self._site.control().world()
-        found = lookup.service(world, request.match_info["id"])
-        return render.respond(render.service(found, defaults=defaults))
+        state = await self._context.control().read_state()
+        found = lookup.service(state, request.match_info["id"])
+        return render.json_response(render.service(found, defaults=defaults))
 
     async def create(self, request: web.Request) -> web.Response:
         """POST /services/create."""
-        spec = await self._spec(request)
+        spec = await self._read_spec(request)
         command = CreateService(
-            request_id=self._site.request_id(request),
-            id=self._site.fresh_id(),
+            request_id=self._context.request_id(request),
+            id=self._context.new_id(),
             spec=spec,
             auth=body.registry_auth(request),
-            fallback_name=name_generator.invent(self._site.entropy),
+            fallback_name=name_generator.generate(self._context.entropy),
         )
-        result = await self._site.submit(command)
-        shown: render.Json = {"ID": result.id}
+        result = await self._context.submit(command)
+        payload: render.Json = {"ID": result.id}
         if result.warnings:
-            shown["Warnings"] = list(result.warnings)
-        return render.respond(shown, 201)
+            payload["Warnings"] = list(result.warnings)
+        return render.json_response(payload, 201)
 
     async def update(self, request: web.Request) -> web.Response:
         """POST /services/{id}/update."""
-        spec = await self._spec(request)
+        spec = await self._read_spec(request)
         version = body.version_index(request, "service")
         auth_from = request.query.get("registryAuthFrom", "") or "spec"
         if auth_from not in {"spec", "previous-spec"}:
@@ -87,29 +87,31 @@ class Services:
         rollback = request.query.get("rollback", "")
         if rollback not in {"", "none", "previous"}:
             raise HttpError(400, f"unrecognized rollback option {rollback}")
-        world = await self._site.control().world()
+        state = await self._context.control().read_state()
         command = UpdateService(
-            request_id=self._site.request_id(request),
-            service=lookup.service(world, request.match_info["id"]).id,
+            request_id=self._context.request_id(request),
+            service=lookup.service(state, request.match_info["id"]).id,
             version=version,
             spec=spec,
             auth=body.registry_auth(request),
             auth_from=auth_from,
             rollback="previous" if rollback == "previous" else "",
         )
-        result = await self._site.submit(command)
-        return render.respond({"Warnings": list(result.warnings) or None})
+        result = await self._context.submit(command)
+        return render.json_response({"Warnings": list(result.warnings) or None})
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /services/{id}."""
-        world = await self._site.control().world()
-        found = lookup.service(world, request.match_info["id"])
-        await self._site.submit(RemoveService(request_id=self._site.request_id(request), service=found.id))
+        state = await self._context.control().read_state()
+        found = lookup.service(state, request.match_info["id"])
+        await self._context.submit(
+            RemoveService(request_id=self._context.request_id(request), service=found.id)
+        )
         return web.Response()
 
-    async def _spec(self, request: web.Request) -> str:
+    async def _read_spec(self, request: web.Request) -> str:
         """The spec's text; its types are checked here so that no leader is troubled with nonsense."""
-        text = compact(spelled(ServiceSpec, await body.read_object(request)))
-        with plain():
+        text = compact_json(normalize_keys(ServiceSpec, await body.read_object(request)))
+        with plain_errors():
             service_view(text)
         return text

@@ -12,22 +12,29 @@ from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import Route, Site, finished
-from swarmpy.api.errors import HttpError, plain, status_of
+from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free, submit_network
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.model.commands import AnyCommand, CreateNetwork, UpdateService
-from swarmpy.model.errors import InvalidArgument, OutOfSequence, Refusal
-from swarmpy.model.specs import NetworkSpec, ServiceSpec, compact, network_view, service_view, spelled
+from swarmpy.model.errors import ClusterError, InvalidArgument, OutOfSequence
+from swarmpy.model.specs import (
+    NetworkSpec,
+    ServiceSpec,
+    compact_json,
+    network_view,
+    normalize_keys,
+    service_view,
+)
 from swarmpy.plan import stack as stacks
 
-MAX_BODY = 32 * 1024 * 1024
-BATCH = 32
-ATTEMPTS = 5
+MAX_BODY_BYTES = 32 * 1024 * 1024
+BATCH_SIZE = 32
+MAX_UPDATE_ATTEMPTS = 5
 """To update a service whose version moves meanwhile, as it does during a rollout."""
 
 
-class _Deployment(msgspec.Struct, frozen=True, rename="pascal"):
+class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     networks: tuple[dict[str, Any], ...] = ()
     secrets: tuple[dict[str, Any], ...] = ()
     configs: tuple[dict[str, Any], ...] = ()
@@ -37,11 +44,11 @@ class _Deployment(msgspec.Struct, frozen=True, rename="pascal"):
     prune: bool = False
 
 
-class Stacks:
+class StacksApi:
     """Handlers of /swarmpy/v1/stacks."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -51,80 +58,86 @@ class Stacks:
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error names the object it is about."""
-        only_plan = body.strict_flag(request, "plan")
-        stack = _stack(request.match_info["name"], await body.read_large_object(request, MAX_BODY))
-        world = await self._site.control().world()
+        dry_run = body.strict_flag(request, "plan")
+        stack = _stack(request.match_info["name"], await body.read_large_object(request, MAX_BODY_BYTES))
+        state = await self._context.control().read_state()
         applied: list[stacks.Step] = []
         try:
-            steps = stacks.plan(world.at, world, stack, self._site.fresh_id())
+            steps = stacks.plan(state.at, state, stack, self._context.new_id())
             for step in steps:
                 if isinstance(step.command, CreateNetwork):
-                    await check_name_free(self._site, step.name)
-            if not only_plan:
-                await finished(self._apply(steps, applied))
+                    await check_name_free(self._context, step.name)
+            if not dry_run:
+                await shielded(self._apply(steps, applied))
         except stacks.StackError as error:
-            shown = {"message": str(error), "kind": error.kind, "name": error.name}
-            return render.respond({**shown, "steps": list(map(_step, applied))}, status_of(error.refusal))
-        return render.respond({"steps": list(map(_step, steps))})
+            result = {"message": str(error), "kind": error.kind, "name": error.name}
+            return render.json_response(
+                {**result, "steps": list(map(_step, applied))}, http_status(error.error)
+            )
+        return render.json_response({"steps": list(map(_step, steps))})
 
     async def _apply(self, steps: list[stacks.Step], applied: list[stacks.Step]) -> None:
         """Steps of one kind are submitted together, so that the leader commits them in few log entries."""
-        for _, alike in groupby(steps, _group):
-            pending = list(alike)
-            for batch in (pending[start : start + BATCH] for start in range(0, len(pending), BATCH)):
-                refusals = await asyncio.gather(*map(self._attempt, batch))
-                applied += (step for step, refusal in zip(batch, refusals, strict=True) if refusal is None)
-                for step, first in zip(batch, refusals, strict=True):
+        for _, grouped in groupby(steps, _group_key):
+            pending = list(grouped)
+            for batch in (
+                pending[start : start + BATCH_SIZE] for start in range(0, len(pending), BATCH_SIZE)
+            ):
+                errors = await asyncio.gather(*map(self._attempt, batch))
+                applied += (step for step, rejection in zip(batch, errors, strict=True) if rejection is None)
+                for step, first_error in zip(batch, errors, strict=True):
                     # It may have overtaken the step that frees its port.
-                    refusal = await self._attempt(step) if isinstance(first, InvalidArgument) else first
-                    if refusal is not None:
-                        raise stacks.StackError(step.kind, step.name, refusal)
-                    if first is not None:
+                    error = (
+                        await self._attempt(step) if isinstance(first_error, InvalidArgument) else first_error
+                    )
+                    if error is not None:
+                        raise stacks.StackError(step.kind, step.name, error)
+                    if first_error is not None:
                         applied.append(step)
 
-    async def _attempt(self, step: stacks.Step) -> Refusal | None:
+    async def _attempt(self, step: stacks.Step) -> ClusterError | None:
         try:
             if step.command is not None:
                 await self._submit(step.command)
-        except Refusal as refusal:
-            return refusal
+        except ClusterError as error:
+            return error
         return None
 
     async def _submit(self, command: AnyCommand) -> None:
         if isinstance(command, CreateNetwork):
-            await submit_network(self._site, command)
+            await submit_network(self._context, command)
             return
-        for attempts_left in reversed(range(ATTEMPTS)):
+        for attempts_left in reversed(range(MAX_UPDATE_ATTEMPTS)):
             try:
-                await self._site.submit(command)
+                await self._context.submit(command)
                 return
             except OutOfSequence:
                 if not attempts_left or not isinstance(command, UpdateService):
                     raise
-                current = (await self._site.control().world()).services.get(command.service)
+                current = (await self._context.control().read_state()).services.get(command.service)
                 command = replace(command, version=current.version if current else 0)
 
 
-def _group(step: stacks.Step) -> tuple[str, bool]:
+def _group_key(step: stacks.Step) -> tuple[str, bool]:
     """Networks get their subnets in the order that was validated, so each is a group of its own."""
     return (step.id if step.kind == "network" else step.kind), step.action == "remove"
 
 
 def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
-    sent = body.convert(_Deployment, raw)
-    networks = tuple(compact(spelled(NetworkSpec, one)) for one in sent.networks)
-    services = tuple(compact(spelled(ServiceSpec, one)) for one in sent.services)
-    with plain():
-        names = [service_view(one).name for one in services]
-        for one in networks:
-            network_view(one)
+    params = body.convert(_DeployBody, raw)
+    networks = tuple(compact_json(normalize_keys(NetworkSpec, item)) for item in params.networks)
+    services = tuple(compact_json(normalize_keys(ServiceSpec, service)) for service in params.services)
+    with plain_errors():
+        names = [service_view(service).name for service in services]
+        for network in networks:
+            network_view(network)
     if not all(names) or len(set(names)) < len(names):
         raise HttpError(400, "each service of a stack needs a name of its own")
     files: list[tuple[Literal["secret", "config"], str, bytes]] = []
-    files += (("secret", *split_data(one)) for one in sent.secrets)
-    files += (("config", *split_data(one)) for one in sent.configs)
-    auth = [body.checked_auth(sent.registry_auth.get(one, "")) for one in names]
-    return stacks.Stack(name, networks, tuple(files), tuple(zip(services, auth, strict=True)), sent.prune)
+    files += (("secret", *split_data(secret)) for secret in params.secrets)
+    files += (("config", *split_data(config)) for config in params.configs)
+    auth = [body.validate_auth(params.registry_auth.get(name, "")) for name in names]
+    return stacks.Stack(name, networks, tuple(files), tuple(zip(services, auth, strict=True)), params.prune)
 
 
 def _step(step: stacks.Step) -> render.Json:

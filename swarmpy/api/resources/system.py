@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from swarmpy.api.context import Handler, Route, Site, api_version, parse_version
+from swarmpy.api.context import ApiContext, Handler, Route, api_version, parse_version
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineAbsentError
+from swarmpy.api.proxy.engine_client import EngineUnavailableError
 
-NEWEST_API = "1.54"
+MAX_API_VERSION = "1.54"
 """Cluster endpoints accept versions up to this one even on an older Engine, whose own version a new client
 may no longer speak."""
 
 
-class System:
+class SystemApi:
     """Handlers of /_ping."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
 
     def routes(self) -> list[Route]:
         """Method, path and handler of each endpoint."""
@@ -30,36 +30,36 @@ class System:
     async def ping(self, request: web.Request) -> web.Response:
         """Liveness and version. It answers while the Engine is away: the cluster can still be asked."""
         try:
-            headers = await self._site.engine.ping()
-        except EngineAbsentError:
-            api, _ = await self._site.engine.versions()
+            headers = await self._context.engine.ping()
+        except EngineUnavailableError:
+            api, _ = await self._context.engine.versions()
             headers = {"Api-Version": api, "Ostype": "linux", "Docker-Experimental": "false"}
         headers["Cache-Control"] = "no-cache, no-store, must-revalidate"
         headers["Pragma"] = "no-cache"
-        headers["Swarm"] = self._swarm()
+        headers["Swarm"] = self._swarm_header()
         body = b"" if request.method == "HEAD" else b"OK"
         return web.Response(body=body, headers=headers, content_type="text/plain", charset="utf-8")
 
-    def _swarm(self) -> str:
-        view = self._site.local.view()
+    def _swarm_header(self) -> str:
+        view = self._context.local.view()
         if view.state != "active":
             return view.state
         return "active/manager" if view.is_manager else "active/worker"
 
 
-async def check_version(site: Site, request: web.Request) -> None:
+async def check_version(context: ApiContext, request: web.Request) -> None:
     """Refuse a version in the path that neither we nor the Engine speak, in the Engine's words."""
-    asked = api_version(request)
-    if asked is None:
+    requested = api_version(request)
+    if requested is None:
         return
-    newest, oldest = await site.engine.versions()
-    if not parse_version(oldest) <= asked <= max(parse_version(newest), parse_version(NEWEST_API)):
-        newest, oldest = await site.engine.versions(again=True)
-    newest = max(newest, NEWEST_API, key=parse_version)
+    newest, oldest = await context.engine.versions()
+    if not parse_version(oldest) <= requested <= max(parse_version(newest), parse_version(MAX_API_VERSION)):
+        newest, oldest = await context.engine.versions(refresh=True)
+    newest = max(newest, MAX_API_VERSION, key=parse_version)
     text = request.match_info["version"]
-    if asked > parse_version(newest):
+    if requested > parse_version(newest):
         raise HttpError(400, f"client version {text} is too new. Maximum supported API version is {newest}")
-    if asked < parse_version(oldest):
+    if requested < parse_version(oldest):
         raise HttpError(
             400,
             f"client version {text} is too old. Minimum supported API version is {oldest}, "
@@ -67,14 +67,14 @@ async def check_version(site: Site, request: web.Request) -> None:
         )
 
 
-def versioned(site: Site, handler: Handler) -> Handler:
+def with_version_check(context: ApiContext, handler: Handler) -> Handler:
     """The handler behind the version check, with the headers that every answer of Docker has."""
 
     async def checked(request: web.Request) -> web.StreamResponse:
-        await check_version(site, request)
+        await check_version(context, request)
         response = await handler(request)
         if not response.prepared:
-            newest, _ = await site.engine.versions()
+            newest, _ = await context.engine.versions()
             response.headers.setdefault("Api-Version", newest)
             response.headers.setdefault("Ostype", "linux")
         return response

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import re
 
-_TOP = "init|join|join-token|leave"
+_TOP_LEVEL_COMMANDS = "init|join|join-token|leave"
 """Verbs of `docker swarm` that are commands of their own here."""
-_NOUNS = "swarm|node|service|network|stack|secret|config|info"
-_SWARM = re.compile(rf"\bdocker swarm (?=(?:{_TOP})\b)")
-_NOUN = re.compile(rf"\bdocker (?=(?:{_NOUNS})\b)")
+_COMMAND_GROUPS = "swarm|node|service|network|stack|secret|config|info"
+_SWARM_COMMAND_RE = re.compile(rf"\bdocker swarm (?=(?:{_TOP_LEVEL_COMMANDS})\b)")
+_COMMAND_GROUP_RE = re.compile(rf"\bdocker (?=(?:{_COMMAND_GROUPS})\b)")
 
 
-def own(text: str) -> str:
+def rewrite_docker_commands(text: str) -> str:
     """The text with Docker's commands as ours. What is about the Engine (`docker run`) stays as it is."""
-    return _NOUN.sub("swarmpy ", _SWARM.sub("swarmpy ", text))
+    return _COMMAND_GROUP_RE.sub("swarmpy ", _SWARM_COMMAND_RE.sub("swarmpy ", text))

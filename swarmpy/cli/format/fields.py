@@ -12,7 +12,7 @@ _SPEC = """Availability DriverConfiguration EndpointSpec Labels Mode Name Networ
     TaskTemplate UpdateConfig Orchestration Raft Dispatcher CAConfig TaskDefaults EncryptionConfig"""
 _UPDATE = "Delay FailureAction MaxFailureRatio Monitor Order Parallelism"
 _RESOURCES = "GenericResources Limits MemoryBytes MemorySwappiness NanoCPUs Pids Reservations SwapBytes"
-_FIELDS: dict[str | None, frozenset[str]] = {
+_OPTIONAL_FIELDS: dict[str | None, frozenset[str]] = {
     key: frozenset(text.split())
     for key, text in {
         "": """Attachable CDISpecDirs ConfigFrom ConfigOnly Containerd Containers Created CreatedAt
@@ -49,7 +49,7 @@ _FIELDS: dict[str | None, frozenset[str]] = {
 }
 """By the name of what has them, "" for the whole. Others, such as labels, may lack any key."""
 
-ZEROS: dict[str, Any] = {
+ZERO_VALUES: dict[str, Any] = {
     **dict.fromkeys(("Attachable", "Ingress", "Internal", "Leader", "OpenStdin", "ReadOnly", "TTY"), False),
     **dict.fromkeys(("Delay", "ForceUpdate", "MaxReplicas", "MemoryBytes", "NanoCPUs", "OomScoreAdj", "Pids",
                      "PublishedPort", "Slot"), 0),
@@ -59,17 +59,17 @@ ZEROS: dict[str, Any] = {
 """What Docker's client shows for some of them."""
 
 
-def may_lack(part: dict[str, Any], name: str, whole: Any) -> bool:
+def is_optional_field(obj: dict[str, Any], name: str, root: Any) -> bool:
     """Whether the part of this object has such a field, though it is not there."""
-    known = _FIELDS.get(_place(part, whole))
+    known = _OPTIONAL_FIELDS.get(_key_in_root(obj, root))
     return known is None or name in known
 
 
-def _place(part: Any, whole: Any, name: str = "") -> str | None:
+def _key_in_root(obj: Any, root: Any, name: str = "") -> str | None:
     """The name under which the part stands in the whole; that of its list, where it is in one."""
-    if whole is part:
+    if root is obj:
         return name
-    inner = [(name, one) for one in whole] if isinstance(whole, list) else []
-    if isinstance(whole, dict):
-        inner = list(whole.items())
-    return next((found for key, one in inner if (found := _place(part, one, key)) is not None), None)
+    children = [(name, item) for item in root] if isinstance(root, list) else []
+    if isinstance(root, dict):
+        children = list(root.items())
+    return next((found for key, one in children if (found := _key_in_root(obj, one, key)) is not None), None)

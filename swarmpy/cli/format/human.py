@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB", "ZiB", "YiB")
 
 
-def instant(text: str) -> float:
+def parse_timestamp(text: str) -> float:
     """RFC 3339 text as seconds since the epoch; unset times (year 1) are far in the past."""
     try:
         return datetime.fromisoformat(text).timestamp()
@@ -25,7 +25,7 @@ def human_duration(seconds: float) -> str:
     whole = int(seconds)
     minutes = int(seconds / 60)
     hours = int(seconds / 3600 + 0.5)
-    for below, words in (
+    for matches, label in (
         (whole < 1, "Less than a second"),
         (whole == 1, "1 second"),
         (whole < 60, f"{whole} seconds"),
@@ -37,14 +37,14 @@ def human_duration(seconds: float) -> str:
         (hours < 24 * 30 * 2, f"{hours // 24 // 7} weeks"),
         (hours < 24 * 365 * 2, f"{hours // 24 // 30} months"),
     ):
-        if below:
-            return words
+        if matches:
+            return label
     return f"{int(seconds / 3600) // 24 // 365} years"
 
 
-def ago(text: str) -> str:
+def time_ago(text: str) -> str:
     """How long ago an RFC 3339 time was: "3 minutes ago"."""
-    return human_duration(time.time() - instant(text)) + " ago"
+    return human_duration(time.time() - parse_timestamp(text)) + " ago"
 
 
 def go_duration(nanoseconds: int) -> str:
@@ -54,9 +54,9 @@ def go_duration(nanoseconds: int) -> str:
     sign, rest = ("-", -nanoseconds) if nanoseconds < 0 else ("", nanoseconds)
     for scale, unit in ((1_000, "ns"), (1_000_000, "µs"), (1_000_000_000, "ms")):
         if rest < scale:
-            return f"{sign}{_decimal(rest, scale // 1000)}{unit}"
-    minutes, left = divmod(rest, 60_000_000_000)
-    text = f"{_decimal(left, 1_000_000_000)}s"
+            return f"{sign}{_format_decimal(rest, scale // 1000)}{unit}"
+    minutes, remainder = divmod(rest, 60_000_000_000)
+    text = f"{_format_decimal(remainder, 1_000_000_000)}s"
     if minutes:
         hours, minutes = divmod(minutes, 60)
         text = f"{minutes}m{text}"
@@ -65,7 +65,7 @@ def go_duration(nanoseconds: int) -> str:
     return sign + text
 
 
-def _decimal(number: int, scale: int) -> str:
+def _format_decimal(number: int, scale: int) -> str:
     whole, part = divmod(number, scale)
     if not part:
         return str(whole)
@@ -73,7 +73,7 @@ def _decimal(number: int, scale: int) -> str:
     return f"{whole}.{digits}"
 
 
-def bytes_size(number: float) -> str:
+def format_bytes(number: float) -> str:
     """Bytes with a binary unit and four significant digits: 64MiB, 1.952GiB."""
     unit = 0
     while number >= 1024 and unit < len(_UNITS) - 1:
@@ -82,12 +82,12 @@ def bytes_size(number: float) -> str:
     return f"{number:.4g}{_UNITS[unit]}"
 
 
-def title(word: str) -> str:
+def capitalize(word: str) -> str:
     """The word with a capital first letter."""
     return word[:1].upper() + word[1:]
 
 
-def natural(text: str) -> list[tuple[int, int]]:
+def natural_sort_key(text: str) -> list[tuple[int, int]]:
     """Sort key under which numbers inside names count as numbers: web.2 before web.10.
 
     Digits come before everything else, as in Docker's lists.
@@ -103,7 +103,7 @@ def short_id(text: str) -> str:
     return text[:12]
 
 
-def cut(text: str, width: int) -> str:
+def truncate(text: str, width: int) -> str:
     """The text cut to `width` characters, the last of them an ellipsis when something was cut."""
     return text if len(text) <= width else text[: width - 1] + "…"
 
@@ -117,25 +117,25 @@ def familiar_image(image: str) -> str:
     return name
 
 
-def tagged(image: str) -> bool:
+def has_tag(image: str) -> bool:
     """Whether the image has a tag (with or without a digest)."""
     return ":" in image.partition("@")[0].rpartition("/")[2]
 
 
-def shown_image(image: str) -> str:
+def display_image(image: str) -> str:
     """The image in a table: short where it has a tag, else as it is."""
-    return familiar_image(image) if tagged(image) else image
+    return familiar_image(image) if has_tag(image) else image
 
 
-def moment(text: str) -> str:
+def format_timestamp(text: str) -> str:
     """An RFC 3339 time as Docker prints it in --pretty: 2026-01-02 03:04:05.000000006 +0000 utc."""
     match = re.match(r"(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d)(\.\d+)?", text)
     if match is None:
-        return str(datetime.fromtimestamp(instant(text), UTC))
+        return str(datetime.fromtimestamp(parse_timestamp(text), UTC))
     fraction = (match[3] or "").rstrip("0").rstrip(".")
     return f"{match[1]} {match[2]}{fraction} +0000 utc"
 
 
-def printable(text: str) -> str:
+def escape_control(text: str) -> str:
     """The text with control characters other than tabs escaped, so that it cannot drive a terminal."""
-    return "".join(one if one.isprintable() or one == "\t" else repr(one)[1:-1] for one in text)
+    return "".join(item if item.isprintable() or item == "\t" else repr(item)[1:-1] for item in text)

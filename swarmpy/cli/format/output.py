@@ -13,10 +13,10 @@ from typing import Any
 from swarmpy.cli.parser.definitions import CommandError
 
 PADDING = 3
-NARROWEST = 10
+MIN_COLUMN_WIDTH = 10
 
 
-def out(text: str) -> None:
+def echo(text: str) -> None:
     """One line on stdout."""
     sys.stdout.write(text + "\n")
 
@@ -28,21 +28,23 @@ def warn(text: str) -> None:
     sys.stderr.flush()
 
 
-def columns(rows: Iterable[list[str]], *, narrowest: int = NARROWEST, padding: int = PADDING) -> list[str]:
+def align_columns(
+    rows: Iterable[list[str]], *, min_width: int = MIN_COLUMN_WIDTH, padding: int = PADDING
+) -> list[str]:
     """Rows of cells as aligned lines; the last cell of a row is not padded."""
     table = list(rows)
     widths: list[int] = []
     for row in table:
-        for place, cell in enumerate(row[:-1]):
-            if place == len(widths):
-                widths.append(narrowest)
-            widths[place] = max(widths[place], len(cell) + padding)
+        for index, cell in enumerate(row[:-1]):
+            if index == len(widths):
+                widths.append(min_width)
+            widths[index] = max(widths[index], len(cell) + padding)
     return [
-        "".join(cell.ljust(widths[place]) for place, cell in enumerate(row[:-1])) + row[-1] for row in table
+        "".join(cell.ljust(widths[column]) for column, cell in enumerate(row[:-1])) + row[-1] for row in table
     ]
 
 
-def listing(rows: list[dict[str, Any]], headers: dict[str, Any], shown: tuple[str, ...], *, format_: str,
+def print_list(rows: list[dict[str, Any]], headers: dict[str, Any], default_columns: tuple[str, ...], *, format_: str,
             quiet: bool) -> None:  # fmt: skip
     """Print a list command's rows.
 
@@ -52,12 +54,12 @@ def listing(rows: list[dict[str, Any]], headers: dict[str, Any], shown: tuple[st
     if format_ in ("", "table"):
         if quiet:
             for row in rows:
-                out(str(row["ID"]))
+                echo(str(row["ID"]))
             return
-        lines = [[headers[field] for field in shown]]
-        lines += [[str(row[field]) for field in shown] for row in rows]
-        for line in columns(lines):
-            out(line)
+        lines = [[headers[field] for field in default_columns]]
+        lines += [[str(row[field]) for field in default_columns] for row in rows]
+        for line in align_columns(lines):
+            echo(line)
         return
     from swarmpy.cli.format.template import Template
     from swarmpy.gotemplate.values import go_json
@@ -68,21 +70,21 @@ def listing(rows: list[dict[str, Any]], headers: dict[str, Any], shown: tuple[st
         for row in rows:
             # Go escapes these in JSON that it may have to show in a page.
             text = go_json(row)
-            for sign in "<>&":
-                text = text.replace(sign, f"\\u{ord(sign):04x}")
-            out(text)
+            for char in "<>&":
+                text = text.replace(char, f"\\u{ord(char):04x}")
+            echo(text)
         return
     table = format_.startswith("table ")
     text = format_[len("table ") :] if table else format_
     template = Template(text.replace("\\t", "\t").replace("\\n", "\n"))
-    texts = [template.render(row, strict=True) for row in rows]
+    rendered = [template.render(row, strict=True) for row in rows]
     if not table:
-        for line in texts:
-            out(line)
+        for line in rendered:
+            echo(line)
         return
     header = template.render(headers, strict=True, header=True)
-    for line in columns([piece.split("\t") for piece in [header, *texts]]):
-        out(line)
+    for line in align_columns([row_text.split("\t") for row_text in [header, *rendered]]):
+        echo(line)
 
 
 def inspect(references: list[str], fetch: Callable[[str], Any], format_: str,
@@ -91,25 +93,25 @@ def inspect(references: list[str], fetch: Callable[[str], Any], format_: str,
 
     Goes on past what is not found; every failure is said on stderr at the end.
     """
-    found: list[Any] = []
+    objects: list[Any] = []
     failures: list[str] = []
     for reference in references:
         try:
-            found.append(fetch(reference))
+            objects.append(fetch(reference))
         except CommandError as error:
             failures.append(error.message)
     if pretty is not None:
-        for item in found:
+        for item in objects:
             sys.stdout.write(pretty(item))
     elif format_ in ("", "json"):
         layout: dict[str, Any] = {"indent": 4} if not format_ else {"separators": (",", ":")}
-        out(json.dumps(found, ensure_ascii=False, **layout))
+        echo(json.dumps(objects, ensure_ascii=False, **layout))
     else:
         from swarmpy.cli.format.template import Template
 
         template = Template(format_)
-        for item in found:
-            out(template.render(item))
+        for item in objects:
+            echo(template.render(item))
     for failure in failures:
         warn(failure)
     return 1 if failures else 0
@@ -121,7 +123,7 @@ def remove_each(references: list[str], remove: Callable[[str], object]) -> int:
     for reference in references:
         try:
             remove(reference)
-            out(reference)
+            echo(reference)
         except CommandError as error:
             failures.append(error.message)
     for failure in failures:

@@ -8,50 +8,50 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from swarmpy.cli.format.human import ago, bytes_size, go_duration, moment, title
+from swarmpy.cli.format.human import capitalize, format_bytes, format_timestamp, go_duration, time_ago
 from swarmpy.gotemplate.values import go_text
 
 Lines = list[str]
 
 
-def _get(found: Any, path: str) -> Any:
+def _get(value: Any, path: str) -> Any:
     for name in path.split("."):
-        found = (found or {}).get(name)
-    return found
+        value = (value or {}).get(name)
+    return value
 
 
-def _labels(labels: dict[str, str] | None, mark: str) -> Lines:
+def _label_lines(labels: dict[str, str] | None, prefix: str) -> Lines:
     pairs = sorted((labels or {}).items())
-    return [f"{mark}{key}={value}" if value else f"{mark}{key}" for key, value in pairs]
+    return [f"{prefix}{key}={value}" if value else f"{prefix}{key}" for key, value in pairs]
 
 
 # ------------------------------------------------------------ services
 
 
-def service_text(service: dict[str, Any], networks: list[str]) -> str:
+def format_service(service: dict[str, Any], networks: list[str]) -> str:
     """A service; `networks` are the names of those that it is on."""
     spec = service["Spec"]
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec.get('Name', '')}"]
     if spec.get("Labels"):
-        lines += ["Labels:", *_labels(spec["Labels"], " ")]
+        lines += ["Labels:", *_label_lines(spec["Labels"], " ")]
     for part in (
-        _mode(spec),
-        _status(service.get("UpdateStatus") or {}),
-        _placement(spec),
-        _rollout(spec.get("UpdateConfig"), "Update"),
-        _rollout(spec.get("RollbackConfig"), "Rollback"),
-        _container(_get(spec, "TaskTemplate.ContainerSpec") or {}),
-        _log_driver(spec),
-        _resources(_get(spec, "TaskTemplate.Resources")),
+        _mode_lines(spec),
+        _update_status_lines(service.get("UpdateStatus") or {}),
+        _placement_lines(spec),
+        _update_config_lines(spec.get("UpdateConfig"), "Update"),
+        _update_config_lines(spec.get("RollbackConfig"), "Rollback"),
+        _container_lines(_get(spec, "TaskTemplate.ContainerSpec") or {}),
+        _log_driver_lines(spec),
+        _resource_lines(_get(spec, "TaskTemplate.Resources")),
         ["Networks: " + "".join(f"{name} " for name in networks)] if networks else [],
-        _endpoint(service),
+        _endpoint_lines(service),
     ):
         lines += part
     check = _get(spec, "TaskTemplate.ContainerSpec.Healthcheck")
-    return "\n".join(lines) + _healthcheck(check) + "\n"
+    return "\n".join(lines) + _format_healthcheck(check) + "\n"
 
 
-def _mode(spec: dict[str, Any]) -> Lines:
+def _mode_lines(spec: dict[str, Any]) -> Lines:
     mode = spec.get("Mode") or {}
     if mode.get("Global") is not None:
         return ["Service Mode:\tGlobal"]
@@ -67,26 +67,26 @@ def _mode(spec: dict[str, Any]) -> Lines:
     return ["Service Mode:\tGlobal job" if mode.get("GlobalJob") is not None else "Service Mode:"]
 
 
-def _status(status: dict[str, Any]) -> Lines:
+def _update_status_lines(status: dict[str, Any]) -> Lines:
     if not status.get("State"):
         return []
     lines = ["UpdateStatus:", f" State:\t\t{status['State']}"]
     if status.get("StartedAt"):
-        lines.append(f" Started:\t{ago(status['StartedAt'])}")
+        lines.append(f" Started:\t{time_ago(status['StartedAt'])}")
     if status["State"] == "completed" and status.get("CompletedAt"):
-        lines.append(f" Completed:\t{ago(status['CompletedAt'])}")
+        lines.append(f" Completed:\t{time_ago(status['CompletedAt'])}")
     return [*lines, f" Message:\t{status.get('Message', '')}"]
 
 
-def _placement(spec: dict[str, Any]) -> Lines:
+def _placement_lines(spec: dict[str, Any]) -> Lines:
     placement = _get(spec, "TaskTemplate.Placement") or {}
     lines = ["Placement:"]
     if placement.get("Constraints"):
         lines.append(f" Constraints:\t{go_text(placement['Constraints'])}")
     spread = [
-        f"spread={one['Spread']['SpreadDescriptor']}"
-        for one in placement.get("Preferences") or []
-        if one.get("Spread")
+        f"spread={item['Spread']['SpreadDescriptor']}"
+        for item in placement.get("Preferences") or []
+        if item.get("Spread")
     ]
     if spread:
         lines.append(f" Preferences:   {go_text(spread)}")
@@ -95,42 +95,42 @@ def _placement(spec: dict[str, Any]) -> Lines:
     return lines
 
 
-def _rollout(config: dict[str, Any] | None, word: str) -> Lines:
+def _update_config_lines(config: dict[str, Any] | None, operation: str) -> Lines:
     if config is None:
         return []
-    lines = [f"{word}Config:", f" Parallelism:\t{config.get('Parallelism', 0)}"]
+    lines = [f"{operation}Config:", f" Parallelism:\t{config.get('Parallelism', 0)}"]
     if config.get("Delay", 0) > 0:
         lines.append(f" Delay:\t\t{go_duration(config['Delay'])}")
     lines.append(f" On failure:\t{config.get('FailureAction', '')}")
     if config.get("Monitor", 0) > 0:
         lines.append(f" Monitoring Period: {go_duration(config['Monitor'])}")
     lines.append(f" Max failure ratio: {config.get('MaxFailureRatio', 0):g}")
-    order = f"{word} order:".ljust(len("Max failure ratio: "))
+    order = f"{operation} order:".ljust(len("Max failure ratio: "))
     return [*lines, f" {order}{config.get('Order', '')}"]
 
 
-def _container(spec: dict[str, Any]) -> Lines:
+def _container_lines(spec: dict[str, Any]) -> Lines:
     lines = ["ContainerSpec:", f" Image:\t\t{spec.get('Image', '')}"]
     if spec.get("Args"):
-        lines.append(" Args:\t\t" + "".join(f"{word} " for word in spec["Args"]))
+        lines.append(" Args:\t\t" + "".join(f"{item} " for item in spec["Args"]))
     if spec.get("Env"):
-        lines.append(" Env:\t\t" + "".join(f"{word} " for word in spec["Env"]))
+        lines.append(" Env:\t\t" + "".join(f"{item} " for item in spec["Env"]))
     if spec.get("Dir"):
         lines.append(f" Dir:\t\t{spec['Dir']}")
     if spec.get("Init") is not None:
         lines.append(f" Init:\t\t{go_text(spec['Init'])}")
     if spec.get("User"):
         lines.append(f" User: {spec['User']}")
-    return lines + _kernel(spec) + _mounts(spec)
+    return lines + _kernel_option_lines(spec) + _mount_lines(spec)
 
 
-def _kernel(spec: dict[str, Any]) -> Lines:
+def _kernel_option_lines(spec: dict[str, Any]) -> Lines:
     lines: Lines = []
     if spec.get("CapabilityAdd") or spec.get("CapabilityDrop"):
         lines.append("Capabilities:")
         lines += [
-            f" {word}: {', '.join(spec[key])}"
-            for word, key in (("Add", "CapabilityAdd"), ("Drop", "CapabilityDrop"))
+            f" {item}: {', '.join(spec[key])}"
+            for item, key in (("Add", "CapabilityAdd"), ("Drop", "CapabilityDrop"))
             if spec.get(key)
         ]
     if spec.get("Sysctls"):
@@ -141,13 +141,13 @@ def _kernel(spec: dict[str, Any]) -> Lines:
     if spec.get("Ulimits"):
         lines.append("Ulimits:")
         lines += [
-            f" {one['Name']}: {one.get('Soft', 0)}:{one.get('Hard', 0)}"
-            for one in sorted(spec["Ulimits"], key=lambda one: str(one["Name"]))
+            f" {item['Name']}: {item.get('Soft', 0)}:{item.get('Hard', 0)}"
+            for item in sorted(spec["Ulimits"], key=lambda item: str(item["Name"]))
         ]
     return lines
 
 
-def _mounts(spec: dict[str, Any]) -> Lines:
+def _mount_lines(spec: dict[str, Any]) -> Lines:
     lines: Lines = []
     if spec.get("Mounts"):
         lines.append("Mounts:")
@@ -158,15 +158,15 @@ def _mounts(spec: dict[str, Any]) -> Lines:
             f"  ReadOnly:\t{go_text(bool(mount.get('ReadOnly')))}",
             f"  Type:\t\t{mount.get('Type', '')}",
         ]
-    for word, key, name in (("Configs", "Configs", "ConfigName"), ("Secrets", "Secrets", "SecretName")):
+    for heading, key, name in (("Configs", "Configs", "ConfigName"), ("Secrets", "Secrets", "SecretName")):
         if spec.get(key):
-            lines.append(f"{word}:")
-        for one in spec.get(key) or []:
-            lines += [f" Target:\t{_get(one, 'File.Name') or ''}", f"  Source:\t{one.get(name, '')}"]
+            lines.append(f"{heading}:")
+        for item in spec.get(key) or []:
+            lines += [f" Target:\t{_get(item, 'File.Name') or ''}", f"  Source:\t{item.get(name, '')}"]
     return lines
 
 
-def _log_driver(spec: dict[str, Any]) -> Lines:
+def _log_driver_lines(spec: dict[str, Any]) -> Lines:
     driver = _get(spec, "TaskTemplate.LogDriver")
     if driver is None:
         return []
@@ -182,22 +182,22 @@ def _log_driver(spec: dict[str, Any]) -> Lines:
     return [*lines, ""]
 
 
-def _resources(resources: dict[str, Any] | None) -> Lines:
+def _resource_lines(resources: dict[str, Any] | None) -> Lines:
     if resources is None:
         return []
     lines = ["Resources:"]
-    for word, part in (("Reservations", "Reservations"), ("Limits", "Limits")):
-        found = resources.get(part) or {}
-        cpus, memory = found.get("NanoCPUs") or 0, found.get("MemoryBytes") or 0
-        if cpus > 0 or memory > 0 or found.get("Pids"):
-            lines.append(f" {word}:")
+    for heading, part in (("Reservations", "Reservations"), ("Limits", "Limits")):
+        amounts = resources.get(part) or {}
+        cpus, memory = amounts.get("NanoCPUs") or 0, amounts.get("MemoryBytes") or 0
+        if cpus > 0 or memory > 0 or amounts.get("Pids"):
+            lines.append(f" {heading}:")
             lines += [f"  CPU:\t\t{cpus / 1e9:g}"] if cpus else []
-            lines += [f"  Memory:\t{bytes_size(memory)}"] if memory else []
-            lines += [f"  PIDs:\t\t{found['Pids']}"] if found.get("Pids") else []
+            lines += [f"  Memory:\t{format_bytes(memory)}"] if memory else []
+            lines += [f"  PIDs:\t\t{amounts['Pids']}"] if amounts.get("Pids") else []
     return lines
 
 
-def _endpoint(service: dict[str, Any]) -> Lines:
+def _endpoint_lines(service: dict[str, Any]) -> Lines:
     endpoint = service.get("Endpoint") or {}
     mode = _get(service, "Spec.EndpointSpec.Mode") or ""
     lines = [f"Endpoint Mode:\t{mode}"]
@@ -216,7 +216,7 @@ def _endpoint(service: dict[str, Any]) -> Lines:
     return lines
 
 
-def _healthcheck(check: dict[str, Any] | None) -> str:
+def _format_healthcheck(check: dict[str, Any] | None) -> str:
     """The last part; Docker puts it on the line of what comes before it."""
     if check is None:
         return "\n"
@@ -228,7 +228,7 @@ def _healthcheck(check: dict[str, Any] | None) -> str:
         f"  Timeout =\t{go_duration(check.get('Timeout', 0))}",
     ]
     if check.get("Test"):
-        lines += ["  Tests:", *(f"\t Test = {word}" for word in check["Test"])]
+        lines += ["  Tests:", *(f"\t Test = {item}" for item in check["Test"])]
         lines[-1] += " "
     return "\n" + "\n".join(lines) + "\n"
 
@@ -236,42 +236,46 @@ def _healthcheck(check: dict[str, Any] | None) -> str:
 # ------------------------------------------------------------ nodes
 
 
-def node_text(node: dict[str, Any]) -> str:
+def format_node(node: dict[str, Any]) -> str:
     """A node."""
     spec, description = node.get("Spec") or {}, node.get("Description") or {}
     lines = [f"ID:\t\t\t{node['ID']}"]
     if spec.get("Name"):
         lines.append(f"Name:\t\t\t{spec['Name']}")
     if spec.get("Labels"):
-        lines += ["Labels:", *_labels(spec["Labels"], " - ")]
+        lines += ["Labels:", *_label_lines(spec["Labels"], " - ")]
     status = node.get("Status") or {}
     lines += [
         f"Hostname:              \t{description.get('Hostname', '')}",
-        f"Joined at:             \t{moment(node.get('CreatedAt', ''))}",
+        f"Joined at:             \t{format_timestamp(node.get('CreatedAt', ''))}",
         "Status:",
-        f" State:\t\t\t{title(status.get('State', ''))}",
+        f" State:\t\t\t{capitalize(status.get('State', ''))}",
     ]
     if status.get("Message"):
-        lines.append(f" Message:              \t{title(status['Message'])}")
-    lines.append(f" Availability:         \t{title(spec.get('Availability', ''))}")
+        lines.append(f" Message:              \t{capitalize(status['Message'])}")
+    lines.append(f" Availability:         \t{capitalize(spec.get('Availability', ''))}")
     if status.get("Addr"):
         lines.append(f" Address:\t\t{status['Addr']}")
-    lines += _manager(node.get("ManagerStatus")) + _machine(description) + _tls(description.get("TLSInfo"))
+    lines += (
+        _manager_lines(node.get("ManagerStatus"))
+        + _description_lines(description)
+        + _tls_lines(description.get("TLSInfo"))
+    )
     return "\n".join(lines) + "\n"
 
 
-def _manager(status: dict[str, Any] | None) -> Lines:
+def _manager_lines(status: dict[str, Any] | None) -> Lines:
     if status is None:
         return []
     return [
         "Manager Status:",
         f" Address:\t\t{status.get('Addr', '')}",
-        f" Raft Status:\t\t{title(status.get('Reachability', ''))}",
+        f" Raft Status:\t\t{capitalize(status.get('Reachability', ''))}",
         f" Leader:\t\t{'Yes' if status.get('Leader') else 'No'}",
     ]
 
 
-def _machine(description: dict[str, Any]) -> Lines:
+def _description_lines(description: dict[str, Any]) -> Lines:
     platform, resources = description.get("Platform") or {}, description.get("Resources") or {}
     engine = description.get("Engine") or {}
     lines = [
@@ -280,7 +284,7 @@ def _machine(description: dict[str, Any]) -> Lines:
         f" Architecture:\t\t{platform.get('Architecture', '')}",
         "Resources:",
         f" CPUs:\t\t\t{resources.get('NanoCPUs', 0) // 10**9}",
-        f" Memory:\t\t{bytes_size(resources.get('MemoryBytes', 0))}",
+        f" Memory:\t\t{format_bytes(resources.get('MemoryBytes', 0))}",
     ]
     plugins: dict[str, list[str]] = {}
     for plugin in engine.get("Plugins") or []:
@@ -291,16 +295,19 @@ def _machine(description: dict[str, Any]) -> Lines:
     if description.get("SwarmpyVersion"):
         lines.append(f"Swarmpy Version:\t{description['SwarmpyVersion']}")
     if engine.get("Labels"):
-        lines += ["Engine Labels:", *_labels(engine["Labels"], " - ")]
+        lines += ["Engine Labels:", *_label_lines(engine["Labels"], " - ")]
     return lines
 
 
-def _tls(found: dict[str, Any] | None) -> Lines:
-    if not found or not any(found.values()):
+def _tls_lines(info: dict[str, Any] | None) -> Lines:
+    if not info or not any(info.values()):
         return []
-    lines = ["TLS Info:", " TrustRoot:", str(found.get("TrustRoot", ""))]
-    for word, key in (("Issuer Subject", "CertIssuerSubject"), ("Issuer Public Key", "CertIssuerPublicKey")):
-        raw = found.get(key) or ""
+    lines = ["TLS Info:", " TrustRoot:", str(info.get("TrustRoot", ""))]
+    for heading, key in (
+        ("Issuer Subject", "CertIssuerSubject"),
+        ("Issuer Public Key", "CertIssuerPublicKey"),
+    ):
+        raw = info.get(key) or ""
         text = base64.b64encode(raw).decode() if isinstance(raw, bytes) else raw
-        lines.append(f" {word}:\t{text}")
+        lines.append(f" {heading}:\t{text}")
     return lines

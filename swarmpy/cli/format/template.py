@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.format.fields import ZEROS, may_lack
+from swarmpy.cli.format.fields import ZERO_VALUES, is_optional_field
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.gotemplate import errors
 from swarmpy.gotemplate.evaluator import reject_missing, render
@@ -12,14 +12,14 @@ from swarmpy.gotemplate.format_functions import FORMAT_FUNCTIONS, HEADER_FUNCTIO
 from swarmpy.gotemplate.parser import parse
 from swarmpy.gotemplate.values import valid_utf8
 
-BAD_TEMPLATE = 64
+EXIT_BAD_TEMPLATE = 64
 
 
 class TemplateError(CommandError):
     """The template cannot be parsed or evaluated."""
 
     def __init__(self, text: str) -> None:
-        super().__init__(f"template parsing error: {text}", BAD_TEMPLATE)
+        super().__init__(f"template parsing error: {text}", EXIT_BAD_TEMPLATE)
 
 
 class Template:
@@ -41,8 +41,8 @@ class Template:
         def zero_value(parent: Any, name: str) -> Any:
             if parent is None:
                 return None
-            if isinstance(parent, dict) and may_lack(parent, name, data):
-                return ZEROS.get(name)
+            if isinstance(parent, dict) and is_optional_field(parent, name, data):
+                return ZERO_VALUES.get(name)
             return reject_missing(parent, name)
 
         functions = HEADER_FUNCTIONS if header else FORMAT_FUNCTIONS

@@ -9,24 +9,24 @@ from __future__ import annotations
 import argparse
 from typing import NoReturn
 
-WRONG_ARGUMENTS, WRONG_FLAG = 1, 125
+EXIT_BAD_ARGUMENTS, EXIT_BAD_FLAG = 1, 125
 
 
-def code_of(message: str) -> int:
+def exit_code_for(message: str) -> int:
     """The exit code for what argparse complains of."""
     first, _, rest = message.partition(": ")
     if first == "the following arguments are required":
         subject = rest
     elif first == "unrecognized arguments":
-        subject = next((word for word in rest.split() if word.startswith("-")), rest)
+        subject = next((arg for arg in rest.split() if arg.startswith("-")), rest)
     else:
         subject = first.removeprefix("argument ")
-    return WRONG_FLAG if subject.startswith("-") and not subject.startswith("-- ") else WRONG_ARGUMENTS
+    return EXIT_BAD_FLAG if subject.startswith("-") and not subject.startswith("-- ") else EXIT_BAD_ARGUMENTS
 
 
-class Parser(argparse.ArgumentParser):
+class DockerStyleParser(argparse.ArgumentParser):
     """An ArgumentParser that ends like Docker's command line."""
 
     def error(self, message: str) -> NoReturn:
         """Say what is wrong and how it is used, and end."""
-        self.exit(code_of(message), f"{self.prog}: {message}\n\n{self.format_usage()}")
+        self.exit(exit_code_for(message), f"{self.prog}: {message}\n\n{self.format_usage()}")

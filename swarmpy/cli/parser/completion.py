@@ -7,9 +7,9 @@ names of services, nodes and tasks, from the daemon (silently without any when n
 from __future__ import annotations
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.format.output import out
+from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
-from swarmpy.cli.parser.definitions import CommandError, Flag, Parsed, Verb
+from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
 
 BASH = r"""# swarmpy completion for bash: source <(swarmpy completion bash)
 _swarmpy() {
@@ -39,12 +39,12 @@ _NETWORK_FLAGS = frozenset(("network", "network-add", "network-rm"))
 _SCRIPTS = {"bash": BASH, "zsh": ZSH, "fish": FISH}
 
 
-def script(parsed: Parsed) -> int:
+def print_script(parsed: ParsedArgs) -> int:
     """Print the script of a shell."""
     shell = parsed.args[0]
     if shell not in _SCRIPTS:
         raise CommandError(f"no completion for {shell}: only {', '.join(_SCRIPTS)} are supported")
-    out(_SCRIPTS[shell].rstrip("\n"))
+    echo(_SCRIPTS[shell].rstrip("\n"))
     return 0
 
 
@@ -53,7 +53,7 @@ def complete(words: list[str], host: str) -> int:
     last = words[-1] if words else ""
     for word in candidates(words[:-1], last, host):
         if word.startswith(last):
-            out(word)
+            echo(word)
     return 0
 
 
@@ -65,70 +65,70 @@ def candidates(before: list[str], last: str, host: str) -> list[str]:
         if flag in ("-H", "--host") and words:
             host = words.pop(0)
     if not words:
-        return _global(last)
+        return _top_level_candidates(last)
     word = words.pop(0)
-    if word in commands.TOP:
-        return _verb(commands.top_verb(word), words, last, host)
-    if word not in commands.NOUNS:
+    if word in commands.TOP_LEVEL:
+        return _command_candidates(commands.load_top_level(word), words, last, host)
+    if word not in commands.GROUPS:
         return []
-    noun = commands.noun(word)
+    group = commands.load_group(word)
     if not words:
-        return sorted(verb.name for verb in noun.verbs)
-    verb = noun.find(words.pop(0))
-    return _verb(verb, words, last, host) if verb else []
+        return sorted(subcommand.name for subcommand in group.commands)
+    command = group.find(words.pop(0))
+    return _command_candidates(command, words, last, host) if command else []
 
 
-def _global(last: str) -> list[str]:
+def _top_level_candidates(last: str) -> list[str]:
     if last.startswith("-"):
         return [*(f"--{flag.name}" for flag in commands.GLOBAL_FLAGS), "--help"]
-    return sorted([*commands.TOP, *commands.NOUNS])
+    return sorted([*commands.TOP_LEVEL, *commands.GROUPS])
 
 
-def _wanted(verb: Verb, words: list[str]) -> Flag | None:
+def _flag_awaiting_value(command: Command, words: list[str]) -> Flag | None:
     """The flag whose value comes next, if the words end with one that needs a value."""
     if not words or not words[-1].startswith("-") or "=" in words[-1]:
         return None
-    for flag in verb.flags:
+    for flag in command.flags:
         if words[-1] in (f"--{flag.name}", f"-{flag.short}" if flag.short else ""):
-            return None if flag.kind.switch else flag
+            return None if flag.kind.is_bool else flag
     return None
 
 
-def _verb(verb: Verb, words: list[str], last: str, host: str) -> list[str]:
-    flag = _wanted(verb, words)
+def _command_candidates(command: Command, words: list[str], last: str, host: str) -> list[str]:
+    flag = _flag_awaiting_value(command, words)
     if flag is not None:
-        return list(flag.kind.choices) or (_networks(host) if flag.name in _NETWORK_FLAGS else [])
+        return list(flag.kind.choices) or (_network_names(host) if flag.name in _NETWORK_FLAGS else [])
     if last.startswith("-"):
-        return [*sorted(f"--{one.name}" for one in verb.flags if not one.refused), "--help"]
-    if not isinstance(verb.subject, str):
-        return list(verb.subject)
+        return [*sorted(f"--{flag.name}" for flag in command.flags if not flag.unsupported), "--help"]
+    if not isinstance(command.completes, str):
+        return list(command.completes)
     try:
-        return _names(verb, host)
+        return _object_names(command, host)
     except CommandError:
         return []  # a completion without a daemon is no completion; a message would garble the line
 
 
-def _networks(host: str) -> list[str]:
+def _network_names(host: str) -> list[str]:
     try:
-        return sorted(str(one.get("Name", "")) for one in Client(host).get("/networks"))
+        return sorted(str(item.get("Name", "")) for item in Client(host).get("/networks"))
     except CommandError:
         return []  # as above
 
 
-def _names(verb: Verb, host: str) -> list[str]:
-    if verb.subject == "service":
-        names = sorted(str(one["Spec"].get("Name", "")) for one in Client(host).get("/services"))
-        return [f"{name}=" for name in names] if verb.name == "scale" else names
-    if verb.subject == "node":
+def _object_names(command: Command, host: str) -> list[str]:
+    if command.completes == "service":
+        names = sorted(str(item["Spec"].get("Name", "")) for item in Client(host).get("/services"))
+        return [f"{name}=" for name in names] if command.name == "scale" else names
+    if command.completes == "node":
         names = sorted(
-            str((one.get("Description") or {}).get("Hostname", "")) for one in Client(host).get("/nodes")
+            str((item.get("Description") or {}).get("Hostname", "")) for item in Client(host).get("/nodes")
         )
-        return ["self", *names] if verb.name in ("ps", "inspect") else names
-    if verb.subject in ("secret", "config"):
-        return [one["Spec"]["Name"] for one in Client(host).get(f"/{verb.subject}s")]
-    if verb.subject == "stack":
-        labels = (one["Spec"].get("Labels") or {} for one in Client(host).get("/services"))
-        return sorted({one.get("com.docker.stack.namespace", "") for one in labels} - {""})
-    if verb.subject == "network":
-        return _networks(host)
+        return ["self", *names] if command.name in ("ps", "inspect") else names
+    if command.completes in ("secret", "config"):
+        return [item["Spec"]["Name"] for item in Client(host).get(f"/{command.completes}s")]
+    if command.completes == "stack":
+        labels = (item["Spec"].get("Labels") or {} for item in Client(host).get("/services"))
+        return sorted({label.get("com.docker.stack.namespace", "") for label in labels} - {""})
+    if command.completes == "network":
+        return _network_names(host)
     return []

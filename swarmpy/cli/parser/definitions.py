@@ -26,21 +26,21 @@ class FlagError(Exception):
     """A flag was unknown, lacked its value or had one that does not parse: usage is shown, exit code 125."""
 
 
-class CountError(Exception):
+class ArgumentCountError(Exception):
     """Too few or too many arguments: usage is shown, exit code 1."""
 
 
-class Kind:
+class FlagType:
     """What a flag's value is. `word` is shown in help; `parse` raises ValueError with a sentence."""
 
-    __slots__ = ("choices", "many", "parse", "switch", "word")
+    __slots__ = ("choices", "is_bool", "many", "metavar", "parse")
 
-    def __init__(self, word: str, parse: Callable[[str], Any], *, many: bool = False, switch: bool = False,
+    def __init__(self, metavar: str, parse: Callable[[str], Any], *, many: bool = False, is_bool: bool = False,
                  choices: tuple[str, ...] = ()) -> None:  # fmt: skip
-        self.word = word
+        self.metavar = metavar
         self.parse = parse
         self.many = many
-        self.switch = switch
+        self.is_bool = is_bool
         self.choices = choices
 
 
@@ -51,10 +51,10 @@ class Flag:
     away. A flag with `refused` is known, and refused with that sentence.
     """
 
-    __slots__ = ("default", "field", "help", "kind", "name", "pointer", "refused", "short")
+    __slots__ = ("default", "field", "help", "kind", "name", "pointer", "short", "unsupported")
 
-    def __init__(self, name: str, kind: Kind, help: str, *, short: str = "", default: str = "",  # noqa: A002  the flag's own word
-                 field: str = "", pointer: bool = False, refused: str = "") -> None:  # fmt: skip
+    def __init__(self, name: str, kind: FlagType, help: str, *, short: str = "", default: str = "",  # noqa: A002  the flag's own word
+                 field: str = "", pointer: bool = False, unsupported: str = "") -> None:  # fmt: skip
         self.name = name
         self.kind = kind
         self.help = help
@@ -62,15 +62,15 @@ class Flag:
         self.default = default
         self.field = field
         self.pointer = pointer
-        self.refused = refused
+        self.unsupported = unsupported
 
     @property
-    def shown(self) -> str:
+    def display_name(self) -> str:
         """The flag as error messages name it: `-q, --quiet` or `--replicas`."""
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
 
 
-class Verb:
+class Command:
     """One command: name, arguments and how many, help, flags, and what runs it as "module:function".
 
     `subject` names what the arguments are, for completion: service, node, task, image, "" or words.
@@ -78,48 +78,59 @@ class Verb:
     `raw` verbs get their arguments unparsed (they belong to another room's own command line).
     """
 
-    __slots__ = ("aliases", "args", "flags", "help", "most", "name", "options_first", "raw", "run", "subject")
+    __slots__ = (
+        "aliases",
+        "arg_count",
+        "args",
+        "completes",
+        "flags",
+        "handler",
+        "help",
+        "name",
+        "options_first",
+        "raw",
+    )
 
-    def __init__(self, name: str, help: str, run: str, *, args: str = "",  # noqa: A002, PLR0913  the flag's own word
+    def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  the flag's own word
                  count: tuple[int, int] = (0, 0),
                  flags: tuple[Flag, ...] = (), aliases: tuple[str, ...] = (), options_first: bool = False,
-                 subject: str | tuple[str, ...] = "", raw: bool = False) -> None:  # fmt: skip
+                 completes: str | tuple[str, ...] = "", raw: bool = False) -> None:  # fmt: skip
         self.name = name
         self.help = help
-        self.run = run
+        self.handler = handler
         self.args = args
-        self.most = count
+        self.arg_count = count
         self.flags = flags
         self.aliases = aliases
         self.options_first = options_first
-        self.subject = subject
+        self.completes = completes
         self.raw = raw
 
     def usage(self, path: str) -> str:
         """The usage line for this verb when it is reached as `path` (for example "swarmpy service ls")."""
-        words = [path] + (["[OPTIONS]"] if self.flags else []) + ([self.args] if self.args else [])
-        return " ".join(words)
+        parts = [path] + (["[OPTIONS]"] if self.flags else []) + ([self.args] if self.args else [])
+        return " ".join(parts)
 
 
-class Noun:
+class CommandGroup:
     """A group of verbs."""
 
-    __slots__ = ("help", "name", "verbs")
+    __slots__ = ("commands", "help", "name")
 
-    def __init__(self, name: str, help: str, verbs: tuple[Verb, ...]) -> None:  # noqa: A002  the flag's own word
+    def __init__(self, name: str, help: str, commands: tuple[Command, ...]) -> None:  # noqa: A002  the flag's own word
         self.name = name
         self.help = help
-        self.verbs = verbs
+        self.commands = commands
 
-    def find(self, word: str) -> Verb | None:
+    def find(self, name: str) -> Command | None:
         """The verb with that name or alias."""
-        for verb in self.verbs:
-            if word == verb.name or word in verb.aliases:
-                return verb
+        for command in self.commands:
+            if name == command.name or name in command.aliases:
+                return command
         return None
 
 
-class Parsed:
+class ParsedArgs:
     """A parsed command line: flag values, which flags were given, and the arguments."""
 
     __slots__ = ("args", "given", "host", "path", "values")
@@ -135,15 +146,15 @@ class Parsed:
         """Whether any of the flags was given."""
         return any(name in self.given for name in names)
 
-    def on(self, name: str) -> bool:
+    def get_bool(self, name: str) -> bool:
         """The value of a switch."""
         return bool(self.values.get(name, False))
 
-    def text(self, name: str, default: str = "") -> str:
+    def get_str(self, name: str, default: str = "") -> str:
         """The value of a text flag."""
         value = self.values.get(name, default)
         return default if value is None else str(value)
 
-    def list(self, name: str) -> list[Any]:
+    def get_list(self, name: str) -> list[Any]:
         """The values of a flag that may be repeated."""
         return list(self.values.get(name, ()))

@@ -9,65 +9,65 @@ What does not belong here: what a value means (`values`, `grammars`).
 
 from __future__ import annotations
 
-from swarmpy.cli.parser.definitions import CountError, Flag, FlagError, Parsed, Verb
+from swarmpy.cli.parser.definitions import ArgumentCountError, Command, Flag, FlagError, ParsedArgs
 
 
-def parse(verb: Verb, words: list[str], parsed: Parsed) -> Parsed:
+def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
     """Fill `parsed` from the words after the verb. Raises FlagError or CountError.
 
     `--help` anywhere among the flags sets the value "help" and ends the parsing.
     """
-    for flag in verb.flags:
+    for flag in command.flags:
         if flag.kind.many:
             parsed.values[flag.name] = []
-    if verb.raw:
-        parsed.args = words
+    if command.raw:
+        parsed.args = argv
         return parsed
-    long = {flag.name: flag for flag in verb.flags}
-    short = {flag.short: flag for flag in verb.flags if flag.short}
-    rest = list(reversed(words))
+    long = {flag.name: flag for flag in command.flags}
+    short = {flag.short: flag for flag in command.flags if flag.short}
+    rest = list(reversed(argv))
     while rest:
-        word = rest.pop()
-        if word == "--":
+        arg = rest.pop()
+        if arg == "--":
             parsed.args.extend(reversed(rest))
             break
-        if word.startswith("--"):
-            _long(word, rest, long, parsed)
-        elif word.startswith("-") and word != "-":
-            _short(word, rest, short, parsed)
+        if arg.startswith("--"):
+            _parse_long(arg, rest, long, parsed)
+        elif arg.startswith("-") and arg != "-":
+            _parse_short(arg, rest, short, parsed)
         else:
-            parsed.args.append(word)
-            if verb.options_first:
+            parsed.args.append(arg)
+            if command.options_first:
                 parsed.args.extend(reversed(rest))
                 break
         if "help" in parsed.values:
             return parsed
-    _count(verb, parsed)
+    _check_arg_count(command, parsed)
     return parsed
 
 
-def _long(word: str, rest: list[str], long: dict[str, Flag], parsed: Parsed) -> None:
-    name, equals, value = word[2:].partition("=")
+def _parse_long(arg: str, rest: list[str], long: dict[str, Flag], parsed: ParsedArgs) -> None:
+    name, equals, value = arg[2:].partition("=")
     flag = long.get(name)
     if flag is None:
         if name == "help":
             parsed.values["help"] = True
             return
         if not name or name.startswith("-"):
-            raise FlagError(f"bad flag syntax: {word}")
+            raise FlagError(f"bad flag syntax: {arg}")
         raise FlagError(f"unknown flag: --{name}")
     if equals:
-        _set(flag, value, parsed)
-    elif flag.kind.switch:
-        _set(flag, "true", parsed)
+        _set_value(flag, value, parsed)
+    elif flag.kind.is_bool:
+        _set_value(flag, "true", parsed)
     elif rest:
-        _set(flag, rest.pop(), parsed)
+        _set_value(flag, rest.pop(), parsed)
     else:
         raise FlagError(f"flag needs an argument: --{name}")
 
 
-def _short(word: str, rest: list[str], short: dict[str, Flag], parsed: Parsed) -> None:
-    letters = word[1:]
+def _parse_short(arg: str, rest: list[str], short: dict[str, Flag], parsed: ParsedArgs) -> None:
+    letters = arg[1:]
     while letters:
         letter, letters = letters[0], letters[1:]
         flag = short.get(letter)
@@ -77,27 +77,27 @@ def _short(word: str, rest: list[str], short: dict[str, Flag], parsed: Parsed) -
                 return
             raise FlagError(f"unknown shorthand flag: {letter!r} in -{letter}{letters}")
         if letters.startswith("="):
-            _set(flag, letters[1:], parsed)
+            _set_value(flag, letters[1:], parsed)
             return
-        if flag.kind.switch:
-            _set(flag, "true", parsed)
+        if flag.kind.is_bool:
+            _set_value(flag, "true", parsed)
             continue
         if letters:
-            _set(flag, letters, parsed)
+            _set_value(flag, letters, parsed)
         elif rest:
-            _set(flag, rest.pop(), parsed)
+            _set_value(flag, rest.pop(), parsed)
         else:
-            raise FlagError(f"flag needs an argument: {letter!r} in {word}")
+            raise FlagError(f"flag needs an argument: {letter!r} in {arg}")
         return
 
 
-def _set(flag: Flag, text: str, parsed: Parsed) -> None:
-    if flag.refused:
-        raise FlagError(f"--{flag.name} is not supported by this version of swarmpy: {flag.refused}")
+def _set_value(flag: Flag, text: str, parsed: ParsedArgs) -> None:
+    if flag.unsupported:
+        raise FlagError(f"--{flag.name} is not supported by this version of swarmpy: {flag.unsupported}")
     try:
         value = flag.kind.parse(text)
     except ValueError as error:
-        raise FlagError(f'invalid argument "{text}" for "{flag.shown}" flag: {error}') from None
+        raise FlagError(f'invalid argument "{text}" for "{flag.display_name}" flag: {error}') from None
     if flag.kind.many:
         parsed.values[flag.name].extend(value if isinstance(value, list) else [value])
     else:
@@ -105,16 +105,16 @@ def _set(flag: Flag, text: str, parsed: Parsed) -> None:
     parsed.given.add(flag.name)
 
 
-def _count(verb: Verb, parsed: Parsed) -> None:
-    least, most = verb.most
+def _check_arg_count(command: Command, parsed: ParsedArgs) -> None:
+    min_args, max_args = command.arg_count
     given = len(parsed.args)
-    if least <= given and (most < 0 or given <= most):
+    if min_args <= given and (max_args < 0 or given <= max_args):
         return
     name = f"'{parsed.path}'"
-    if most == 0:
-        raise CountError(f"{name} accepts no arguments")
-    if least == most:
-        raise CountError(f"{name} requires {least} argument{'s' if least > 1 else ''}")
-    if most < 0:
-        raise CountError(f"{name} requires at least {least} argument{'s' if least > 1 else ''}")
-    raise CountError(f"{name} requires at least {least} and at most {most} arguments")
+    if max_args == 0:
+        raise ArgumentCountError(f"{name} accepts no arguments")
+    if min_args == max_args:
+        raise ArgumentCountError(f"{name} requires {min_args} argument{'s' if min_args > 1 else ''}")
+    if max_args < 0:
+        raise ArgumentCountError(f"{name} requires at least {min_args} argument{'s' if min_args > 1 else ''}")
+    raise ArgumentCountError(f"{name} requires at least {min_args} and at most {max_args} arguments")

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from swarmpy.cli.parser.definitions import CommandError, Flag, Noun, Verb
-from swarmpy.cli.parser.values import STRING, SWITCH
+from swarmpy.cli.parser.definitions import Command, CommandError, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, STRING
 
-NOUNS = {
+GROUPS = {
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Look after the cluster's network", "swarmpy.cli.commands.network.doctor_table"),
@@ -21,7 +21,7 @@ NOUNS = {
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the cluster (Docker's words)", "swarmpy.cli.commands.swarm.table"),
 }
-TOP = {
+TOP_LEVEL = {
     "init": ("Make a new cluster with this machine as its first manager", "swarmpy.cli.commands.swarm.table"),
     "join": ("Join this machine to a cluster", "swarmpy.cli.commands.swarm.table"),
     "join-token": ("Show or rotate the tokens that let machines join", "swarmpy.cli.commands.swarm.table"),
@@ -42,7 +42,7 @@ TOP = {
     "sim": ("Run the simulator", "swarmpy.cli.commands.system.table"),
     "completion": ("Print a shell's completion script", "swarmpy.cli.commands.system.table"),
 }
-LATER = {
+UNSUPPORTED_GROUPS = {
     "volume": "cluster volumes",
 }
 """Swarm's nouns that this version does not have; each is refused with a sentence."""
@@ -50,31 +50,31 @@ LATER = {
 GLOBAL_FLAGS = (
     Flag("host", STRING, "The daemon's address (default: SWARMPY_HOST, else unix:///run/swarmpy/swarmpy.sock)",
          short="H"),
-    Flag("version", SWITCH, "Print the version and quit", short="v"),
+    Flag("version", BOOL, "Print the version and quit", short="v"),
 )  # fmt: skip
-UNSUPPORTED = 125
+EXIT_UNSUPPORTED = 125
 
 
-def noun(word: str) -> Noun:
+def load_group(command_name: str) -> CommandGroup:
     """The table of a noun."""
-    module, _, name = NOUNS[word][1].partition(":")
-    table: Noun = getattr(import_module(module), name or "NOUN")
+    module, _, name = GROUPS[command_name][1].partition(":")
+    table: CommandGroup = getattr(import_module(module), name or "GROUP")
     return table
 
 
-def top_verb(word: str) -> Verb:
+def load_top_level(command_name: str) -> Command:
     """The table of a command without a noun."""
-    module = import_module(TOP[word][1])
-    verb: Verb | None = module.NOUN.find(word)
-    if verb is None:
-        raise AssertionError(f"{TOP[word][1]} has no verb {word!r}")
-    return verb
+    module = import_module(TOP_LEVEL[command_name][1])
+    command: Command | None = module.GROUP.find(command_name)
+    if command is None:
+        raise AssertionError(f"{TOP_LEVEL[command_name][1]} has no verb {command_name!r}")
+    return command
 
 
-def refuse_later(word: str) -> CommandError:
+def unsupported_group_error(command_name: str) -> CommandError:
     """The sentence for one of Swarm's nouns that is not there yet."""
     return CommandError(
-        f"swarmpy: '{word}' is not supported by this version of swarmpy: it has no {LATER[word]} yet; "
+        f"swarmpy: '{command_name}' is not supported by this version of swarmpy: it has no {UNSUPPORTED_GROUPS[command_name]} yet; "
         "`swarmpy service` runs containers on all nodes without them",
-        UNSUPPORTED,
+        EXIT_UNSUPPORTED,
     )

@@ -10,11 +10,11 @@ import os
 import re
 from typing import Any
 
-from swarmpy.cli.parser.definitions import Kind
-from swarmpy.cli.parser.values import boolean, decimal
-from swarmpy.model.grammar import host_address, short_port, size
+from swarmpy.cli.parser.definitions import FlagType
+from swarmpy.cli.parser.values import parse_bool, parse_decimal
+from swarmpy.model.grammar import parse_host_address, parse_short_port, parse_size
 
-_LONG_PORT = re.compile(r"\w=\w")  # Docker searches for \w+=\w+(,\w+=\w+)*: the same, but in linear time
+_LONG_SYNTAX = re.compile(r"\w=\w")  # Docker searches for \w+=\w+(,\w+=\w+)*: the same, but in linear time
 _MOUNT_SWITCHES = frozenset(("readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src"))
 _RECURSIVE = {
     "enabled": "",
@@ -26,12 +26,12 @@ _ULIMITS = frozenset(
     ("core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss",
      "rtprio", "rttime", "sigpending", "stack")
 )  # fmt: skip
-_HIGHEST_PORT = 65535
-_LONGEST = 1000
+_MAX_PORT = 65535
+_MAX_DIGITS = 1000
 """Digits of a number, leading zeros included: beyond that it is no slip of the hand."""
 
 
-def _fields(text: str) -> list[str]:
+def _split_csv(text: str) -> list[str]:
     """The fields of a line of comma-separated values; quotes protect commas."""
     import csv
 
@@ -41,35 +41,35 @@ def _fields(text: str) -> list[str]:
         raise ValueError(f"invalid value: its comma-separated fields cannot be read: {error}") from None
 
 
-class Resolved(str):
+class ResolvedPath(str):
     """A relative path as the absolute one that it is here; `typed` as the user wrote it."""
 
-    typed: str
+    original: str
 
-    def __new__(cls, typed: str) -> Resolved:
+    def __new__(cls, original: str) -> ResolvedPath:
         """The path from this process's working directory."""
-        path = super().__new__(cls, os.path.abspath(typed))
-        path.typed = typed
+        path = super().__new__(cls, os.path.abspath(original))
+        path.original = original
         return path
 
 
-def notes(mounts: list[dict[str, Any]]) -> list[str]:
+def mount_notes(mounts: list[dict[str, Any]]) -> list[str]:
     """What to say of mounts: a path that nobody typed will be in the errors of tasks."""
     return [
-        f"Note: the source {source.typed} of a mount is taken as {source}, which is looked for on the node "
+        f"Note: the source {source.original} of a mount is taken as {source}, which is looked for on the node "
         "that runs the task"
-        for source in (one.get("Source") for one in mounts)
-        if isinstance(source, Resolved)
+        for source in (mount.get("Source") for mount in mounts)
+        if isinstance(source, ResolvedPath)
     ]
 
 
-def mount(text: str) -> dict[str, Any]:
+def parse_mount(text: str) -> dict[str, Any]:
     """`type=volume|bind|tmpfs|..,source=..,target=..,readonly,..` as a Mount."""
     text = text.strip()
     if not text:
         raise ValueError("value is empty")
     result: dict[str, Any] = {"Type": "volume"}
-    for field in _fields(text):
+    for field in _split_csv(text):
         key, equals, value = field.partition("=")
         if key.strip() != key:
             raise ValueError(
@@ -82,40 +82,40 @@ def mount(text: str) -> dict[str, Any]:
         key = key.lower()
         if not equals and key not in _MOUNT_SWITCHES:
             raise ValueError(f"invalid field '{field}' must be a key=value pair")
-        _mount_field(result, key, value, field, bool(equals))
-    return _checked(result)
+        _set_mount_field(result, key, value, field, bool(equals))
+    return _validate_mount(result)
 
 
-def _flag_value(key: str, value: str, given: bool) -> bool:
-    if not given:
+def _parse_bool_option(key: str, value: str, has_value: bool) -> bool:
+    if not has_value:
         return True
     if value not in ("true", "1", "false", "0"):
         raise ValueError(f"invalid value for '{key}': invalid boolean value (\"{value}\"): must be one of "
                          '"true", "1", "false", or "0" (default "true")')  # fmt: skip
-    return boolean(value)
+    return parse_bool(value)
 
 
-def _mount_field(result: dict[str, Any], key: str, value: str, field: str, given: bool) -> None:
+def _set_mount_field(result: dict[str, Any], key: str, value: str, field: str, has_value: bool) -> None:
     """Put one field of a mount where the API has it."""
     if key == "type":
         result["Type"] = value.lower()
     elif key in ("source", "src"):
-        result["Source"] = Resolved(value) if value.startswith(".") else value
+        result["Source"] = ResolvedPath(value) if value.startswith(".") else value
     elif key in ("target", "dst", "destination"):
         result["Target"] = value
     elif key in ("readonly", "ro"):
-        result["ReadOnly"] = _flag_value(key, value, given)
+        result["ReadOnly"] = _parse_bool_option(key, value, has_value)
     elif key == "consistency":
         result["Consistency"] = value.lower()
     elif key.startswith("bind-"):
-        _bind_field(result, key, value, field, given)
+        _set_bind_field(result, key, value, field, has_value)
     elif key.startswith("volume-"):
-        _volume_field(result, key, value, field, given)
+        _set_volume_field(result, key, value, field, has_value)
     elif key == "image-subpath":
         result.setdefault("ImageOptions", {})["Subpath"] = value
     elif key in ("tmpfs-size", "tmpfs-mode"):
         try:
-            number = size(value) if key == "tmpfs-size" else _mode(value)
+            number = parse_size(value) if key == "tmpfs-size" else _parse_file_mode(value)
         except ValueError:
             raise ValueError(f"invalid value for {key}: {value}") from None
         options = result.setdefault("TmpfsOptions", {})
@@ -124,21 +124,21 @@ def _mount_field(result: dict[str, Any], key: str, value: str, field: str, given
         raise ValueError(f"unknown option '{key}' in '{field}'")
 
 
-def _mode(text: str) -> int:
+def _parse_file_mode(text: str) -> int:
     """A file's mode, octal."""
     if not re.fullmatch(r"[0-7]{1,10}", text):
         raise ValueError(text)
     return int(text, 8)
 
 
-def _bind_field(result: dict[str, Any], key: str, value: str, field: str, given: bool) -> None:
+def _set_bind_field(result: dict[str, Any], key: str, value: str, field: str, has_value: bool) -> None:
     options = result.setdefault("BindOptions", {}) if key != "bind-recursive" else {}
     if key == "bind-propagation":
         options["Propagation"] = value.lower()
     elif key == "bind-create-src":
-        options["CreateMountpoint"] = _flag_value(key, value, given)
+        options["CreateMountpoint"] = _parse_bool_option(key, value, has_value)
     elif key == "bind-nonrecursive":
-        options["NonRecursive"] = _flag_value(key, value, given)
+        options["NonRecursive"] = _parse_bool_option(key, value, has_value)
     elif key == "bind-recursive":
         if value not in _RECURSIVE:
             raise ValueError(f"invalid value for {key}: {value} "
@@ -149,23 +149,23 @@ def _bind_field(result: dict[str, Any], key: str, value: str, field: str, given:
         raise ValueError(f"unknown option '{key}' in '{field}'")
 
 
-def _volume_field(result: dict[str, Any], key: str, value: str, field: str, given: bool) -> None:
+def _set_volume_field(result: dict[str, Any], key: str, value: str, field: str, has_value: bool) -> None:
     options = result.setdefault("VolumeOptions", {})
     if key == "volume-nocopy":
-        options["NoCopy"] = _flag_value(key, value, given)
+        options["NoCopy"] = _parse_bool_option(key, value, has_value)
     elif key == "volume-subpath":
         options["Subpath"] = value
     elif key == "volume-driver":
         options.setdefault("DriverConfig", {})["Name"] = value
     elif key in ("volume-label", "volume-opt"):
         name, _, content = value.partition("=")
-        home = options if key == "volume-label" else options.setdefault("DriverConfig", {})
-        home.setdefault("Labels" if key == "volume-label" else "Options", {})[name] = content
+        parent = options if key == "volume-label" else options.setdefault("DriverConfig", {})
+        parent.setdefault("Labels" if key == "volume-label" else "Options", {})[name] = content
     else:
         raise ValueError(f"unknown option '{key}' in '{field}'")
 
 
-def _checked(result: dict[str, Any]) -> dict[str, Any]:
+def _validate_mount(result: dict[str, Any]) -> dict[str, Any]:
     """The mount without empty parts. Raises where options do not belong to its type."""
     kind = result["Type"]
     if not kind:
@@ -198,15 +198,15 @@ def _checked(result: dict[str, Any]) -> dict[str, Any]:
     return result
 
 
-_NOT_FOR_TASKS = frozenset(("ip", "ip6", "mac-address", "link-local-ip", "gw-priority"))
+_CONTAINER_ONLY_OPTIONS = frozenset(("ip", "ip6", "mac-address", "link-local-ip", "gw-priority"))
 
 
-def network(text: str) -> dict[str, Any]:
+def parse_network(text: str) -> dict[str, Any]:
     """`NAME`, or `name=,alias=,driver-opt=`, as an attachment whose target is not resolved yet."""
-    if not _LONG_PORT.search(text):
+    if not _LONG_SYNTAX.search(text):
         return {"Target": text}
     result: dict[str, Any] = {}
-    for field in _fields(text):
+    for field in _split_csv(text):
         key, equals, value = (part.strip() for part in field.lower().partition("="))
         if not equals or not key:
             raise ValueError(f"invalid field {field.lower()}")
@@ -215,11 +215,11 @@ def network(text: str) -> dict[str, Any]:
         elif key == "alias":
             result.setdefault("Aliases", []).append(value)
         elif key == "driver-opt":
-            name, given, content = (part.strip() for part in value.partition("="))
-            if not given:
+            name, has_value, content = (part.strip() for part in value.partition("="))
+            if not has_value:
                 raise ValueError("invalid key value pair format in driver options")
             result.setdefault("DriverOpts", {})[name] = content
-        elif key in _NOT_FOR_TASKS:
+        elif key in _CONTAINER_ONLY_OPTIONS:
             raise ValueError(f"{key} is for single containers: a service's tasks get theirs from the cluster")
         else:
             raise ValueError(f"invalid field key {key}")
@@ -228,21 +228,21 @@ def network(text: str) -> dict[str, Any]:
     return result
 
 
-def port(text: str) -> list[dict[str, Any]]:
+def parse_port(text: str) -> list[dict[str, Any]]:
     """`[PUBLISHED:]TARGET[/PROTOCOL]` with ranges, or `published=,target=,protocol=,mode=`, and beyond Docker
     `host_ip=` and `source=`, or what `host_ip` takes before the first form, an IPv6 address in brackets."""
-    return [_long_port(text)] if _LONG_PORT.search(text) else short_port(text)
+    return [_parse_long_port(text)] if _LONG_SYNTAX.search(text) else parse_short_port(text)
 
 
-def _number(text: str, what: str) -> int:
+def _parse_port_number(text: str, role: str) -> int:
     if not re.fullmatch(r"[0-9]+", text):
-        raise ValueError(f"invalid {what} port ({text}): value must be an integer: invalid syntax")
-    if len(text) > _LONGEST or int(text) > _HIGHEST_PORT:
-        raise ValueError(f"invalid {what} port ({text}): value must be an integer: value out of range")
+        raise ValueError(f"invalid {role} port ({text}): value must be an integer: invalid syntax")
+    if len(text) > _MAX_DIGITS or int(text) > _MAX_PORT:
+        raise ValueError(f"invalid {role} port ({text}): value must be an integer: value out of range")
     return int(text)
 
 
-_PORT_WORDS = {
+_PORT_ENUM_FIELDS = {
     "protocol": ("Protocol", ("tcp", "udp", "sctp"), "invalid protocol value '{}'"),
     "mode": (
         "PublishMode",
@@ -258,26 +258,28 @@ _PORT_WORDS = {
 """Fields that know some words only: the field of the API, the words, what is said of others."""
 
 
-def _long_port(text: str) -> dict[str, Any]:
+def _parse_long_port(text: str) -> dict[str, Any]:
     result: dict[str, Any] = {
         "Protocol": "tcp",
         "TargetPort": 0,
         "PublishedPort": 0,
         "PublishMode": "ingress",
     }
-    for field in _fields(text):
+    for field in _split_csv(text):
         key, equals, value = field.lower().partition("=")
         if not equals or not key:
             raise ValueError(f"invalid field: {field}")
-        if key in _PORT_WORDS:
-            name, words, problem = _PORT_WORDS[key]
-            if value not in words:
-                raise ValueError(problem.format(value))
+        if key in _PORT_ENUM_FIELDS:
+            name, choices, error_format = _PORT_ENUM_FIELDS[key]
+            if value not in choices:
+                raise ValueError(error_format.format(value))
             result[name] = value
         elif key == "host_ip":
-            result["HostIP"] = host_address(field.partition("=")[2])  # interfaces' names have both cases
+            result["HostIP"] = parse_host_address(
+                field.partition("=")[2]
+            )  # interfaces' names have both cases
         elif key in ("target", "published"):
-            result["TargetPort" if key == "target" else "PublishedPort"] = _number(value, key)
+            result["TargetPort" if key == "target" else "PublishedPort"] = _parse_port_number(value, key)
         else:
             raise ValueError(f"invalid field key: {key}")
     if not result["TargetPort"]:
@@ -287,7 +289,7 @@ def _long_port(text: str) -> dict[str, Any]:
     return result
 
 
-def ulimit(text: str) -> dict[str, Any]:
+def parse_ulimit(text: str) -> dict[str, Any]:
     """`NAME=SOFT[:HARD]`; -1 is unlimited."""
     name, equals, limits = text.partition("=")
     if not equals:
@@ -297,7 +299,7 @@ def ulimit(text: str) -> dict[str, Any]:
     parts = limits.split(":")
     if len(parts) > 2:
         raise ValueError(f"too many limit value arguments - {limits}, can only have up to two, `soft[:hard]`")
-    numbers = [decimal(part) for part in parts]
+    numbers = [parse_decimal(part) for part in parts]
     soft, hard = numbers[0], numbers[-1]
     if hard != -1 and soft == -1:
         raise ValueError(
@@ -308,7 +310,7 @@ def ulimit(text: str) -> dict[str, Any]:
     return {"Name": name, "Hard": hard, "Soft": soft}
 
 
-def preference(text: str) -> dict[str, Any]:
+def parse_placement_pref(text: str) -> dict[str, Any]:
     """`spread=node.labels.X` as a placement preference."""
     strategy, equals, descriptor = text.partition("=")
     if not equals or not strategy:
@@ -318,7 +320,7 @@ def preference(text: str) -> dict[str, Any]:
     return {"Spread": {"SpreadDescriptor": descriptor}}
 
 
-def generic_resource(text: str) -> dict[str, Any]:
+def parse_generic_resource(text: str) -> dict[str, Any]:
     """`KIND=N` as a discrete generic resource."""
     kind, equals, count = text.partition("=")
     if not equals or not kind or not count:
@@ -326,14 +328,14 @@ def generic_resource(text: str) -> dict[str, Any]:
     if not re.fullmatch(r"[+-]?[0-9]+", count):
         raise ValueError(f"invalid generic-resource request `{text}`, Named Generic Resources is not "
                          "supported for service create or update")  # fmt: skip
-    return {"DiscreteResourceSpec": {"Kind": kind, "Value": decimal(count)}}
+    return {"DiscreteResourceSpec": {"Kind": kind, "Value": parse_decimal(count)}}
 
 
-def file_reference(text: str) -> dict[str, Any]:
+def parse_file_reference(text: str) -> dict[str, Any]:
     """`NAME`, or `source=,target=,uid=,gid=,mode=`, as the name of a secret or config and its File."""
     name = ""
     file: dict[str, Any] = {"Name": "", "UID": "0", "GID": "0", "Mode": 0o444}
-    fields = _fields(text)
+    fields = _split_csv(text)
     for field in [f"source={text}"] if len(fields) == 1 and "=" not in text else fields:
         key, equals, value = field.partition("=")
         key = key.lower()
@@ -354,11 +356,11 @@ def file_reference(text: str) -> dict[str, Any]:
     return {"Name": name, "File": {**file, "Name": file["Name"] or name}}
 
 
-SECRETS = Kind("secret", file_reference, many=True)
-CONFIGS = Kind("config", file_reference, many=True)
-MOUNTS = Kind("mount", mount, many=True)
-NETWORKS = Kind("network", network, many=True)
-PORTS = Kind("port", port, many=True)
-ULIMITS = Kind("ulimit", ulimit, many=True)
-PREFERENCES = Kind("pref", preference, many=True)
-RESOURCES = Kind("list", generic_resource, many=True)
+SECRETS = FlagType("secret", parse_file_reference, many=True)
+CONFIGS = FlagType("config", parse_file_reference, many=True)
+MOUNTS = FlagType("mount", parse_mount, many=True)
+NETWORKS = FlagType("network", parse_network, many=True)
+PORTS = FlagType("port", parse_port, many=True)
+ULIMITS = FlagType("ulimit", parse_ulimit, many=True)
+PREFERENCES = FlagType("pref", parse_placement_pref, many=True)
+RESOURCES = FlagType("list", parse_generic_resource, many=True)

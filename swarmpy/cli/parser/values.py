@@ -10,12 +10,12 @@ from __future__ import annotations
 import os
 import re
 
-from swarmpy.cli.parser.definitions import Kind
-from swarmpy.model.durations import duration
-from swarmpy.model.grammar import ip_address, nano_cpus, size
+from swarmpy.cli.parser.definitions import FlagType
+from swarmpy.model.durations import parse_duration
+from swarmpy.model.grammar import parse_ip_address, parse_nano_cpus, parse_size
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
-_LONGEST = 1000
+_MAX_DIGITS = 1000
 """Digits of a number, leading zeros included: beyond that it is no slip of the hand, and slow to read."""
 _INT64 = 2**63
 _TRUE = frozenset(("1", "t", "T", "TRUE", "true", "True"))
@@ -25,12 +25,12 @@ _DOMAIN = re.compile(
 )
 
 
-def plain(text: str) -> str:
+def parse_string(text: str) -> str:
     """Any text."""
     return text
 
 
-def boolean(text: str) -> bool:
+def parse_bool(text: str) -> bool:
     """A switch's value: true or false in Go's spellings."""
     if text in _TRUE:
         return True
@@ -39,9 +39,9 @@ def boolean(text: str) -> bool:
     raise ValueError(f'strconv.ParseBool: parsing "{text}": invalid syntax')
 
 
-def _integer(text: str, function: str, low: int, high: int) -> int:
+def _parse_bounded_int(text: str, function: str, low: int, high: int) -> int:
     try:
-        if text != text.strip() or text.startswith("_") or not text.isascii() or len(text) > _LONGEST:
+        if text != text.strip() or text.startswith("_") or not text.isascii() or len(text) > _MAX_DIGITS:
             raise ValueError(text)
         octal = re.fullmatch(r"([+-]?)0([0-7]+)", text)
         number = int(octal[1] + octal[2], 8) if octal else int(text, 0)
@@ -52,7 +52,7 @@ def _integer(text: str, function: str, low: int, high: int) -> int:
     return number
 
 
-def decimal(text: str) -> int:
+def parse_decimal(text: str) -> int:
     """A signed 64-bit number in base ten."""
     if not re.fullmatch(r"[+-]?[0-9]{1,1000}", text):
         raise ValueError(f'strconv.ParseInt: parsing "{text}": invalid syntax')
@@ -61,27 +61,27 @@ def decimal(text: str) -> int:
     return int(text)
 
 
-def uint(text: str) -> int:
+def parse_uint(text: str) -> int:
     """An unsigned 64-bit number."""
     if text[:1] in ("-", "+"):
         raise ValueError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
-    return _integer(text, "ParseUint", 0, 2**64 - 1)
+    return _parse_bounded_int(text, "ParseUint", 0, 2**64 - 1)
 
 
-def uint32(text: str) -> int:
+def parse_uint32(text: str) -> int:
     """An unsigned 32-bit number."""
-    number = uint(text)
+    number = parse_uint(text)
     if number >= 2**32:
         raise ValueError(f'strconv.ParseUint: parsing "{text}": value out of range')
     return number
 
 
-def integer(text: str) -> int:
+def parse_int(text: str) -> int:
     """A signed 64-bit number."""
-    return _integer(text, "ParseInt", -(2**63), 2**63 - 1)
+    return _parse_bounded_int(text, "ParseInt", -(2**63), 2**63 - 1)
 
 
-def ratio(text: str) -> float:
+def parse_float(text: str) -> float:
     """A floating-point number."""
     if not _FLOAT.fullmatch(text):
         raise ValueError(f'strconv.ParseFloat: parsing "{text}": invalid syntax')
@@ -91,27 +91,27 @@ def ratio(text: str) -> float:
     return number
 
 
-def positive_duration(text: str) -> int:
+def parse_positive_duration(text: str) -> int:
     """A duration of at least zero."""
-    value = duration(text)
+    value = parse_duration(text)
     if value < 0:
         raise ValueError("duration cannot be negative")
     return value
 
 
-def swap_size(text: str) -> int:
+def parse_swap_size(text: str) -> int:
     """Bytes, or -1 for no limit."""
-    return -1 if text == "-1" else size(text)
+    return -1 if text == "-1" else parse_size(text)
 
 
-def label(text: str) -> str:
+def parse_label(text: str) -> str:
     """`KEY` or `KEY=VALUE`."""
     if not text.partition("=")[0].strip():
         raise ValueError(f"invalid label '{text}': empty name")
     return text.lstrip()
 
 
-def variable(text: str) -> str:
+def parse_env(text: str) -> str:
     """`KEY=VALUE`, or `KEY` for the value that this process's own environment has."""
     key, equals, _ = text.partition("=")
     if not key:
@@ -121,7 +121,7 @@ def variable(text: str) -> str:
     return text
 
 
-def dns_search(text: str) -> str:
+def parse_dns_search(text: str) -> str:
     """A search domain, or "." for none."""
     domain = text.strip()
     if domain == ".":
@@ -131,7 +131,7 @@ def dns_search(text: str) -> str:
     return domain
 
 
-def extra_host(text: str) -> str:
+def parse_extra_host(text: str) -> str:
     """`NAME:IP` (or `NAME=IP`) as `IP NAME`, the form in which the API has it."""
     match = re.match(r"([^:=]+)[:=](.+)\Z", text)
     if match is None:
@@ -141,13 +141,13 @@ def extra_host(text: str) -> str:
         address = address[1:-1]
     if address != "host-gateway":
         try:
-            address = ip_address(address)
+            address = parse_ip_address(address)
         except ValueError:
             raise ValueError(f'invalid IP address in add-host: "{match[2]}"') from None
     return f"{address} {match[1]}"
 
 
-def command(text: str) -> list[str]:
+def parse_command(text: str) -> list[str]:
     """A command line, split as a shell does."""
     import shlex
 
@@ -157,7 +157,7 @@ def command(text: str) -> list[str]:
         raise ValueError("EOF found when expecting closing quote") from None
 
 
-def filter_pair(text: str) -> tuple[str, str]:
+def parse_filter(text: str) -> tuple[str, str]:
     """`KEY=VALUE` of --filter."""
     key, equals, value = text.partition("=")
     if not equals:
@@ -165,7 +165,7 @@ def filter_pair(text: str) -> tuple[str, str]:
     return key.strip().lower(), value.strip()
 
 
-def words(text: str) -> list[str]:
+def parse_csv(text: str) -> list[str]:
     """Values with commas between them; quotes protect commas."""
     import csv
 
@@ -175,39 +175,39 @@ def words(text: str) -> list[str]:
         raise ValueError(f"its comma-separated values cannot be read: {error}") from None
 
 
-def pairs(texts: list[str]) -> dict[str, str]:
+def parse_key_values(entries: list[str]) -> dict[str, str]:
     """`KEY=VALUE` texts as a mapping; the last of a key wins."""
     result: dict[str, str] = {}
-    for text in texts:
+    for text in entries:
         key, _, value = text.partition("=")
         result[key] = value
     return result
 
 
-SWITCH = Kind("", boolean, switch=True)
-STRING = Kind("string", plain)
-LIST = Kind("list", plain, many=True)
-UINT = Kind("uint", uint)
-UINT32 = Kind("uint32", uint32)
-INT = Kind("int", integer)
-FLOAT = Kind("float", ratio)
-DURATION = Kind("duration", duration)
-POSITIVE_DURATION = Kind("duration", positive_duration)
-BYTES = Kind("bytes", size)
-SWAP = Kind("bytes", swap_size)
-DECIMAL = Kind("decimal", nano_cpus)
-LABELS = Kind("list", label, many=True)
-VARIABLES = Kind("list", variable, many=True)
-ADDRESSES = Kind("list", ip_address, many=True)
-DOMAINS = Kind("list", dns_search, many=True)
-HOSTS = Kind("list", extra_host, many=True)
-COMMAND = Kind("command", command)
-FILTER = Kind("filter", filter_pair, many=True)
-MAP = Kind("map", plain, many=True)
-STRINGS = Kind("strings", words, many=True)
-ENDPOINT_MODE = Kind("string", str.lower, choices=("vip", "dnsrr"))
+BOOL = FlagType("", parse_bool, is_bool=True)
+STRING = FlagType("string", parse_string)
+LIST = FlagType("list", parse_string, many=True)
+UINT = FlagType("uint", parse_uint)
+UINT32 = FlagType("uint32", parse_uint32)
+INT = FlagType("int", parse_int)
+FLOAT = FlagType("float", parse_float)
+DURATION = FlagType("duration", parse_duration)
+POSITIVE_DURATION = FlagType("duration", parse_positive_duration)
+BYTES = FlagType("bytes", parse_size)
+SWAP = FlagType("bytes", parse_swap_size)
+DECIMAL = FlagType("decimal", parse_nano_cpus)
+LABELS = FlagType("list", parse_label, many=True)
+ENV_VARS = FlagType("list", parse_env, many=True)
+ADDRESSES = FlagType("list", parse_ip_address, many=True)
+DOMAINS = FlagType("list", parse_dns_search, many=True)
+HOSTS = FlagType("list", parse_extra_host, many=True)
+COMMAND = FlagType("command", parse_command)
+FILTER = FlagType("filter", parse_filter, many=True)
+MAP = FlagType("map", parse_string, many=True)
+STRINGS = FlagType("strings", parse_csv, many=True)
+ENDPOINT_MODE = FlagType("string", str.lower, choices=("vip", "dnsrr"))
 
 
-def choice(*words: str) -> Kind:
+def choice(*choices: str) -> FlagType:
     """Text for which completion offers these words; the daemon judges it."""
-    return Kind("string", plain, choices=words)
+    return FlagType("string", parse_string, choices=choices)

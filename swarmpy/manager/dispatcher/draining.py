@@ -11,86 +11,94 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from math import inf
 
-from swarmpy.manager.dispatcher.table_cache import Told
+from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network import draining
 from swarmpy.ports import Clock
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
 
-Others = Callable[[], Iterable[tuple[str, Told]]]
+ResponsiveNodes = Callable[[], Iterable[tuple[str, NetworkSync]]]
 """(node id, what it was told) of the sessions that are alive and not suspect."""
-Lost = Callable[[], Iterable[str]]
+UnresponsiveNodes = Callable[[], Iterable[str]]
 """Nodes that are not heard of now."""
 
 
-class Leaving:
+class DrainTracker:
     """See the file's charter."""
 
-    def __init__(self, clock: Clock, others: Others, lost: Lost) -> None:
+    def __init__(self, clock: Clock, others: ResponsiveNodes, lost: UnresponsiveNodes) -> None:
         self._clock, self._others, self._lost = clock, others, lost
-        self._leavers: dict[str, draining.Leaver] = {}
-        self._down: dict[str, float] = {}
+        self._draining_tasks: dict[str, draining.DrainingTask] = {}
+        self._down_since: dict[str, float] = {}
         """When nodes went down that were up in this term."""
 
-    def wait(self, world: Snapshot, task: Task, told: TaskState | None) -> float:
+    def stop_delay(self, state: ClusterState, task: Task, sent_state: TaskState | None) -> float:
         """Seconds until the task's node may be told to stop it; 0: now."""
-        if not draining.leaves(task, told):
-            self._leavers.pop(task.id, None)
+        if not draining.needs_drain(task, sent_state):
+            self._draining_tasks.pop(task.id, None)
             return 0.0
         now = self._clock.monotonic()
-        leaver = self._leavers.get(task.id)
-        if leaver is None:
-            service = world.services.get(task.service_id)
-            drain = draining.drain_of(service.view.labels if service else {})
-            leaver = draining.Leaver(task.id, task.version, now, drain)
-        silent = () if leaver.answered is not None else self._silent(now, world, leaver, task)
-        if leaver.answered is None and (not silent or now >= leaver.since + draining.PATIENCE):
-            if silent:
-                logger.warning("task %s stops although %s did not answer", task.name, ", ".join(silent))
-            leaver = replace(leaver, answered=now)
-        self._leavers[task.id] = leaver
-        seconds = draining.wait(now, leaver, silent)
+        entry = self._draining_tasks.get(task.id)
+        if entry is None:
+            service = state.services.get(task.service_id)
+            drain = draining.drain_delay(service.view.labels if service else {})
+            entry = draining.DrainingTask(task.id, task.version, now, drain)
+        unconfirmed = () if entry.acked_at is not None else self._unconfirmed_nodes(now, state, entry, task)
+        if entry.acked_at is None and (not unconfirmed or now >= entry.since + draining.ACK_TIMEOUT):
+            if unconfirmed:
+                logger.warning("task %s stops although %s did not answer", task.name, ", ".join(unconfirmed))
+            entry = replace(entry, acked_at=now)
+        self._draining_tasks[task.id] = entry
+        seconds = draining.remaining_wait(now, entry, unconfirmed)
         if seconds <= 0:
-            del self._leavers[task.id]
+            del self._draining_tasks[task.id]
         return seconds
 
-    def _silent(self, now: float, world: Snapshot, leaver: draining.Leaver, task: Task) -> list[str]:
+    def _unconfirmed_nodes(
+        self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
+    ) -> list[str]:
         """Nodes that may still send it requests. One whose daemon is away balances as it last heard."""
-        mine = {place.network_id for place in task.networks}
-        silent = {key for key, told in self._others() if told.may_hold(now, mine, leaver.version)}
-        if lost := {one for one in self._lost() if self._may_balance(now, world, one)} - {task.node_id}:
-            ingress = world.ingress_network()
-            everywhere = ingress is not None and ingress.id in mine
-            there = {one.node_id for key in mine for one in (world.bucket_in(key) or {}).values()}
-            silent |= lost if everywhere else lost & there
-        return sorted(silent)
+        network_ids = {attachment.network_id for attachment in task.networks}
+        unconfirmed = {
+            key for key, sync in self._others() if sync.may_be_stale(now, network_ids, entry.version)
+        }
+        if lost := {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {
+            task.node_id
+        }:
+            ingress = state.ingress_network()
+            on_ingress = ingress is not None and ingress.id in network_ids
+            attached_nodes = {
+                item.node_id for key in network_ids for item in (state.task_map_in(key) or {}).values()
+            }
+            unconfirmed |= lost if on_ingress else lost & attached_nodes
+        return sorted(unconfirmed)
 
-    def _may_balance(self, now: float, world: Snapshot, node_id: str) -> bool:
-        down = world.nodes[node_id].status.state is NodeState.DOWN
-        return not down or now - self._down.get(node_id, -inf) < draining.BACK
+    def _may_route_traffic(self, now: float, state: ClusterState, node_id: str) -> bool:
+        down_now = state.nodes[node_id].status.state is NodeState.DOWN
+        return not down_now or now - self._down_since.get(node_id, -inf) < draining.DOWN_NODE_GRACE
 
-    def follow(self, before: Snapshot, after: Snapshot) -> None:
+    def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         """The world changed: drop tasks that are gone or whose node is, and note who is down since now."""
-        for task_id in [key for key in self._leavers if not _may_stop(after, key)]:
-            del self._leavers[task_id]
+        for task_id in [key for key in self._draining_tasks if not _is_on_live_node(after, key)]:
+            del self._draining_tasks[task_id]
         if before.nodes is not after.nodes:
-            known, down = _down(before), _down(after)
-            self._down |= dict.fromkeys(down - known, self._clock.monotonic())
-            self._down = {key: since for key, since in self._down.items() if key in down}
+            down_before, down_now = _down_nodes(before), _down_nodes(after)
+            self._down_since |= dict.fromkeys(down_now - down_before, self._clock.monotonic())
+            self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
     def __bool__(self) -> bool:
-        return bool(self._leavers)
+        return bool(self._draining_tasks)
 
 
-def _may_stop(world: Snapshot, task_id: str) -> bool:
+def _is_on_live_node(state: ClusterState, task_id: str) -> bool:
     """Whether its node may have to be told; one that comes back is told of everything anew."""
-    task = world.tasks.get(task_id)
-    node = world.nodes.get(task.node_id) if task is not None else None
+    task = state.tasks.get(task_id)
+    node = state.nodes.get(task.node_id) if task is not None else None
     return node is not None and node.status.state is not NodeState.DOWN
 
 
-def _down(world: Snapshot) -> set[str]:
-    return {one.id for one in world.nodes if one.status.state is NodeState.DOWN}
+def _down_nodes(state: ClusterState) -> set[str]:
+    return {node.id for node in state.nodes if node.status.state is NodeState.DOWN}

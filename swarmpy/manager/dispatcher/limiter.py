@@ -12,43 +12,43 @@ from collections import deque
 from collections.abc import Generator
 from typing import TypeVar
 
-from swarmpy.plan.types import Work
+from swarmpy.plan.types import IncrementalWork
 
 T = TypeVar("T")
 
 
-class PerTurn:
+class TickLimiter:
     """Lets `most` go on in each turn of the event loop, first come, first served."""
 
-    def __init__(self, most: int) -> None:
-        self._most, self._gone = most, 0
+    def __init__(self, limit: int) -> None:
+        self._limit, self._admitted = limit, 0
         self._queue: deque[asyncio.Future[None]] = deque()
 
     async def wait(self) -> None:
         """Go on at once, or in one of the next turns of the loop."""
         loop = asyncio.get_running_loop()
-        if self._gone < self._most and not self._queue:
-            if not self._gone:
-                loop.call_soon(self._next)
-            self._gone += 1
+        if self._admitted < self._limit and not self._queue:
+            if not self._admitted:
+                loop.call_soon(self._next_tick)
+            self._admitted += 1
             return
-        waiting = loop.create_future()
-        self._queue.append(waiting)
-        await waiting
+        waiter = loop.create_future()
+        self._queue.append(waiter)
+        await waiter
 
-    async def through(self, portions: Generator[None, None, T]) -> T:
+    async def run_steps(self, steps: Generator[None, None, T]) -> T:
         """Go through work in portions to its result. Each portion counts like one who waits."""
-        work = Work(portions)
+        work = IncrementalWork(steps)
         for _ in work:
             await self.wait()
         return work.result
 
-    def _next(self) -> None:
-        self._gone = 0
-        while self._queue and self._gone < self._most:
-            waiting = self._queue.popleft()
-            if not waiting.done():  # whoever waited may have been cancelled
-                waiting.set_result(None)
-                self._gone += 1
-        if self._gone:
-            asyncio.get_running_loop().call_soon(self._next)
+    def _next_tick(self) -> None:
+        self._admitted = 0
+        while self._queue and self._admitted < self._limit:
+            waiter = self._queue.popleft()
+            if not waiter.done():  # whoever waited may have been cancelled
+                waiter.set_result(None)
+                self._admitted += 1
+        if self._admitted:
+            asyncio.get_running_loop().call_soon(self._next_tick)

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from swarmpy.manager.dispatcher.table_cache import Told
+from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
@@ -17,25 +17,25 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import template_view
 from swarmpy.ports import Channel
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-PART = 15_000_000
+MAX_MESSAGE_BYTES = 15_000_000
 """Bytes of tasks after which a message ends: with one more it is just below its limit (pki/authorization.py). Agents
 from before there were parts take the last one for all: only who could not be told at all is told so."""
 
-UNRECORDED = 10
+MAX_UNCOMMITTED = 10
 """Messages of a node that wait for the log, at most: what comes then is not read. Agents keep to less
 (agent/session.UNDER_WAY)."""
 
 
-def assigned(task: Task, service: Service | None, world: Snapshot) -> m.Assigned:
+def build_assignment(task: Task, service: Service | None, state: ClusterState) -> m.AssignedTask:
     """The task as its agent needs to know it; its service may be gone."""
     node_local = (
-        m.NodeNetwork(id=network.id, spec=network.spec, aliases=one.aliases, driver_opts=one.driver_opts)
-        for one in task.networks
-        if not one.addresses and (network := world.networks.get(one.network_id)) is not None
+        m.NodeNetwork(id=network.id, spec=network.spec, aliases=item.aliases, driver_opts=item.driver_opts)
+        for item in task.networks
+        if not item.addresses and (network := state.networks.get(item.network_id)) is not None
     )
-    return m.Assigned(
+    return m.AssignedTask(
         id=task.id,
         service_id=task.service_id,
         service_name=task.service_name,
@@ -47,7 +47,7 @@ def assigned(task: Task, service: Service | None, world: Snapshot) -> m.Assigned
         auth=task.auth,
         service_labels=service.view.labels if service else {},
         state=task.status.state,
-        networks=tuple(one for one in task.networks if one.addresses),
+        networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
         job=bool(task.job),
         node_networks=tuple(node_local),
@@ -60,10 +60,10 @@ class Session:
 
     node_id: str
     channel: Channel
-    heard: float
+    last_seen: float
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
-    told: dict[str, m.Assigned] = field(default_factory=dict)
-    made: dict[str, tuple[Task, Service | None, m.Assigned]] = field(default_factory=dict)
+    sent_tasks: dict[str, m.AssignedTask] = field(default_factory=dict)
+    assignment_cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = field(default_factory=dict)
     """What was made of each task and its service, when they were looked at last."""
     payloads: set[Reference] = field(default_factory=set)
     """The secrets and configs that the agent was sent."""
@@ -71,45 +71,49 @@ class Session:
     period: float = 0.0
     """The heartbeat period, in seconds, that it keeps to: its welcome's, until a beat confirms another."""
     suspect: bool = False
-    recorded: asyncio.Event = field(default_factory=asyncio.Event)
+    registered: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the node is recorded as ready for this session."""
-    unrecorded: asyncio.Queue[m.Statuses | m.Describe | None] = field(
-        default_factory=lambda: asyncio.Queue(UNRECORDED)
+    uncommitted: asyncio.Queue[m.StatusBatch | m.DescriptionUpdate | None] = field(
+        default_factory=lambda: asyncio.Queue(MAX_UNCOMMITTED)
     )
     """What the log has still to be told of; None: that the node was suspect, and is heard again."""
-    cluster: m.Cluster | None = None
-    networks: Told = field(default_factory=Told)
-    lost: tuple[str, ...] = ()
+    cluster: m.ClusterUpdate | None = None
+    networks: NetworkSync = field(default_factory=NetworkSync)
+    unreachable_peers: tuple[str, ...] = ()
     """Addresses of nodes that this one does not hear; nothing but told."""
-    outbox: asyncio.Lock = field(default_factory=asyncio.Lock)
+    send_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def wanted(self, world: Snapshot) -> dict[str, m.Assigned]:
+    def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
         """Everything that the node should know of, by task id."""
-        made = {}
-        for key, task in (world.bucket_on(self.node_id) or {}).items():
+        cache = {}
+        for key, task in (state.task_map_on(self.node_id) or {}).items():
             if task.status.state >= TaskState.ASSIGNED:
-                service, known = world.services.get(task.service_id), self.made.get(key)
-                if known is None or known[0] is not task or known[1] is not service:
-                    known = (task, service, assigned(task, service, world))
-                made[key] = known
-        self.made = made
-        return {key: known[2] for key, known in made.items()}
+                service, entry = state.services.get(task.service_id), self.assignment_cache.get(key)
+                if entry is None or entry[0] is not task or entry[1] is not service:
+                    entry = (task, service, build_assignment(task, service, state))
+                cache[key] = entry
+        self.assignment_cache = cache
+        return {key: cached[2] for key, cached in cache.items()}
 
-    async def send(self, message: m.Down) -> None:
+    async def send(self, message: m.LeaderMessage) -> None:
         """Send one message, whole, in order. Raises WireError."""
-        async with self.outbox:
+        async with self.send_lock:
             await self.channel.send(m.to_body(message))
 
-    async def send_payloads(self, world: Snapshot) -> None:
+    async def send_payloads(self, state: ClusterState) -> None:
         """Send the secrets and configs that the unfinished tasks in `made` use, and withdraw all others. One
         per message, so that other messages can pass between large ones. Raises WireError."""
-        templates = {task.template for task, _, _ in self.made.values() if task.status.state not in TERMINAL}
-        needed = {(one.kind, one.id) for text in templates for one in template_view(text).container.files}
+        templates = {
+            task.template
+            for task, _, _ in self.assignment_cache.values()
+            if task.status.state not in TERMINAL
+        }
+        needed = {(file.kind, file.id) for text in templates for file in template_view(text).container.files}
         sent, self.payloads = self.payloads, needed
         if withdrawn := sorted(key for _, key in sent - needed):
             await self.send(m.Payloads(removed=tuple(withdrawn)))
         for kind, key in sorted(needed - sent):
-            item = world.table(REGISTRY[kind]).get(key)
+            item = state.table(REGISTRY[kind]).get(key)
             payload = (
                 m.Payload(id=key, data=item.data, templated=item.view.templated)
                 if item
@@ -117,9 +121,11 @@ class Session:
             )
             await self.send(m.Payloads(added=(payload,)))
 
-    async def assign(self, *, full: bool, tasks: Sequence[m.Assigned], removed: tuple[str, ...]) -> None:
+    async def send_assignments(
+        self, *, full: bool, tasks: Sequence[m.AssignedTask], removed: tuple[str, ...]
+    ) -> None:
         """Send changes of what the node should run, in as many messages as they need. Raises WireError."""
-        parts = list(in_parts(tasks))
+        parts = list(split_assignments(tasks))
         for number, part in enumerate(parts, 1):
             self.seq += 1
             message = m.Assignments(
@@ -128,11 +134,11 @@ class Session:
             await self.send(message)
 
 
-def in_parts(tasks: Iterable[m.Assigned]) -> Iterator[tuple[m.Assigned, ...]]:
+def split_assignments(tasks: Iterable[m.AssignedTask]) -> Iterator[tuple[m.AssignedTask, ...]]:
     """The tasks, in as many messages as they need; one, if there are none."""
-    part, size = list[m.Assigned](), 0
+    part, size = list[m.AssignedTask](), 0
     for task in tasks:
-        if size > PART:
+        if size > MAX_MESSAGE_BYTES:
             yield tuple(part)
             part, size = [], 0
         part.append(task)
@@ -140,12 +146,12 @@ def in_parts(tasks: Iterable[m.Assigned]) -> Iterator[tuple[m.Assigned, ...]]:
     yield tuple(part)
 
 
-def differs(new: m.Assigned, old: m.Assigned | None) -> bool:
+def needs_resend(new: m.AssignedTask, old: m.AssignedTask | None) -> bool:
     """Whether the agent must hear of it: it knows the observed state better than the store does."""
     if old is None or new is old:
         return old is None
-    return _told_of(new) != _told_of(old)
+    return _significant_fields(new) != _significant_fields(old)
 
 
-def _told_of(task: m.Assigned) -> tuple[object, ...]:
+def _significant_fields(task: m.AssignedTask) -> tuple[object, ...]:
     return task.desired, task.template, task.auth, task.endpoint, task.networks, task.service_labels

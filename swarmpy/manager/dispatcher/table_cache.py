@@ -9,146 +9,154 @@ from collections.abc import Callable, Generator, Set
 from dataclasses import dataclass, field
 from math import inf
 
-from swarmpy.model.messages import Networks
-from swarmpy.model.network_tables import Delta, NetworkTable, difference
+from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network_tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
-from swarmpy.plan.network.draining import PATIENCE
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.network.draining import ACK_TIMEOUT
+from swarmpy.state.snapshot import ClusterState
 
-UNANSWERED = 64
+MAX_UNACKED = 64
 """Messages without an answer that are told apart: a node whose kernel refuses something never answers."""
 
 
-class Tables:
+class TableCache:
     """Tables of the present world. What belongs to a network alone is shared between worlds while it does not
     change: the same parts, and no service or node that matters there another one, mean the same table."""
 
-    def __init__(self, world: Callable[[], Snapshot]) -> None:
-        self._present = world
-        self._world = Snapshot()
+    def __init__(self, state: Callable[[], ClusterState]) -> None:
+        self._get_state = state
+        self._state = ClusterState()
         """The one that was followed last."""
-        self._known: dict[str, tuple[tuple[object, ...], NetworkTable]] = {}
+        self._cache: dict[str, tuple[tuple[object, ...], NetworkTable]] = {}
         self._stale: set[str] = set()
         """Networks whose services or nodes changed since their tables were made."""
-        self._everywhere: tuple[object, object, frozenset[str]] = None, None, frozenset()
-        self.made = 0
+        self._on_all_nodes: tuple[object, object, frozenset[str]] = None, None, frozenset()
+        self.build_count = 0
         """How many were worked out."""
 
-    def world(self) -> Snapshot:
+    def state(self) -> ClusterState:
         """The present one, whose tables these are from now on."""
-        before, world = self._world, self._present()
-        if before is not world:
-            if self._known:
-                self._stale |= tables.touched(before, world)
-            self._world = world
-        return world
+        before, state = self._state, self._get_state()
+        if before is not state:
+            if self._cache:
+                self._stale |= tables.affected_networks(before, state)
+            self._state = state
+        return state
 
     def networks_of(self, node_id: str) -> list[str]:
         """Ids of all networks that the node carries, in the order of their tables."""
-        world = self.world()
-        services, networks, everywhere = self._everywhere
-        if services is not world.services or networks is not world.networks:
-            everywhere = tables.of_all(world)  # asked for each node, and takes a look at each service
-            self._everywhere = world.services, world.networks, everywhere
-        return sorted(tables.of_work(world, node_id) | everywhere)
+        state = self.state()
+        services, networks, on_all_nodes = self._on_all_nodes
+        if services is not state.services or networks is not state.networks:
+            on_all_nodes = tables.cluster_wide_networks(
+                state
+            )  # asked for each node, and takes a look at each service
+            self._on_all_nodes = state.services, state.networks, on_all_nodes
+        return sorted(tables.workload_networks(state, node_id) | on_all_nodes)
 
-    def of(self, network_id: str) -> NetworkTable | None:
+    def get(self, network_id: str) -> NetworkTable | None:
         """The network's table; None where there is no such network any more."""
-        world = self.world()
-        network = world.networks.get(network_id)
+        state = self.state()
+        network = state.networks.get(network_id)
         if network is None:
             return None
-        ring = world.cluster.network_keys if world.cluster else None
-        own = network.spec, network.vni, world.bucket_in(network_id), world.guests_in(network_id), ring
-        known = self._known.get(network_id)
+        keyring = state.cluster.network_keys if state.cluster else None
+        inputs = (
+            network.spec,
+            network.vni,
+            state.task_map_in(network_id),
+            state.standalones_in(network_id),
+            keyring,
+        )
+        cached = self._cache.get(network_id)
         if (
-            known is not None
+            cached is not None
             and network_id not in self._stale
-            and all(a is b for a, b in zip(known[0], own, strict=True))
+            and all(a is b for a, b in zip(cached[0], inputs, strict=True))
         ):
-            return known[1]
-        made = tables.table(world, network)
-        self.made += 1
-        if known is not None and known[1] == made:
-            made = known[1]  # the same object: sessions see at once that nothing changed
-        self._known[network_id] = (own, made)
+            return cached[1]
+        table = tables.build_table(state, network)
+        self.build_count += 1
+        if cached is not None and cached[1] == table:
+            table = cached[1]  # the same object: sessions see at once that nothing changed
+        self._cache[network_id] = (inputs, table)
         self._stale.discard(network_id)
-        return made
+        return table
 
-    def forget(self) -> None:
+    def prune(self) -> None:
         """Drop the tables of networks that are gone."""
-        world = self.world()
-        for network_id in [key for key in self._known if key not in world.networks]:
-            del self._known[network_id]
-        self._stale &= self._known.keys()
+        state = self.state()
+        for network_id in [key for key in self._cache if key not in state.networks]:
+            del self._cache[network_id]
+        self._stale &= self._cache.keys()
 
 
 @dataclass(slots=True)
-class Told:
+class NetworkSync:
     """What one agent was told of its networks, and how far its kernel has followed."""
 
     tables: dict[str, NetworkTable] = field(default_factory=dict)
-    since: float = -inf
+    started_at: float = -inf
     """When its session began, in seconds of the leader's monotonic clock."""
-    settled: int = 0
+    applied_version: int = 0
     """The world's version that its kernel is known to be up to."""
-    _coming: frozenset[str] = frozenset()
+    _in_progress: frozenset[str] = frozenset()
     """Networks of the message that is being made."""
-    _pending: list[tuple[int, int, frozenset[str]]] = field(default_factory=list)
+    _unacked: list[tuple[int, int, frozenset[str]]] = field(default_factory=list)
     """(sequence number, the world's version, networks whose tables it takes away) of what was sent and not
     answered."""
 
-    def news(
-        self, known: Tables, node_id: str, seq: int, *, full: bool
-    ) -> Generator[None, None, Networks | None]:
+    def next_update(
+        self, cache: TableCache, node_id: str, seq: int, *, full: bool
+    ) -> Generator[None, None, NetworkUpdates | None]:
         """The message with number `seq` that brings the agent up to the world; None where it knows all. One
         table at a time: the world may move meanwhile, so each is as new as the world was first, or newer."""
-        now, carried = known.world().version, known.networks_of(node_id)
-        self._coming = frozenset(carried)
-        wanted: dict[str, NetworkTable] = {}
-        deltas: list[Delta] = []
-        for key in carried:
-            made, table = known.made, known.of(key)
+        state_version, network_ids = cache.state().version, cache.networks_of(node_id)
+        self._in_progress = frozenset(network_ids)
+        desired: dict[str, NetworkTable] = {}
+        deltas: list[TableDelta] = []
+        for key in network_ids:
+            builds_before, table = cache.build_count, cache.get(key)
             if table is None:
                 continue
-            wanted[key] = table
+            desired[key] = table
             old = None if full else self.tables.get(key)
             if old is not table:
-                deltas.append(difference(old, table))
-            if old is not table or known.made > made:
+                deltas.append(compute_delta(old, table))
+            if old is not table or cache.build_count > builds_before:
                 yield
-        removed = tuple(sorted(key for key in self.tables if key not in wanted))
-        self.tables, self._coming = wanted, frozenset()
+        removed = tuple(sorted(key for key in self.tables if key not in desired))
+        self.tables, self._in_progress = desired, frozenset()
         if not (full or deltas or removed):
-            self._unchanged(now)
+            self._mark_unchanged(state_version)
             return None
-        self._pending.append((seq, now, frozenset(removed)))
-        if len(self._pending) > UNANSWERED:  # the oldest two count as answered together
-            (_, _, one), (last, version, other) = self._pending[:2]
-            self._pending[:2] = [(last, version, one | other)]
-        return Networks(seq=seq, full=full, deltas=tuple(deltas), removed=removed)
+        self._unacked.append((seq, state_version, frozenset(removed)))
+        if len(self._unacked) > MAX_UNACKED:  # the oldest two count as answered together
+            (_, _, one), (last, version, other) = self._unacked[:2]
+            self._unacked[:2] = [(last, version, one | other)]
+        return NetworkUpdates(seq=seq, full=full, deltas=tuple(deltas), removed=removed)
 
-    def _unchanged(self, version: int) -> None:
-        if self._pending:
-            seq, _, removed = self._pending[-1]
-            self._pending[-1] = (seq, version, removed)
+    def _mark_unchanged(self, version: int) -> None:
+        if self._unacked:
+            seq, _, removed = self._unacked[-1]
+            self._unacked[-1] = (seq, version, removed)
         else:
-            self.settled = version
+            self.applied_version = version
 
-    def applied(self, seq: int) -> None:
+    def acknowledge(self, seq: int) -> None:
         """The agent's kernel is as everything up to `seq` says."""
-        while self._pending and self._pending[0][0] <= seq:
-            self.settled = self._pending.pop(0)[1]
+        while self._unacked and self._unacked[0][0] <= seq:
+            self.applied_version = self._unacked.pop(0)[1]
 
-    def may_hold(self, now: float, networks: Set[str], version: int) -> bool:
+    def may_be_stale(self, now: float, networks: Set[str], version: int) -> bool:
         """Whether the agent's kernel may still hold of these networks what was so before the world's version:
         tables that it was told or is being told, those that it was told to drop and has not answered for, and
         at the beginning of a session, before the first answer, whatever an earlier one left there. Not for
         longer: one whose kernel refuses something never answers, and delays those only who share a network
         with it."""
-        if self.settled >= version:
+        if self.applied_version >= version:
             return False
-        if not self.settled and now < self.since + PATIENCE:
+        if not self.applied_version and now < self.started_at + ACK_TIMEOUT:
             return True
-        held = (self.tables, self._coming, *(one[2] for one in self._pending))
-        return any(not networks.isdisjoint(one) for one in held)
+        candidates = (self.tables, self._in_progress, *(item[2] for item in self._unacked))
+        return any(not networks.isdisjoint(candidate) for candidate in candidates)

@@ -10,68 +10,68 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from swarmpy.model.commands import AnyCommand, ObserveMachine, Result
-from swarmpy.model.errors import Refusal
+from swarmpy.model.commands import AnyCommand, ObserveHostAlive, Result
+from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.liveness import is_in_doubt
-from swarmpy.ports import Wire
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.liveness import should_probe
+from swarmpy.ports import RpcTransport
+from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
 
-KNOCK = 1.5
+PROBE_TIMEOUT = 1.5
 """Seconds that a machine may take to answer: TCP repeats a first packet that was lost after one."""
-BURST, PACE = 256, 0.1
+MAX_PROBES_PER_WINDOW, PROBE_WINDOW = 256, 0.1
 """So many knocks begin in so many seconds at most: a whole site may be silent, and each takes a descriptor
 and some of the leader's time. None waits for another's end, or the dead would use up the time of the slow."""
 
 
-class Machines:
+class TcpProber:
     """`now` tells the time by which the leader decides, in ns since the epoch."""
 
     def __init__(
         self,
-        wire: Wire,
+        transport: RpcTransport,
         submit: Callable[[AnyCommand], Awaitable[Result]],
-        world: Callable[[], Snapshot],
+        state: Callable[[], ClusterState],
         now: Callable[[], int],
     ) -> None:
-        self._wire, self._submit, self._world, self._now = wire, submit, world, now
-        self._room = asyncio.Semaphore(BURST)
-        self._asked: dict[asyncio.Task[None], str] = {}
+        self._transport, self._submit, self._state, self._now = transport, submit, state, now
+        self._rate_limit = asyncio.Semaphore(MAX_PROBES_PER_WINDOW)
+        self._in_flight: dict[asyncio.Task[None], str] = {}
         """Questions and their nodes, until the answer is recorded."""
 
-    async def watch(self, rest: Callable[[], float]) -> None:
+    async def run(self, interval: Callable[[], float]) -> None:
         """Ask those that are in doubt until cancelled, with so many seconds between looks. No look waits for
         the log: where nodes are slow, that is, too."""
         try:
             while True:
-                now, world, asked = self._now(), self._world(), set(self._asked.values())
-                for node in world.nodes:
-                    if node.id not in asked and is_in_doubt(now, world, node):
-                        self.ask(node.id)
-                await asyncio.sleep(rest())
+                now, state, in_flight = self._now(), self._state(), set(self._in_flight.values())
+                for node in state.nodes:
+                    if node.id not in in_flight and should_probe(now, state, node):
+                        self.probe(node.id)
+                await asyncio.sleep(interval())
         finally:
-            for task in self._asked:
+            for task in self._in_flight:
                 task.cancel()
-            if self._asked:
-                await asyncio.wait(list(self._asked))
+            if self._in_flight:
+                await asyncio.wait(list(self._in_flight))
 
-    def ask(self, node_id: str) -> None:
+    def probe(self, node_id: str) -> None:
         """Begin to ask this one. The writer takes in the answer before it plans again."""
-        task = asyncio.create_task(self._ask(node_id), name="knock")
-        self._asked[task] = node_id
-        task.add_done_callback(self._asked.pop)
+        task = asyncio.create_task(self._probe(node_id), name="knock")
+        self._in_flight[task] = node_id
+        task.add_done_callback(self._in_flight.pop)
 
-    async def _ask(self, node_id: str) -> None:
-        await self._room.acquire()
-        asyncio.get_running_loop().call_later(PACE, self._room.release)
-        node = self._world().nodes.get(node_id)
+    async def _probe(self, node_id: str) -> None:
+        await self._rate_limit.acquire()
+        asyncio.get_running_loop().call_later(PROBE_WINDOW, self._rate_limit.release)
+        node = self._state().nodes.get(node_id)
         if node is None or node.status.state is NodeState.DOWN:
             return  # settled while it waited for its turn
-        if not await self._wire.knock(node.status.address, node.listen_port, timeout=KNOCK):
+        if not await self._transport.tcp_probe(node.status.address, node.listen_port, timeout=PROBE_TIMEOUT):
             return
         try:
-            await self._submit(ObserveMachine(node=node_id))
-        except Refusal as refusal:
-            logger.info("that the machine of node %s answers could not be recorded: %s", node_id, refusal)
+            await self._submit(ObserveHostAlive(node=node_id))
+        except ClusterError as error:
+            logger.info("that the machine of node %s answers could not be recorded: %s", node_id, error)

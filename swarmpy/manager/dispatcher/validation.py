@@ -15,16 +15,16 @@ def usable_address(text: str) -> str:
         address = ipaddress.ip_address(text)
     except ValueError:
         return ""
-    useless = (
+    unusable = (
         "%" in text or address.is_unspecified or address.is_loopback or address.is_multicast
         or address == ipaddress.ip_address("255.255.255.255")
     )  # fmt: skip
-    return "" if useless else str(address)
+    return "" if unusable else str(address)
 
 
-def seen_address(told: str, connection: str, known: str) -> str:
+def resolve_node_address(advertised: str, peer_address: str, known: str) -> str:
     """Where a node is, by what it says, what its connection shows, and what was known: a manager that has no
     network at the moment comes to itself by loopback."""
-    if usable_address(told):
-        return usable_address(told)
-    return known if known and ipaddress.ip_address(connection).is_loopback else connection
+    if usable_address(advertised):
+        return usable_address(advertised)
+    return known if known and ipaddress.ip_address(peer_address).is_loopback else peer_address

@@ -13,14 +13,14 @@ from swarmpy.manager.dispatcher.dispatcher import managers_of
 from swarmpy.manager.dispatcher.validation import usable_address
 from swarmpy.model import messages as m
 from swarmpy.model.commands import AnyCommand, JoinNode, RenewCertificate, Result
-from swarmpy.model.ids import derive
+from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster
-from swarmpy.pki.ca import Authority
+from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.tokens import role_of_token
-from swarmpy.ports import Body, Clock, Peer, RefusedError
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.ports import Body, Clock, Peer, RemoteError
+from swarmpy.state.snapshot import ClusterState
 
 Submit = Callable[[AnyCommand], Awaitable[Result]]
 
@@ -28,8 +28,8 @@ Submit = Callable[[AnyCommand], Awaitable[Result]]
 class CertificateService:
     """Serves `join` and `ca.renew` while this manager leads."""
 
-    def __init__(self, submit: Submit, world: Callable[[], Snapshot], clock: Clock) -> None:
-        self._submit, self._world, self._clock = submit, world, clock
+    def __init__(self, submit: Submit, state: Callable[[], ClusterState], clock: Clock) -> None:
+        self._submit, self._state, self._clock = submit, state, clock
 
     async def join(self, peer: Peer, body: Body) -> Body:
         """`join`: {token, csr, address, hostname, availability, data_address, listen_port, unfit} ->
@@ -38,32 +38,32 @@ class CertificateService:
         cluster = self._cluster()
         try:
             role = role_of_token(
-                _text(body, "token"),
+                _string_field(body, "token"),
                 {"worker": cluster.worker_token, "manager": cluster.manager_token},
             )
-            if role == "manager" and (unfit := _text(body, "unfit", "")):
-                raise RefusedError("FailedPrecondition", unfit)
-            node_id = _node_id(cluster, role, _text(body, "csr"))
-            certificate = self._issue(cluster, _text(body, "csr"), node_id, role)
+            if role == "manager" and (unfit_reason := _string_field(body, "unfit", "")):
+                raise RemoteError("FailedPrecondition", unfit_reason)
+            node_id = _node_id(cluster, role, _string_field(body, "csr"))
+            certificate = self._issue(cluster, _string_field(body, "csr"), node_id, role)
         except PkiError as error:
-            raise RefusedError("InvalidArgument", str(error)) from None
-        known = self._world().nodes.get(node_id)
-        if known is not None and known.role.word != role:
-            raise RefusedError(
+            raise RemoteError("InvalidArgument", str(error)) from None
+        existing = self._state().nodes.get(node_id)
+        if existing is not None and existing.role.api_name != role:
+            raise RemoteError(
                 "FailedPrecondition", f"node {node_id} joined as a {role}, and is none any more"
             )
-        if known is None:  # else it did not hear the answer
+        if existing is None:  # else it did not hear the answer
             await self._submit(
                 JoinNode(
                     id=node_id,
                     role=Role.MANAGER if role == "manager" else Role.WORKER,
-                    address=usable_address(_text(body, "address", "")) or peer.address,
+                    address=usable_address(_string_field(body, "address", "")) or peer.address,
                     certificate=certificate,
-                    hostname=_text(body, "hostname", "")[:253],
-                    availability=_text(body, "availability", "active"),
-                    data_address=_data_address(_text(body, "data_address", "")),
-                    listen_port=_port(body.get("listen_port", 0)),
-                    feature_level=_level(body.get("feature_level", 0)),
+                    hostname=_string_field(body, "hostname", "")[:253],
+                    availability=_string_field(body, "availability", "active"),
+                    data_address=_parse_data_address(_string_field(body, "data_address", "")),
+                    listen_port=_parse_port(body.get("listen_port", 0)),
+                    feature_level=_parse_feature_level(body.get("feature_level", 0)),
                 )
             )
         return {
@@ -72,34 +72,34 @@ class CertificateService:
             "role": role,
             "certificate": certificate,
             "root": cluster.root_cert,
-            "address": usable_address(_text(body, "address", "")) or peer.address,
-            "managers": [m.to_body(one) for one in managers_of(self._world())],
+            "address": usable_address(_string_field(body, "address", "")) or peer.address,
+            "managers": [m.to_body(item) for item in managers_of(self._state())],
         }
 
     async def renew(self, peer: Peer, body: Body) -> Body:
         """`ca.renew`: {csr, role} -> {certificate, root}, for the caller's node in the role that it has;
         refused where it thinks that it has another one."""
         cluster = self._cluster()
-        node = self._world().nodes.get(peer.node_id)
+        node = self._state().nodes.get(peer.node_id)
         if node is None:
-            raise RefusedError("NotFound", f"node {peer.node_id} is not a member of this cluster")
-        if body.get("role", node.role.word) != node.role.word:
-            raise RefusedError("FailedPrecondition", f"this node is a {node.role.word} to this manager")
+            raise RemoteError("NotFound", f"node {peer.node_id} is not a member of this cluster")
+        if body.get("role", node.role.api_name) != node.role.api_name:
+            raise RemoteError("FailedPrecondition", f"this node is a {node.role.api_name} to this manager")
         try:
-            certificate = self._issue(cluster, _text(body, "csr"), node.id, node.role.word)
+            certificate = self._issue(cluster, _string_field(body, "csr"), node.id, node.role.api_name)
         except PkiError as error:
-            raise RefusedError("InvalidArgument", str(error)) from None
+            raise RemoteError("InvalidArgument", str(error)) from None
         await self._submit(RenewCertificate(node=node.id, certificate=certificate))
         return {"certificate": certificate, "root": cluster.root_cert}
 
     def _cluster(self) -> Cluster:
-        cluster = self._world().cluster
+        cluster = self._state().cluster
         if cluster is None:
-            raise RefusedError("Unavailable", "the cluster is still being initialised; try again")
+            raise RemoteError("Unavailable", "the cluster is still being initialised; try again")
         return cluster
 
     def _issue(self, cluster: Cluster, csr: str, node_id: str, role: str) -> str:
-        authority = Authority(cluster.root_cert.encode(), cluster.root_key.encode())
+        authority = CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode())
         issued = authority.issue(
             csr.encode(), node_id, role, cluster.id, self._clock.now(), cluster.view.certificate_ns
         )
@@ -108,33 +108,33 @@ class CertificateService:
 
 def _node_id(cluster: Cluster, role: str, csr: str) -> str:
     """The same request makes the same node, but not one that was removed: its certificates are refused."""
-    removed = {one.node_id for one in cluster.revoked}
-    return next(one for number in count() if (one := derive("node", role, csr, number)) not in removed)
+    removed = {item.node_id for item in cluster.revoked}
+    return next(one for number in count() if (one := derive_id("node", role, csr, number)) not in removed)
 
 
-def _text(body: Body, key: str, default: str | None = None) -> str:
+def _string_field(body: Body, key: str, default: str | None = None) -> str:
     value = body.get(key, default)
     if not isinstance(value, str):
-        raise RefusedError("InvalidArgument", f"{key} must be a text")
+        raise RemoteError("InvalidArgument", f"{key} must be a text")
     return value
 
 
-def _data_address(text: str) -> str:
+def _parse_data_address(address: str) -> str:
     """The address of a VXLAN endpoint, "" for none. Raises RefusedError for what none could be."""
-    if text and not usable_address(text):
-        raise RefusedError("InvalidArgument", f"invalid data path address {text[:64]!r}: an IP is expected")
-    return usable_address(text)
+    if address and not usable_address(address):
+        raise RemoteError("InvalidArgument", f"invalid data path address {address[:64]!r}: an IP is expected")
+    return usable_address(address)
 
 
-def _level(value: object) -> int:
+def _parse_feature_level(value: object) -> int:
     """A feature level; nodes of version 0.1 send none. Raises RefusedError."""
     if type(value) is not int or not 0 <= value < 2**31:
-        raise RefusedError("InvalidArgument", "feature_level must be a number from 0")
+        raise RemoteError("InvalidArgument", "feature_level must be a number from 0")
     return value
 
 
-def _port(value: object) -> int:
+def _parse_port(value: object) -> int:
     """A port, 0 for none. Raises RefusedError."""
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= 65535:
-        raise RefusedError("InvalidArgument", "listen_port must be a number from 1 to 65535")
+        raise RemoteError("InvalidArgument", "listen_port must be a number from 1 to 65535")
     return value

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from swarmpy.model.specs.base import (
     SECOND,
-    compact,
-    parsed,
-    spelled,
-    typed,
+    compact_json,
+    convert_spec,
+    normalize_keys,
+    parse_spec,
     view,
 )
 from swarmpy.model.specs.cluster import (
@@ -65,10 +65,10 @@ from swarmpy.model.specs.service import (
     service_view,
 )
 from swarmpy.model.specs.task import (
-    Discrete,
+    DiscreteResource,
     GenericResource,
     Limits,
-    Named,
+    NamedResource,
     NetworkAttachment,
     Placement,
     Platform,
@@ -92,7 +92,7 @@ __all__ = [
     "ConfigReference",
     "ContainerSpec",
     "DNSConfig",
-    "Discrete",
+    "DiscreteResource",
     "Dispatcher",
     "DriverConfig",
     "Empty",
@@ -107,7 +107,7 @@ __all__ = [
     "LogDriver",
     "Mode",
     "Mount",
-    "Named",
+    "NamedResource",
     "NetworkAttachment",
     "NetworkSpec",
     "NodeSpec",
@@ -133,16 +133,24 @@ __all__ = [
     "Ulimit",
     "UpdateConfig",
     "VolumeOptions",
-    "compact",
+    "compact_json",
+    "convert_spec",
     "endpoint_view",
     "file_view",
     "network_view",
     "node_view",
-    "parsed",
+    "normalize_keys",
+    "parse_spec",
     "service_view",
-    "spelled",
     "swarm_view",
     "template_view",
-    "typed",
     "view",
 ]
+
+# Names that version 0.1.0 exported.
+Discrete = DiscreteResource
+Named = NamedResource
+compact = compact_json
+parsed = parse_spec
+spelled = normalize_keys
+typed = convert_spec

@@ -41,59 +41,62 @@ def _without_nulls(value: Any) -> Any:
     return value
 
 
-def spelled(kind: type[msgspec.Struct], raw: Any) -> Any:
+def normalize_keys(kind: type[msgspec.Struct], raw: Any) -> Any:
     """The object with its fields spelled as the API spells them. Go reads field names in any case, and
     clients rely on it: docker-py sends the mode of a service as `{"replicated": ..}`. Of one field that is
     there twice the last counts. What `kind` does not know stays, and so do the keys of labels and options."""
-    return _spelled(_names(kind), raw)
+    return _normalize_keys(_field_names(kind), raw)
 
 
-def _spelled(names: Any, raw: Any) -> Any:
+def _normalize_keys(names: Any, raw: Any) -> Any:
     if isinstance(raw, list):
-        return [_spelled(names, one) for one in raw]
+        return [_normalize_keys(names, item) for item in raw]
     if not isinstance(raw, dict) or not names:
         return raw
-    found: dict[str, Any] = {}
+    normalized: dict[str, Any] = {}
     for key, value in raw.items():
         name, inner = names.get(key.lower(), (key, None))
-        found[name] = _spelled(inner, value)
-    return found
+        normalized[name] = _normalize_keys(inner, value)
+    return normalized
 
 
 @lru_cache(maxsize=64)
-def _names(kind: type[msgspec.Struct]) -> Mapping[str, tuple[str, Any]]:
+def _field_names(kind: type[msgspec.Struct]) -> Mapping[str, tuple[str, Any]]:
     """By lower-case name: each field's own name, and the fields of what is in it."""
-    found: Mapping[str, tuple[str, Any]] = _fields(msgspec.inspect.type_info(kind))
-    return found
+    names: Mapping[str, tuple[str, Any]] = _field_names_of(msgspec.inspect.type_info(kind))
+    return names
 
 
-def _fields(found: msgspec.inspect.Type) -> Any:
-    if isinstance(found, msgspec.inspect.StructType):
-        return {one.encode_name.lower(): (one.encode_name, _fields(one.type)) for one in found.fields}
-    if isinstance(found, msgspec.inspect.UnionType):
-        return next((names for one in found.types if (names := _fields(one))), None)
-    if isinstance(found, msgspec.inspect.VarTupleType):
-        return _fields(found.item_type)
+def _field_names_of(type_info: msgspec.inspect.Type) -> Any:
+    if isinstance(type_info, msgspec.inspect.StructType):
+        return {
+            field.encode_name.lower(): (field.encode_name, _field_names_of(field.type))
+            for field in type_info.fields
+        }
+    if isinstance(type_info, msgspec.inspect.UnionType):
+        return next((names for item in type_info.types if (names := _field_names_of(item))), None)
+    if isinstance(type_info, msgspec.inspect.VarTupleType):
+        return _field_names_of(type_info.item_type)
     return None
 
 
-def compact(raw: Any) -> str:
+def compact_json(raw: Any) -> str:
     """The JSON text under which a spec is stored: key order as sent, no spaces."""
     return json.dumps(raw, separators=(",", ":"), ensure_ascii=False)
 
 
 def view(kind: type[S], text: str) -> S:
     """The typed view of a stored spec. Raises InvalidArgument with the path of what is wrong."""
-    result: S = _view(kind, text)
+    result: S = _cached_view(kind, text)
     return result
 
 
 @lru_cache(maxsize=20_000)
-def _view(kind: type[Spec], text: str) -> Any:
-    return typed(kind, parsed(text))
+def _cached_view(kind: type[Spec], text: str) -> Any:
+    return convert_spec(kind, parse_spec(text))
 
 
-def parsed(text: str) -> Any:
+def parse_spec(text: str) -> Any:
     """A sent spec as JSON has it, without nulls. Raises InvalidArgument."""
     try:
         return _without_nulls(json.loads(text or "{}"))
@@ -103,7 +106,7 @@ def parsed(text: str) -> Any:
         raise InvalidArgument("the spec is nested too deeply") from None
 
 
-def typed(kind: type[S], raw: Any) -> S:
+def convert_spec(kind: type[S], raw: Any) -> S:
     """The typed view of what was parsed. Raises InvalidArgument with the path of what is wrong."""
     try:
         return msgspec.convert(raw, kind)

@@ -102,7 +102,7 @@ class SELinuxContext(Spec, frozen=True):
     level: str = ""
 
 
-class Guard(Spec, frozen=True):
+class SecurityProfile(Spec, frozen=True):
     """What seccomp or AppArmor is to do: "default", "unconfined", "custom" (the profile); "disabled"."""
 
     mode: str = ""
@@ -114,8 +114,8 @@ class Privileges(Spec, frozen=True):
 
     credential_spec: dict[str, Any] = {}
     selinux_context: SELinuxContext = msgspec.field(default=SELinuxContext(), name="SELinuxContext")
-    seccomp: Guard = Guard()
-    app_armor: Guard = Guard()
+    seccomp: SecurityProfile = SecurityProfile()
+    app_armor: SecurityProfile = SecurityProfile()
     no_new_privileges: bool = False
 
 

@@ -45,7 +45,7 @@ class FileReference(Spec, frozen=True):
     """A container's use of a secret or config."""
 
     kind: ClassVar[str]
-    folder: ClassVar[str]
+    directory: ClassVar[str]
     """Where a relative target is placed."""
 
     id: str = ""
@@ -60,14 +60,14 @@ class FileReference(Spec, frozen=True):
     @property
     def path(self) -> str:
         """The file's absolute path in the container."""
-        return posixpath.normpath("/" + posixpath.join(self.folder, self.target.name).lstrip("/"))
+        return posixpath.normpath("/" + posixpath.join(self.directory, self.target.name).lstrip("/"))
 
 
 class SecretFile(FileReference, frozen=True):
     """An entry of ContainerSpec.Secrets."""
 
     kind: ClassVar[str] = "secret"
-    folder: ClassVar[str] = "/run/secrets"
+    directory: ClassVar[str] = "/run/secrets"
 
     id: str = msgspec.field(default="", name="SecretID")
     name: str = msgspec.field(default="", name="SecretName")
@@ -77,7 +77,7 @@ class ConfigFile(FileReference, frozen=True):
     """An entry of ContainerSpec.Configs. `runtime` marks a Windows credential spec."""
 
     kind: ClassVar[str] = "config"
-    folder: ClassVar[str] = "/"
+    directory: ClassVar[str] = "/"
 
     id: str = msgspec.field(default="", name="ConfigID")
     name: str = msgspec.field(default="", name="ConfigName")

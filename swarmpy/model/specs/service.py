@@ -34,7 +34,7 @@ class Mode(Spec, frozen=True):
     global_job: Empty | None = None
 
     @property
-    def word(self) -> str:
+    def api_name(self) -> str:
         """As filters name it: replicated, global, replicated-job or global-job."""
         if self.global_ is not None:
             return "global"

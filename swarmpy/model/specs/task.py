@@ -18,14 +18,14 @@ class Limits(Spec, frozen=True):
     pids: Int64 = 0
 
 
-class Discrete(Spec, frozen=True):
+class DiscreteResource(Spec, frozen=True):
     """`Value` units of a counted resource."""
 
     kind: str = ""
     value: Int64 = 0
 
 
-class Named(Spec, frozen=True):
+class NamedResource(Spec, frozen=True):
     """One named unit of a resource."""
 
     kind: str = ""
@@ -35,8 +35,8 @@ class Named(Spec, frozen=True):
 class GenericResource(Spec, frozen=True):
     """A user-defined resource, discrete or named."""
 
-    discrete_resource_spec: Discrete | None = None
-    named_resource_spec: Named | None = None
+    discrete_resource_spec: DiscreteResource | None = None
+    named_resource_spec: NamedResource | None = None
 
 
 class Reservations(Spec, frozen=True):

@@ -13,93 +13,93 @@ from swarmpy.model import commands as c
 from swarmpy.plan import features
 from swarmpy.plan.admission import cluster, files, network, node, service, standalone, tasks
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
 def admit(
-    now: int, world: Snapshot, command: c.AnyCommand, seats: Mapping[str, bool]
+    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool]
 ) -> tuple[list[Change], c.Result]:
     """Changes and answer of a command at cluster time `now` (ns).
 
     `seats`: the nodes with a vote in the log, and whether the leader heard from each lately, itself included.
     Raises model.errors.Refusal.
     """
-    first_use = features.require(world, features.of_command(command))
-    changes, result = _admit(now, world, command, seats)
-    return [*first_use, *changes], result
+    feature_changes = features.require(state, features.used_by_command(command))
+    changes, result = _admit(now, state, command, voters)
+    return [*feature_changes, *changes], result
 
 
 def _admit(
-    now: int, world: Snapshot, command: c.AnyCommand, seats: Mapping[str, bool]
+    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool]
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.CreateFile() | c.UpdateFile() | c.ReviseFile() | c.RemoveFile():
-            return _admit_file(now, world, command)
+            return _admit_file(now, state, command)
         case c.ReportTasks():
-            return tasks.report(now, world, command)
+            return tasks.report(now, state, command)
         case c.CreateService():
-            return service.create(now, world, command)
+            return service.create(now, state, command)
         case c.UpdateService():
-            return service.update(now, world, command)
+            return service.update(now, state, command)
         case c.RemoveService():
-            return service.remove(now, world, command)
+            return service.remove(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
-            return _admit_network(now, world, command)
+            return _admit_network(now, state, command)
         case c.InitCluster():
-            return cluster.init(now, world, command)
+            return cluster.init(now, state, command)
         case c.UpdateCluster():
-            return cluster.update(now, world, command)
+            return cluster.update(now, state, command)
         case c.AddPools():
-            return cluster.add_pools(now, world, command)
+            return cluster.add_pools(now, state, command)
         case _:
-            return _admit_node(now, world, command, seats)
+            return _admit_node(now, state, command, voters)
 
 
 def _admit_file(
-    now: int, world: Snapshot, command: c.CreateFile | c.UpdateFile | c.ReviseFile | c.RemoveFile
+    now: int, state: ClusterState, command: c.CreateFile | c.UpdateFile | c.ReviseFile | c.RemoveFile
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.CreateFile():
-            return files.create(now, world, command)
+            return files.create(now, state, command)
         case c.UpdateFile():
-            return files.update(now, world, command)
+            return files.update(now, state, command)
         case c.ReviseFile():
-            return files.revise(now, world, command)
+            return files.revise(now, state, command)
         case c.RemoveFile():
-            return files.remove(now, world, command)
+            return files.remove(now, state, command)
 
 
-def _admit_network(now: int, world: Snapshot, command: c.NetworkCommand) -> tuple[list[Change], c.Result]:
+def _admit_network(now: int, state: ClusterState, command: c.NetworkCommand) -> tuple[list[Change], c.Result]:
     match command:
         case c.CreateNetwork():
-            return network.create(now, world, command)
+            return network.create(now, state, command)
         case c.RemoveNetwork():
-            return network.remove(now, world, command)
+            return network.remove(now, state, command)
         case c.AttachContainer():
-            return standalone.attach(now, world, command)
+            return standalone.attach(now, state, command)
         case c.DetachContainer():
-            return standalone.detach(now, world, command)
+            return standalone.detach(now, state, command)
 
 
 def _admit_node(
-    now: int, world: Snapshot, command: c.NodeCommand, seats: Mapping[str, bool]
+    now: int, state: ClusterState, command: c.NodeCommand, voters: Mapping[str, bool]
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.ObserveNode():
-            return node.observe(now, world, command)
+            return node.observe(now, state, command)
         case c.UpdateNode():
-            return node.update(now, world, command, seats)
+            return node.update(now, state, command, voters)
         case c.RemoveNode():
-            return node.remove(now, world, command)
+            return node.remove(now, state, command)
         case c.JoinNode():
-            return node.join(now, world, command)
+            return node.join(now, state, command)
         case c.RenewCertificate():
-            return node.renew(now, world, command)
+            return node.renew_certificate(now, state, command)
         case c.SetRole():
-            return node.set_role(now, world, command)
-        case c.ObserveMachine():
-            return node.observe_machine(now, world, command)
-        case c.Leave():
-            return node.leave(now, world, command)
-        case c.DaemonEnds():
-            return node.daemon_ends(now, world, command)
+            return node.set_role(now, state, command)
+        case c.ObserveHostAlive():
+            return node.record_host_alive(now, state, command)
+        case c.LeaveCluster():
+            return node.leave(now, state, command)
+        case c.DaemonStopping():
+            return node.record_daemon_exit(now, state, command)

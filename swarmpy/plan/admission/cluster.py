@@ -12,11 +12,11 @@ from swarmpy.model.commands import AddPools, InitCluster, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, Node, NodeStatus
-from swarmpy.model.specs import compact, swarm_view
+from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
 """Docker refuses node certificates that live less than an hour."""
@@ -25,26 +25,26 @@ MIN_HEARTBEAT_NS = 100_000_000
 """Nodes beat five times in a period, and are suspect after two fifths of it."""
 
 
-def present(world: Snapshot) -> Cluster:
+def require_cluster(state: ClusterState) -> Cluster:
     """The cluster object. Raises FailedPrecondition where the log is still empty."""
-    if world.cluster is None:
+    if state.cluster is None:
         raise FailedPrecondition("the cluster is still being initialised; try again")
-    return world.cluster
+    return state.cluster
 
 
-def init(now: int, world: Snapshot, command: InitCluster) -> tuple[list[Change], Result]:
+def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Change], Result]:
     """The first batch of a cluster: the cluster and its first node, a manager."""
-    if world.cluster is not None:
+    if state.cluster is not None:
         raise FailedPrecondition("this cluster is initialised already")
     validate_spec(command.cluster.spec)
-    checked_pools(command.cluster.address_pools, command.cluster.subnet_size)
-    spec = compact({"Role": "manager", "Availability": command.availability})
+    validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
+    spec = compact_json({"Role": "manager", "Availability": command.availability})
     node = Node(
         id=command.node_id,
         spec=spec,
         role=Role.MANAGER,
-        role_asked=now,
-        role_given=now,
+        role_requested_at=now,
+        role_version=now,
         description=command.description,
         status=NodeStatus(state=NodeState.READY, address=command.address, since=now),
         manager_address=command.manager_address,
@@ -53,7 +53,7 @@ def init(now: int, world: Snapshot, command: InitCluster) -> tuple[list[Change],
         listen_port=command.listen_port,
     )
     cause = "swarm init"
-    ingress = network.first(command.cluster, now, (command.address, command.data_address))
+    ingress = network.initial_ingress(command.cluster, now, (command.address, command.data_address))
     return [Put(item, cause) for item in (command.cluster, node, ingress)], Result(id=command.node_id)
 
 
@@ -86,9 +86,9 @@ def validate_spec(text: str) -> None:
             )
 
 
-def update(_now: int, world: Snapshot, command: UpdateCluster) -> tuple[list[Change], Result]:
+def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list[Change], Result]:
     """POST /swarm/update: the whole spec is replaced; tokens rotate where new ones are given."""
-    cluster = present(world)
+    cluster = require_cluster(state)
     if command.version != cluster.version:
         raise OutOfSequence
     validate_spec(command.spec)
@@ -98,7 +98,7 @@ def update(_now: int, world: Snapshot, command: UpdateCluster) -> tuple[list[Cha
             "autolock is not supported by this version: the journal is sealed with a key kept beside it; "
             "leave AutoLockManagers off"
         )
-    changed = replace(
+    updated = replace(
         cluster,
         spec=command.spec,
         worker_token=command.new_worker_token or cluster.worker_token,
@@ -106,38 +106,38 @@ def update(_now: int, world: Snapshot, command: UpdateCluster) -> tuple[list[Cha
         unlock_key=command.new_unlock_key or cluster.unlock_key,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
-    return [Put(changed, "swarm update")], Result(id=cluster.id)
+    return [Put(updated, "swarm update")], Result(id=cluster.id)
 
 
-def add_pools(_now: int, world: Snapshot, command: AddPools) -> tuple[list[Change], Result]:
+def add_pools(_now: int, state: ClusterState, command: AddPools) -> tuple[list[Change], Result]:
     """More address pools, behind those that are there. None is ever taken away: networks may live in it."""
-    cluster = present(world)
+    cluster = require_cluster(state)
     if not command.pools:
         raise InvalidArgument("no address pool is named")
-    every = checked_pools((*cluster.address_pools, *command.pools), cluster.subnet_size)
-    return [Put(replace(cluster, address_pools=every), "address pools added")], Result(id=cluster.id)
+    all_pools = validate_pools((*cluster.address_pools, *command.pools), cluster.subnet_size)
+    return [Put(replace(cluster, address_pools=all_pools), "address pools added")], Result(id=cluster.id)
 
 
-def checked_pools(given: tuple[str, ...], size: int) -> tuple[str, ...]:
+def validate_pools(cidrs: tuple[str, ...], size: int) -> tuple[str, ...]:
     """The address pools in their plain form. Raises InvalidArgument where no subnet of prefix length `size`
     can be cut out of one, or where two of them share addresses."""
     if not 1 <= size <= 29:
         raise InvalidArgument(
             f"invalid subnet size {size}: subnets of networks have a mask length of 1 to 29"
         )
-    found: list[str] = []
-    for text in given:
-        pool = _pool(text, size)
-        for other in found:
+    validated: list[str] = []
+    for text in cidrs:
+        pool = _parse_pool(text, size)
+        for other in validated:
             if addressing.overlaps(pool, other):
                 raise InvalidArgument(
                     f"address pool {pool} overlaps {other}: each address may be in one pool only"
                 )
-        found.append(pool)
-    return tuple(found)
+        validated.append(pool)
+    return tuple(validated)
 
 
-def _pool(text: str, size: int) -> str:
+def _parse_pool(text: str, size: int) -> str:
     try:
         net = ip_network(text.strip(), strict=False)
     except ValueError:
@@ -149,9 +149,9 @@ def _pool(text: str, size: int) -> str:
             f"invalid address pool {text}: pools are IPv4; a network with IPv6 gets a subnet of its own, or "
             "the one that --subnet names"
         )
-    nobodys = pools.unusable(str(net))
-    if nobodys:
-        raise InvalidArgument(f"invalid address pool {text}: {nobodys} cannot be given to tasks")
+    reserved_range = pools.reserved_overlap(str(net))
+    if reserved_range:
+        raise InvalidArgument(f"invalid address pool {text}: {reserved_range} cannot be given to tasks")
     if net.prefixlen > size:
         raise InvalidArgument(
             f"invalid address pool {text}: it is smaller than one subnet of mask length {size}"
@@ -159,9 +159,9 @@ def _pool(text: str, size: int) -> str:
     return str(net)
 
 
-def require_node(world: Snapshot, node_id: str) -> Node:
+def require_node(state: ClusterState, node_id: str) -> Node:
     """The node. Raises NotFound with Docker's words."""
-    node = world.nodes.get(node_id)
+    node = state.nodes.get(node_id)
     if node is None:
         raise NotFound(f"node {node_id} not found")
     return node

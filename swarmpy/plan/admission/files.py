@@ -11,50 +11,50 @@ from msgspec.structs import replace
 from swarmpy.model import commands as c
 from swarmpy.model.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, Unimplemented
 from swarmpy.model.kinds import REGISTRY, Kind
-from swarmpy.model.limits import MAX_FILE
+from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.objects import Config, Secret, Service
-from swarmpy.model.specs import FileSpec, compact, file_view, parsed
+from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
 from swarmpy.plan.admission import service as services
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-Admitted = tuple[list[Change], c.Result]
+AdmissionResult = tuple[list[Change], c.Result]
 
-MAX_SPEC = 64 * 1024
+MAX_SPEC_BYTES = 64 * 1024
 """Bytes of a name and labels: with the largest config they must fit one entry of the Raft log."""
-_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,62}[a-zA-Z0-9])?\Z")
+_NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,62}[a-zA-Z0-9])?\Z")
 
 
-def create(_now: int, world: Snapshot, command: c.CreateFile) -> Admitted:
+def create(_now: int, state: ClusterState, command: c.CreateFile) -> AdmissionResult:
     """Store the first revision. Raises Refusal."""
     kind = REGISTRY[command.kind]
-    name = _checked(kind, command.spec, command.data).name
-    if world.named(kind, name) is not None or command.id in world.table(kind):
+    name = _validate(kind, command.spec, command.data).name
+    if state.named(kind, name) is not None or command.id in state.table(kind):
         raise AlreadyExists(f"{kind.name} {name} already exists")
     item = kind.type(id=command.id, name=name, spec=command.spec, data=command.data, revision=1)
     return [Put(item, f"{kind.name} create")], c.Result(id=item.id)
 
 
-def update(_now: int, world: Snapshot, command: c.UpdateFile) -> Admitted:
+def update(_now: int, state: ClusterState, command: c.UpdateFile) -> AdmissionResult:
     """Replace the labels; as in Swarm, any other change is refused. Raises Refusal."""
-    kind, item = _find(world, command)
-    spec = _checked(kind, command.spec, item.data)
+    kind, item = _find(state, command)
+    spec = _validate(kind, command.spec, item.data)
     if spec.name != item.name or (command.data and not hmac.compare_digest(command.data, item.data)):
         raise InvalidArgument("only updates to Labels are allowed")
     if command.version != item.version:
         raise OutOfSequence
-    labelled = replace(item, spec=compact({**parsed(item.spec), "Labels": spec.labels}))
+    labelled = replace(item, spec=compact_json({**parse_spec(item.spec), "Labels": spec.labels}))
     return [Put(labelled, f"{kind.name} update")], c.Result(id=item.id)
 
 
-def revise(now: int, world: Snapshot, command: c.ReviseFile) -> Admitted:
+def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionResult:
     """Store new content and move the services to it, in one step. Content equal to the current revision is
     not stored again, but services on older revisions still move. Raises Refusal."""
-    kind, named = _find(world, command)
-    revisions = world.revisions(kind, named.name)
+    kind, existing = _find(state, command)
+    revisions = state.revisions(kind, existing.name)
     current = revisions[-1]
     text = command.spec or current.spec
-    spec = _checked(kind, text, command.data)
+    spec = _validate(kind, text, command.data)
     if spec.name != current.name:
         raise InvalidArgument(f"{kind.name} {current.name} cannot be renamed to {spec.name}")
     changes: list[Change] = []
@@ -70,21 +70,21 @@ def revise(now: int, world: Snapshot, command: c.ReviseFile) -> Admitted:
         changes.append(Put(current, f"{kind.name} update"))
     elif spec.labels != current.view.labels:
         changes.append(Put(replace(current, spec=text), f"{kind.name} update"))
-    draft = world.evolve(changes, at=now)
-    old = {one.id for one in revisions} - {current.id}
-    for service in world.users(kind, old):
+    draft = state.with_changes(changes, at=now)
+    old_ids = {revision.id for revision in revisions} - {current.id}
+    for service in state.services_using(kind, old_ids):
         if service.id not in command.skip:
-            spec_text = _retargeted(service, kind, old, current.id)
-            moved = c.UpdateService(service=service.id, version=service.version, spec=spec_text)
-            changes += services.update(now, draft, moved)[0]
+            spec_text = _retarget_spec(service, kind, old_ids, current.id)
+            service_update = c.UpdateService(service=service.id, version=service.version, spec=spec_text)
+            changes += services.update(now, draft, service_update)[0]
     return changes, c.Result(id=current.id)
 
 
-def remove(_now: int, world: Snapshot, command: c.RemoveFile) -> Admitted:
+def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> AdmissionResult:
     """Delete all revisions, unless a service uses one. Raises Refusal."""
-    kind, item = _find(world, command)
-    ids = [one.id for one in world.revisions(kind, item.name)]
-    if names := sorted(one.name for one in world.users(kind, ids)):
+    kind, item = _find(state, command)
+    ids = [revision.id for revision in state.revisions(kind, item.name)]
+    if names := sorted(entry.name for entry in state.services_using(kind, ids)):
         noun = "service" if len(names) == 1 else "services"
         raise InvalidArgument(
             f"{kind.name} '{item.name}' is in use by the following {noun}: {', '.join(names)}"
@@ -92,19 +92,19 @@ def remove(_now: int, world: Snapshot, command: c.RemoveFile) -> Admitted:
     return [Delete(kind.name, key, f"{kind.name} remove") for key in ids], c.Result(id=item.id)
 
 
-def _find(world: Snapshot, command: c.FileCommand) -> tuple[Kind[Any], Secret | Config]:
+def _find(state: ClusterState, command: c.FileCommand) -> tuple[Kind[Any], Secret | Config]:
     kind = REGISTRY[command.kind]
-    item = world.table(kind).get(command.id)
+    item = state.table(kind).get(command.id)
     if item is None:
         raise NotFound(f"{kind.name} {command.id} not found")
     return kind, item
 
 
-def _checked(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
+def _validate(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
     spec = file_view(text)
     if not spec.name:
         raise InvalidArgument("name must be provided")
-    if not _NAME.match(spec.name):
+    if not _NAME_PATTERN.match(spec.name):
         raise InvalidArgument(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must "
             "be [a-zA-Z0-9]"
@@ -113,18 +113,20 @@ def _checked(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
         raise Unimplemented("secret drivers are not supported: create the secret from a file instead")
     if spec.templating is not None and spec.templating.name not in ("", "golang"):
         raise InvalidArgument(f"unknown template driver {spec.templating.name!r}: the only one is golang")
-    if not 0 < len(data) <= MAX_FILE[kind.name]:
+    if not 0 < len(data) <= MAX_FILE_BYTES[kind.name]:
         raise InvalidArgument(
-            f"{kind.name} data must be larger than 0 and less than {MAX_FILE[kind.name] + 1} bytes"
+            f"{kind.name} data must be larger than 0 and less than {MAX_FILE_BYTES[kind.name] + 1} bytes"
         )
-    if len(text.encode()) > MAX_SPEC:
-        raise InvalidArgument(f"the labels of a {kind.name} can have {MAX_SPEC} bytes at most: use fewer")
+    if len(text.encode()) > MAX_SPEC_BYTES:
+        raise InvalidArgument(
+            f"the labels of a {kind.name} can have {MAX_SPEC_BYTES} bytes at most: use fewer"
+        )
     return spec
 
 
-def _retargeted(service: Service, kind: Kind[Any], old: set[str], new: str) -> str:
-    spec, word = parsed(service.spec), kind.name.title()
-    for reference in spec["TaskTemplate"]["ContainerSpec"][f"{word}s"]:
-        if reference[f"{word}ID"] in old:
-            reference[f"{word}ID"] = new
-    return compact(spec)
+def _retarget_spec(service: Service, kind: Kind[Any], old_ids: set[str], new_id: str) -> str:
+    spec, prefix = parse_spec(service.spec), kind.name.title()
+    for reference in spec["TaskTemplate"]["ContainerSpec"][f"{prefix}s"]:
+        if reference[f"{prefix}ID"] in old_ids:
+            reference[f"{prefix}ID"] = new_id
+    return compact_json(spec)

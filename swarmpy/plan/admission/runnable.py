@@ -25,91 +25,91 @@ from swarmpy.model.specs import (
     TaskTemplate,
     Ulimit,
 )
-from swarmpy.plan.agent.network.endpoints import OPTION
-from swarmpy.plan.allocator.attachments import USABLE
+from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
+from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 
-LAST_SIGNAL = 64
-LONGEST_HOSTNAME = 64
+MAX_SIGNAL = 64
+MAX_HOSTNAME_LENGTH = 64
 """What the kernel takes."""
-LAST_ID = 2**31 - 1
+MAX_UID = 2**31 - 1
 """The highest number of a user or group that container runtimes take."""
-_SIGNAL_WORDS = (
+_SIGNAL_NAMES = (
     "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS "
     "TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN RTMAX"
 )
 _SIGNALS = frozenset(
     [
-        *_SIGNAL_WORDS.split(),
+        *_SIGNAL_NAMES.split(),
         *(f"RTMIN+{number}" for number in range(1, 16)),
         *(f"RTMAX-{number}" for number in range(1, 15)),
     ]
 )
-_CAPABILITY_WORDS = (
+_CAPABILITY_NAMES = (
     "AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE "
     "DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE "
     "MKNOD NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG "
     "SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME "
     "SYS_TTY_CONFIG WAKE_ALARM"
 )
-_CAPABILITIES = frozenset(_CAPABILITY_WORDS.split())
-_ULIMIT_WORDS = (
+_CAPABILITIES = frozenset(_CAPABILITY_NAMES.split())
+_ULIMIT_NAMES = (
     "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack"
 )
-_ULIMITS = frozenset(_ULIMIT_WORDS.split())
+_ULIMITS = frozenset(_ULIMIT_NAMES.split())
 _PROPAGATIONS = ("", "private", "rprivate", "slave", "rslave", "shared", "rshared")
-_SYSCTL = re.compile(r"[a-zA-Z0-9_-]+(?:[./][a-zA-Z0-9_-]+)+\Z")
-_VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
-_ODD = re.compile(r"[\s\x00-\x1f\x7f]")
+_SYSCTL_PATTERN = re.compile(r"[a-zA-Z0-9_-]+(?:[./][a-zA-Z0-9_-]+)+\Z")
+_VOLUME_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
+_SPACE_OR_CONTROL = re.compile(r"[\s\x00-\x1f\x7f]")
 
 
 def check(task: TaskTemplate) -> None:
     """Raises InvalidArgument with a sentence for the first thing that cannot be."""
     container = task.container
-    _no_zero_bytes(container)
-    _process(container)
-    _signal(container.stop_signal)
+    _check_no_nul_bytes(container)
+    _check_process(container)
+    _check_signal(container.stop_signal)
     for flag, names in (("--cap-add", container.capability_add), ("--cap-drop", container.capability_drop)):
-        _capabilities(flag, names)
-    _sysctls(container.sysctls, task.networks)
+        _check_capabilities(flag, names)
+    _check_sysctls(container.sysctls, task.networks)
     if not -1000 <= container.oom_score_adj <= 1000:
         raise InvalidArgument(
             f"invalid value {container.oom_score_adj}, range for oom score adj is [-1000, 1000]"
         )
-    _ulimits(container.ulimits)
-    _hostname(container.hostname)
+    _check_ulimits(container.ulimits)
+    _check_hostname(container.hostname)
     if container.dns_config is not None:
-        _dns(container.dns_config)
+        _check_dns(container.dns_config)
     for entry in container.hosts:
-        _host(entry)
-    _mounts(container.mounts)
+        _check_host_entry(entry)
+    _check_mounts(container.mounts)
     if container.healthcheck is not None:
-        _health(container.healthcheck)
+        _check_healthcheck(container.healthcheck)
     for network in task.networks:
-        _network(network)
+        _check_network(network)
 
 
-def _no_zero_bytes(container: ContainerSpec) -> None:
-    for text in _texts(msgspec.to_builtins(container)):
+def _check_no_nul_bytes(container: ContainerSpec) -> None:
+    for text in _iter_strings(msgspec.to_builtins(container)):
         if "\x00" in text:
             raise InvalidArgument(f"{text[:64]!r} holds a zero byte, which no program can be given")
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _iter_strings(value: Any) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict):
         for key, item in value.items():
             yield key
-            yield from _texts(item)
+            yield from _iter_strings(item)
     elif isinstance(value, list | tuple):
         for item in value:
-            yield from _texts(item)
+            yield from _iter_strings(item)
 
 
 # ---------------------------------------------------------------- the process
 
 
-def _process(container: ContainerSpec) -> None:
+def _check_process(container: ContainerSpec) -> None:
     for variable in container.env:
         if not variable or variable.startswith("="):
             raise InvalidArgument(f"invalid environment variable: {variable}: it has no name")
@@ -120,36 +120,36 @@ def _process(container: ContainerSpec) -> None:
     parts = container.user.split(":")
     if len(parts) > 2:
         raise InvalidArgument(f"invalid user {container.user!r}: it is USER or USER:GROUP")
-    if any(_beyond(part) for part in parts):
+    if any(_exceeds_max_uid(part) for part in parts):
         raise InvalidArgument(
-            f"invalid user {container.user!r}: numbers of users and groups go from 0 to {LAST_ID}"
+            f"invalid user {container.user!r}: numbers of users and groups go from 0 to {MAX_UID}"
         )
     for group in container.groups:
-        if not group or _beyond(group):
+        if not group or _exceeds_max_uid(group):
             raise InvalidArgument(
-                f"invalid group {group!r}: it is a group's name, or a number from 0 to {LAST_ID}"
+                f"invalid group {group!r}: it is a group's name, or a number from 0 to {MAX_UID}"
             )
 
 
-def _beyond(text: str) -> bool:
+def _exceeds_max_uid(text: str) -> bool:
     """Whether the text is a number that no user or group can have."""
-    return text.isascii() and text.isdigit() and (len(text) > 20 or int(text) > LAST_ID)
+    return text.isascii() and text.isdigit() and (len(text) > 20 or int(text) > MAX_UID)
 
 
-def _signal(text: str) -> None:
+def _check_signal(text: str) -> None:
     if not text:
         return
     if text.isascii() and text.isdigit():
-        known = len(text) < 4 and 1 <= int(text) <= LAST_SIGNAL
+        valid = len(text) < 4 and 1 <= int(text) <= MAX_SIGNAL
     else:
-        known = text.upper().removeprefix("SIG") in _SIGNALS
-    if not known:
+        valid = text.upper().removeprefix("SIG") in _SIGNALS
+    if not valid:
         raise InvalidArgument(
-            f"invalid stop signal {text!r}: name one, such as SIGTERM, or its number from 1 to {LAST_SIGNAL}"
+            f"invalid stop signal {text!r}: name one, such as SIGTERM, or its number from 1 to {MAX_SIGNAL}"
         )
 
 
-def _capabilities(flag: str, names: Iterable[str]) -> None:
+def _check_capabilities(flag: str, names: Iterable[str]) -> None:
     for name in names:
         if name.upper() != "ALL" and name.upper().removeprefix("CAP_") not in _CAPABILITIES:
             raise InvalidArgument(
@@ -157,80 +157,80 @@ def _capabilities(flag: str, names: Iterable[str]) -> None:
             )
 
 
-def _sysctls(sysctls: Mapping[str, str], networks: Iterable[NetworkAttachment]) -> None:
-    hosts = any(one.target == "host" for one in networks)
+def _check_sysctls(sysctls: Mapping[str, str], networks: Iterable[NetworkAttachment]) -> None:
+    host_network = any(network.target == "host" for network in networks)
     for name, value in sysctls.items():
-        if not _SYSCTL.match(name) or not value.strip():
+        if not _SYSCTL_PATTERN.match(name) or not value.strip():
             shown = f"{name}={value}" if value else name
             raise InvalidArgument(
                 f"invalid sysctl {shown!r}: it is NAME=VALUE, as in net.core.somaxconn=1024"
             )
-        if hosts and name.replace("/", ".").startswith("net."):
+        if host_network and name.replace("/", ".").startswith("net."):
             raise InvalidArgument(
                 f"sysctl {name!r} cannot be set in the host network, which is the node's own: leave it away, "
                 "or use another network"
             )
 
 
-def _ulimits(ulimits: Iterable[Ulimit]) -> None:
+def _check_ulimits(ulimits: Iterable[Ulimit]) -> None:
     seen: set[str] = set()
-    for one in ulimits:
-        if one.name not in _ULIMITS:
+    for ulimit in ulimits:
+        if ulimit.name not in _ULIMITS:
             raise InvalidArgument(
-                f"invalid ulimit type {one.name!r}: it is one of {', '.join(sorted(_ULIMITS))}"
+                f"invalid ulimit type {ulimit.name!r}: it is one of {', '.join(sorted(_ULIMITS))}"
             )
-        if one.name in seen:
-            raise InvalidArgument(f"ulimit {one.name} is given twice")
-        seen.add(one.name)
-        for limit in (one.soft, one.hard):
+        if ulimit.name in seen:
+            raise InvalidArgument(f"ulimit {ulimit.name} is given twice")
+        seen.add(ulimit.name)
+        for limit in (ulimit.soft, ulimit.hard):
             if limit < -1:
                 raise InvalidArgument(
-                    f"invalid ulimit {one.name}: {limit} is neither a limit nor -1 for none"
+                    f"invalid ulimit {ulimit.name}: {limit} is neither a limit nor -1 for none"
                 )
-        if one.hard != -1 and not 0 <= one.soft <= one.hard:
-            soft = "unlimited" if one.soft == -1 else one.soft
+        if ulimit.hard != -1 and not 0 <= ulimit.soft <= ulimit.hard:
+            soft = "unlimited" if ulimit.soft == -1 else ulimit.soft
             raise InvalidArgument(
-                f"invalid ulimit {one.name}: its soft limit {soft} is above its hard limit {one.hard}"
+                f"invalid ulimit {ulimit.name}: its soft limit {soft} is above its hard limit {ulimit.hard}"
             )
 
 
-def _health(check: Healthcheck) -> None:
-    if not check.test:
+def _check_healthcheck(healthcheck: Healthcheck) -> None:
+    if not healthcheck.test:
         return
-    kind = check.test[0]
+    kind = healthcheck.test[0]
     if kind not in {"NONE", "CMD", "CMD-SHELL"}:
         raise InvalidArgument(f"unknown health check type {kind!r}: it is NONE, CMD or CMD-SHELL")
-    if kind != "NONE" and len(check.test) < 2:
+    if kind != "NONE" and len(healthcheck.test) < 2:
         raise InvalidArgument(f"a health check of type {kind} needs a command")
 
 
 # ---------------------------------------------------------------- names
 
 
-def _hostname(text: str) -> None:
+def _check_hostname(text: str) -> None:
     if "{{" in text:
         return
-    if _ODD.search(text):
+    if _SPACE_OR_CONTROL.search(text):
         raise InvalidArgument(f"invalid hostname {text!r}: it can have no blanks and control characters")
-    if len(text.encode()) > LONGEST_HOSTNAME:
+    if len(text.encode()) > MAX_HOSTNAME_LENGTH:
         raise InvalidArgument(
-            f"invalid hostname '{text[:12]}…': it can have {LONGEST_HOSTNAME} characters at most"
+            f"invalid hostname '{text[:12]}…': it can have {MAX_HOSTNAME_LENGTH} characters at most"
         )
 
 
-def _dns(config: DNSConfig) -> None:
+def _check_dns(config: DNSConfig) -> None:
     for server in config.nameservers:
         if not _is_ip(server):
             raise InvalidArgument(f"invalid DNS server {server!r}: an IP address is expected")
-    for what, words in (("search domain", config.search), ("option", config.options)):
-        for word in words:
-            if not word or _ODD.search(word):
-                raise InvalidArgument(f"invalid DNS {what} {word!r}: one word is expected")
+    for label, values in (("search domain", config.search), ("option", config.options)):
+        for value in values:
+            if not value or _SPACE_OR_CONTROL.search(value):
+                raise InvalidArgument(f"invalid DNS {label} {value!r}: one word is expected")
 
 
-def _host(entry: str) -> None:
-    words = entry.split()
-    if len(words) < 2 or not (words[0] == "host-gateway" or _is_ip(words[0])):
+def _check_host_entry(entry: str) -> None:
+    fields = entry.split()
+    if len(fields) < 2 or not (fields[0] == "host-gateway" or _is_ip(fields[0])):
         raise InvalidArgument(f"invalid host entry {entry!r}: it is an IP address and a name")
 
 
@@ -242,29 +242,33 @@ def _is_ip(text: str) -> bool:
     return True
 
 
-def _network(network: NetworkAttachment) -> None:
-    if network.aliases and network.target in USABLE:
+def _check_network(network: NetworkAttachment) -> None:
+    if network.aliases and network.target in SERVICE_PREDEFINED:
         raise InvalidArgument(
             f"aliases are for overlay networks: the node's {network.target} network knows no names of tasks"
         )
     for alias in network.aliases:
         labels = alias.removesuffix(".").split(".")
-        if _ODD.search(alias) or len(alias) > 253 or not all(0 < len(label) < 64 for label in labels):
+        if (
+            _SPACE_OR_CONTROL.search(alias)
+            or len(alias) > 253
+            or not all(0 < len(label) < 64 for label in labels)
+        ):
             raise InvalidArgument(
                 f"invalid alias {alias!r}: it is a name as in DNS, at most 63 characters between dots"
             )
     for option in network.driver_opts:
-        if option.startswith(OPTION):
+        if option.startswith(OPTION_PREFIX):
             raise InvalidArgument(f"driver option {option} is swarmpy's own: leave it away")
 
 
 # ---------------------------------------------------------------- mounts
 
 
-def _mounts(mounts: Iterable[Mount]) -> None:
+def _check_mounts(mounts: Iterable[Mount]) -> None:
     targets: set[str] = set()
     for mount in mounts:
-        _mount(mount)
+        _check_mount(mount)
         if "{{" in mount.target:
             continue
         target = posixpath.normpath("/" + mount.target.lstrip("/"))
@@ -275,16 +279,16 @@ def _mounts(mounts: Iterable[Mount]) -> None:
         targets.add(target)
 
 
-def _mount(mount: Mount) -> None:
+def _check_mount(mount: Mount) -> None:
     if mount.bind_options is not None and mount.bind_options.propagation not in _PROPAGATIONS:
         raise InvalidArgument(
             f"invalid bind propagation {mount.bind_options.propagation!r}: it is private, rprivate, slave, "
             "rslave, shared or rshared"
         )
     config = mount.volume_options.driver_config if mount.volume_options is not None else None
-    local = config is None or config.name in {"", "local"}  # other drivers have rules of their own
-    named = mount.type in {"", "volume"} and mount.source and "{{" not in mount.source
-    if named and local and not _VOLUME.match(mount.source):
+    is_local = config is None or config.name in {"", "local"}  # other drivers have rules of their own
+    is_named = mount.type in {"", "volume"} and mount.source and "{{" not in mount.source
+    if is_named and is_local and not _VOLUME_NAME_PATTERN.match(mount.source):
         raise InvalidArgument(
             f"invalid volume name {mount.source!r}: it is of letters, digits, _ . - and at least two of them"
         )

@@ -21,91 +21,97 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.limits import MAX_SPEC
+from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
-from swarmpy.model.specs import Port, ServiceSpec, compact, parsed, service_view, typed
+from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
 from swarmpy.plan.admission import validate
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.scheduler import constraints
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-LABELS = (constraints.NODE_LABELS, constraints.ENGINE_LABELS)
+SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
 """What tasks can be spread over."""
-UNDER_WAY = frozenset({"updating", "paused"})
+UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 
-Admitted = tuple[list[Change], Result]
+AdmissionResult = tuple[list[Change], Result]
 
 
-def create(now: int, world: Snapshot, command: CreateService) -> Admitted:
+def create(now: int, state: ClusterState, command: CreateService) -> AdmissionResult:
     """Admit POST /services/create. Raises Refusal. `now` is cluster time in ns."""
-    text, spec = _checked(world, normalise(parsed(command.spec), command.fallback_name))
-    taken = world.service_named(spec.name)
-    if taken is not None or command.id in world.services:
+    text, spec = _validate(state, normalise(parse_spec(command.spec), command.fallback_name))
+    existing = state.service_named(spec.name)
+    if existing is not None or command.id in state.services:
         raise AlreadyExists(f"name conflicts with an existing object: service {spec.name} already exists")
     service = Service(
         id=command.id,
         name=spec.name,
         spec=text,
-        spec_version=world.version + 1,
+        spec_version=state.version + 1,
         auth=command.auth,
         created_at=now,
-        last_execution=0 if MODES[spec.mode.word].rolling else now,
-        ports=ports.resolve(world, command.id, spec.ports, ()),
+        last_execution=0 if MODES[spec.mode.api_name].rolling else now,
+        ports=ports.resolve(state, command.id, spec.ports, ()),
     )
-    return [Put(service, "service create")], Result(id=service.id, warnings=_warnings(spec))
+    return [Put(service, "service create")], Result(id=service.id, warnings=_collect_warnings(spec))
 
 
-def update(now: int, world: Snapshot, command: UpdateService) -> Admitted:
+def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionResult:
     """Admit POST /services/{id}/update. Raises Refusal. `now` is cluster time in ns.
 
     The tasks' version moves only when their template or the endpoint changed: scaling, labels and update
     settings restart nothing. A manual rollback swaps the present and the previous spec.
     """
-    service = _service(world, command.service)
-    raw = normalise(parsed(command.spec))
-    keep_ports(raw, service)
-    text, spec = _checked(world, raw)
-    if spec.mode.word != service.view.mode.word:
+    service = _require_service(state, command.service)
+    raw = normalise(parse_spec(command.spec))
+    preserve_port_extensions(raw, service)
+    text, spec = _validate(state, raw)
+    if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")
     if spec.name != service.name:
         raise Unimplemented("renaming services is not supported")
     if command.version != service.version:
         raise OutOfSequence
     if command.rollback == "previous":
-        back = _rolled_back(now, service)
-        resolve_networks(world, parsed(back.spec))  # its networks may be gone by now
-        _check_files(world, back.view, "; it was removed, so update the service instead of rolling it back")
-        _check_mesh(world, back.view)
-        back = replace(back, ports=ports.resolve(world, service.id, back.view.ports, service.ports))
-        return [Put(_rerun(now, world, back), "service rollback")], Result(id=service.id)
+        rolled_back = _roll_back(now, service)
+        resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may be gone by now
+        _check_files(
+            state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
+        )
+        _check_mesh(state, rolled_back.view)
+        rolled_back = replace(
+            rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
+        )
+        return [Put(_start_job_iteration(now, state, rolled_back), "service rollback")], Result(id=service.id)
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
-    changed = _runs(raw) != _runs(parsed(service.spec))
-    if changed or service.update is None or service.update.state not in UNDER_WAY:
-        before = (service.spec, service.spec_version, service.auth)
+    changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
+    if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
+        previous = (service.spec, service.spec_version, service.auth)
     else:  # who scales during an update can still take it back
-        before = (service.previous_spec, service.previous_spec_version, service.previous_auth)
-    after = replace(
+        previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
+    updated = replace(
         service,
         spec=text,
-        spec_version=_fresh(world, service) if changed else service.spec_version,
-        auth=command.auth or _kept_auth(service, command.auth_from),
-        previous_spec=before[0],
-        previous_spec_version=before[1],
-        previous_auth=before[2],
+        spec_version=_next_spec_version(state, service) if changed else service.spec_version,
+        auth=command.auth or _existing_auth(service, command.auth_from),
+        previous_spec=previous[0],
+        previous_spec_version=previous[1],
+        previous_auth=previous[2],
         update=None,
-        ports=ports.resolve(world, service.id, spec.ports, service.ports),
+        ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
-    return [Put(_rerun(now, world, after), "service update")], Result(id=service.id, warnings=_warnings(spec))
+    return [Put(_start_job_iteration(now, state, updated), "service update")], Result(
+        id=service.id, warnings=_collect_warnings(spec)
+    )
 
 
-def remove(now: int, world: Snapshot, command: RemoveService) -> Admitted:
+def remove(now: int, state: ClusterState, command: RemoveService) -> AdmissionResult:
     """Admit DELETE /services/{id}. Its tasks are the planners' business. Raises NotFound."""
-    service = _service(world, command.service)
+    service = _require_service(state, command.service)
     return [Delete("service", service.id, "service remove")], Result(id=service.id)
 
 
@@ -115,9 +121,9 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
     Docker adds what its clients expect to read back: labels, mode, runtime, force-update counter, isolation,
     DNS and resources. All other defaults are applied where they are used.
     """
-    typed(ServiceSpec, raw)
-    named = {"Name": raw.get("Name") or fallback_name, "Labels": raw.get("Labels", {})}
-    spec = {**named, **{key: value for key, value in raw.items() if key not in named}}
+    convert_spec(ServiceSpec, raw)
+    header = {"Name": raw.get("Name") or fallback_name, "Labels": raw.get("Labels", {})}
+    spec = {**header, **{key: value for key, value in raw.items() if key not in header}}
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:
@@ -141,102 +147,106 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
     return spec
 
 
-def _checked(world: Snapshot, raw: dict[str, Any]) -> tuple[str, ServiceSpec]:
+def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpec]:
     """The text under which a normalised spec is kept, and its view. Raises Refusal."""
-    resolve_networks(world, raw)
-    text = compact(raw)
+    resolve_networks(state, raw)
+    text = compact_json(raw)
     size = len(text.encode())
-    if size > MAX_SPEC:
+    if size > MAX_SPEC_BYTES:
         raise InvalidArgument(
-            f"the spec has {size} bytes, and {MAX_SPEC} are the most that a service may have, as each of its "
+            f"the spec has {size} bytes, and {MAX_SPEC_BYTES} are the most that a service may have, as each of its "
             "tasks carries it: put what is large into the image or a volume"
         )
     spec = service_view(text)
     validate.check(spec)
-    _check_files(world, spec)
-    _check_mesh(world, spec)
+    _check_files(state, spec)
+    _check_mesh(state, spec)
     return text, spec
 
 
-def _check_files(world: Snapshot, spec: ServiceSpec, advice: str = "") -> None:
+def _check_files(state: ClusterState, spec: ServiceSpec, hint: str = "") -> None:
     for reference in spec.task_template.container.files:
-        found = world.table(REGISTRY[reference.kind]).get(reference.id)
-        if found is None or found.name != reference.name:
-            raise InvalidArgument(f"{reference.kind} not found: {reference.name}{advice}")
+        item = state.table(REGISTRY[reference.kind]).get(reference.id)
+        if item is None or item.name != reference.name:
+            raise InvalidArgument(f"{reference.kind} not found: {reference.name}{hint}")
 
 
-def _rerun(now: int, world: Snapshot, service: Service) -> Service:
+def _start_job_iteration(now: int, state: ClusterState, service: Service) -> Service:
     """Every update of a job begins a new iteration, as in Swarm."""
     if mode_of(service).rolling:
         return service
-    return replace(service, spec_version=_fresh(world, service), last_execution=now, update=None)
+    return replace(service, spec_version=_next_spec_version(state, service), last_execution=now, update=None)
 
 
-def _warnings(spec: ServiceSpec) -> tuple[str, ...]:
+def _collect_warnings(spec: ServiceSpec) -> tuple[str, ...]:
     """What Swarm admits though it cannot be meant."""
     placement = spec.task_template.placement
-    found = [
-        f"no node will ever satisfy the constraint {text}: {wrong}"
+    warnings = [
+        f"no node will ever satisfy the constraint {text}: {correction}"
         for text in placement.constraints
-        if (wrong := constraints.correction(constraints.parse(text)))
+        if (correction := constraints.suggest_correction(constraints.parse(text)))
     ]
     for preference in placement.preferences:
         descriptor = preference.spread.spread_descriptor if preference.spread is not None else ""
-        if not descriptor.lower().startswith(LABELS):
-            found.append(
+        if not descriptor.lower().startswith(SPREAD_LABEL_PREFIXES):
+            warnings.append(
                 f"the placement preference spread={descriptor} has no effect: tasks are spread over "
-                f"{' or '.join(f'{one}NAME' for one in LABELS)} only"
+                f"{' or '.join(f'{prefix}NAME' for prefix in SPREAD_LABEL_PREFIXES)} only"
             )
-    return tuple(found)
+    return tuple(warnings)
 
 
-def keep_ports(raw: dict[str, Any], service: Service) -> None:
+def preserve_port_extensions(raw: dict[str, Any], service: Service) -> None:
     """Give the spec's ports what Docker's clients do not know and leave away when they send back what they
     read: a port that is published on one address must not be open on all of them after a scale."""
-    known = {_published(one): one for one in service.view.ports if one.host_ip or one.source}
+    existing = {_port_key(port): port for port in service.view.ports if port.host_ip or port.source}
     for port in (raw.get("EndpointSpec") or {}).get("Ports") or ():
-        before = known.get(_published(typed(Port, port)), Port())
-        for name, value in (("HostIP", before.host_ip), ("Source", before.source)):
+        previous = existing.get(_port_key(convert_spec(Port, port)), Port())
+        for name, value in (("HostIP", previous.host_ip), ("Source", previous.source)):
             if value:
                 port.setdefault(name, value)
 
 
-def _published(port: Port) -> tuple[object, ...]:
+def _port_key(port: Port) -> tuple[object, ...]:
     return port.protocol or "tcp", port.target_port, port.published_port, port.publish_mode
 
 
-def resolve_networks(world: Snapshot, raw: dict[str, Any]) -> None:
+def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
     """Name the spec's networks by id, all in the task's template. Raises NotFound or InvalidArgument for a
     network that a service cannot be attached to."""
     task = raw["TaskTemplate"]
     legacy = raw.pop("Networks", None)  # the place they had before API 1.44
-    sent = task.pop("Networks", None) or legacy
-    if not sent:
+    requested = task.pop("Networks", None) or legacy
+    if not requested:
         return
-    found: list[dict[str, Any]] = []
-    for one in sent:
-        reference = str(one.get("Target", ""))
-        target = reference if reference in attachments.USABLE else _network(world, reference).id
-        if any(target == other["Target"] for other in found):
-            named = world.networks.get(target)
-            name = named.name if named is not None else target
-            raise InvalidArgument(f"service cannot be attached to network {name} more than once")
-        found.append({**one, "Target": target})
-    own = [one["Target"] for one in found if one["Target"] in attachments.USABLE]
-    if own and len(found) > 1:
-        raise InvalidArgument(
-            f"a service on the node's {own[0]} network can be on no other: leave the other networks away"
+    resolved: list[dict[str, Any]] = []
+    for item in requested:
+        reference = str(item.get("Target", ""))
+        target = (
+            reference
+            if reference in attachments.SERVICE_PREDEFINED
+            else _resolve_network(state, reference).id
         )
-    task["Networks"] = found
+        if any(target == other["Target"] for other in resolved):
+            network = state.networks.get(target)
+            name = network.name if network is not None else target
+            raise InvalidArgument(f"service cannot be attached to network {name} more than once")
+        resolved.append({**item, "Target": target})
+    predefined = [entry["Target"] for entry in resolved if entry["Target"] in attachments.SERVICE_PREDEFINED]
+    if predefined and len(resolved) > 1:
+        raise InvalidArgument(
+            f"a service on the node's {predefined[0]} network can be on no other: leave the other networks away"
+        )
+    task["Networks"] = resolved
 
 
-def _network(world: Snapshot, reference: str) -> Network:
+def _resolve_network(state: ClusterState, reference: str) -> Network:
     if reference in attachments.PREDEFINED:
         raise InvalidArgument(
             f"a service cannot be attached to the network {reference!r}: use an overlay network, host or "
             "bridge"
         )
-    network = references.network(world, reference)
+    network = references.network(state, reference)
     if network.view.ingress:
         raise InvalidArgument(
             f'Service cannot be explicitly attached to the ingress network "{network.name}"'
@@ -244,22 +254,22 @@ def _network(world: Snapshot, reference: str) -> Network:
     return network
 
 
-def _check_mesh(world: Snapshot, spec: ServiceSpec) -> None:
-    meshed = spec.endpoint_spec is not None and attachments.meshed(spec.endpoint_spec)
-    if meshed and any(one.target == "host" for one in spec.task_template.networks):
+def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
+    uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
+    if uses_ingress and any(network.target == "host" for network in spec.task_template.networks):
         raise InvalidArgument(
             "a service on the host network has the node's own ports: leave --publish away, or the host "
             "network"
         )
-    if spec.endpoint_spec is None or not meshed:
+    if spec.endpoint_spec is None or not uses_ingress:
         return
-    ingress = world.ingress_network()
+    ingress = state.ingress_network()
     if ingress is None:
         raise FailedPrecondition(
             "service needs ingress network, but no ingress network is present: create one with "
             "'docker network create -d overlay --ingress NAME', or publish with mode=host"
         )
-    if any(":" in one.subnet for one in ingress.subnets):
+    if any(":" in subnet.subnet for subnet in ingress.subnets):
         return
     for port in spec.endpoint_spec.ports:
         if ":" in port.host_ip and port.publish_mode != "host":
@@ -269,25 +279,25 @@ def _check_mesh(world: Snapshot, spec: ServiceSpec) -> None:
             )
 
 
-def _service(world: Snapshot, key: str) -> Service:
-    service = world.services.get(key)
+def _require_service(state: ClusterState, key: str) -> Service:
+    service = state.services.get(key)
     if service is None:
         raise NotFound(f"service {key} not found")
     return service
 
 
-def _runs(raw: dict[str, Any]) -> tuple[Any, Any]:
+def _task_spec_parts(raw: dict[str, Any]) -> tuple[Any, Any]:
     """The parts of a stored spec that its tasks were made from."""
     return raw.get("TaskTemplate"), raw.get("EndpointSpec") or {}
 
 
-def _fresh(world: Snapshot, service: Service) -> int:
+def _next_spec_version(state: ClusterState, service: Service) -> int:
     """A spec version that neither this service nor its tasks ever had: the world's next, or a larger one
     where several commands of one batch change the same service."""
-    return max(world.version, service.spec_version, service.previous_spec_version) + 1
+    return max(state.version, service.spec_version, service.previous_spec_version) + 1
 
 
-def _kept_auth(service: Service, source: str) -> str:
+def _existing_auth(service: Service, source: str) -> str:
     if source == "spec":
         return service.auth
     if source != "previous-spec":
@@ -297,7 +307,7 @@ def _kept_auth(service: Service, source: str) -> str:
     return service.previous_auth
 
 
-def _rolled_back(now: int, service: Service) -> Service:
+def _roll_back(now: int, service: Service) -> Service:
     if not service.previous_spec:
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
     return replace(

@@ -10,66 +10,72 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AttachContainer, DetachContainer, Result
 from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied
-from swarmpy.model.objects import Attachment, Guest
+from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan import references
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import addresses
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-Admitted = tuple[list[Change], Result]
+AdmissionResult = tuple[list[Change], Result]
 
 
-def attach(now: int, world: Snapshot, command: AttachContainer) -> Admitted:
+def attach(now: int, state: ClusterState, command: AttachContainer) -> AdmissionResult:
     """Give the container its places, all or none. Raises Refusal."""
-    if command.node not in world.nodes:
+    if command.node not in state.nodes:
         raise NotFound(f"node {command.node} not found")
-    if not command.id or command.id in world.tasks:
+    if not command.id or command.id in state.tasks:
         raise InvalidArgument(f"invalid id {command.id!r} for a container's attachment")
     if command.container_id and not is_container_id(command.container_id):
         raise InvalidArgument(f"{command.container_id!r} is no container's id")
-    old = world.guests.get(command.id)
-    if old is not None and old.node_id != command.node:
+    existing = state.standalone_containers.get(command.id)
+    if existing is not None and existing.node_id != command.node:
         raise PermissionDenied(f"attachment {command.id} belongs to another node")
-    places = {place.network_id: place for place in old.networks} if old is not None else {}
-    fresh: dict[str, Attachment] = {}
-    for one in command.networks:
-        network = references.network(world, one.network_id)
-        if network.id in places:
+    attachments = (
+        {attachment.network_id: attachment for attachment in existing.networks}
+        if existing is not None
+        else {}
+    )
+    requested: dict[str, Attachment] = {}
+    for item in command.networks:
+        network = references.network(state, item.network_id)
+        if network.id in attachments:
             continue
         if not network.view.attachable or network.view.node_local:
             raise PermissionDenied(f"network {network.name} not manually attachable")
-        fresh[network.id] = replace(one, network_id=network.id)
-    given, changes = addresses.for_guest(world, fresh.values())
-    places |= {place.network_id: place for place in given}
-    if not places:
+        requested[network.id] = replace(item, network_id=network.id)
+    allocated, changes = addresses.allocate_standalone(state, requested.values())
+    attachments |= {attachment.network_id: attachment for attachment in allocated}
+    if not attachments:
         raise InvalidArgument("no network is named: a container is attached to at least one")
-    base = old or Guest(id=command.id, node_id=command.node, created_at=now)
-    guest = replace(
+    base = existing or StandaloneContainer(id=command.id, node_id=command.node, created_at=now)
+    standalone = replace(
         base,
         name=command.name or base.name,
         container_id=command.container_id or base.container_id,
         hostname=command.hostname or base.hostname,
-        networks=tuple(places[key] for key in sorted(places)),
+        networks=tuple(attachments[key] for key in sorted(attachments)),
     )
-    if guest != old:
-        cause = "network attach" if given else "the node told more of it"
-        changes = [*changes, Put(guest, cause)]
-    return changes, Result(id=guest.id)
+    if standalone != existing:
+        cause = "network attach" if allocated else "the node told more of it"
+        changes = [*changes, Put(standalone, cause)]
+    return changes, Result(id=standalone.id)
 
 
-def detach(_now: int, world: Snapshot, command: DetachContainer) -> Admitted:
+def detach(_now: int, state: ClusterState, command: DetachContainer) -> AdmissionResult:
     """The container gives up places. Raises Refusal."""
-    old = world.guests.get(command.id)
-    if old is None:
+    existing = state.standalone_containers.get(command.id)
+    if existing is None:
         return [], Result(id=command.id)
-    if old.node_id != command.node:
+    if existing.node_id != command.node:
         raise PermissionDenied(f"attachment {command.id} belongs to another node")
-    kept = tuple(
-        place for place in old.networks if command.networks and place.network_id not in command.networks
+    remaining = tuple(
+        attachment
+        for attachment in existing.networks
+        if command.networks and attachment.network_id not in command.networks
     )
-    if not kept:
-        return [Delete("guest", old.id, "network detach")], Result(id=old.id)
-    if kept == old.networks:
-        return [], Result(id=old.id)
-    return [Put(replace(old, networks=kept), "network detach")], Result(id=old.id)
+    if not remaining:
+        return [Delete("guest", existing.id, "network detach")], Result(id=existing.id)
+    if remaining == existing.networks:
+        return [], Result(id=existing.id)
+    return [Put(replace(existing, networks=remaining), "network detach")], Result(id=existing.id)

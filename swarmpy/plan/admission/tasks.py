@@ -9,65 +9,71 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReportTasks, Result
-from swarmpy.model.lifecycle import MESSAGE_ENFORCED, OWN_ENDS, TERMINAL, TaskState, may_follow
+from swarmpy.model.lifecycle import (
+    MESSAGE_ENFORCED,
+    SELF_TERMINATED,
+    TERMINAL,
+    TaskState,
+    is_valid_transition,
+)
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-AGENT_FIRST = TaskState.ACCEPTED
+FIRST_AGENT_STATE = TaskState.ACCEPTED
 """The first state that belongs to the agent."""
-PORTION = 800_000
+MAX_BATCH_BYTES = 800_000
 """Bytes of the tasks in one part of a report: well below what the leader commits at once (manager/writer)."""
-BESIDE = 1_000
+TASK_OVERHEAD_BYTES = 1_000
 """Bytes that a task has besides its template."""
 
 
-def report(now: int, world: Snapshot, command: ReportTasks) -> tuple[list[Change], Result]:
+def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
     """The changes that a report makes."""
     changes: list[Change] = []
     for task_id, status in command.statuses:
-        task = world.tasks.get(task_id)
+        task = state.tasks.get(task_id)
         if task is None or task.node_id != command.node:
             continue
-        moved = _move(now, task, status)
-        if moved is not None:
-            changes.append(Put(moved, f"node reported {status.state.word}"))
+        updated = _transition(now, task, status)
+        if updated is not None:
+            changes.append(Put(updated, f"node reported {status.state.api_name}"))
     return changes, Result(id=command.node)
 
 
-def portions(
-    world: Snapshot, statuses: tuple[tuple[str, TaskStatus], ...]
+def split_report(
+    state: ClusterState, statuses: tuple[tuple[str, TaskStatus], ...]
 ) -> tuple[tuple[tuple[str, TaskStatus], ...], ...]:
     """A node's report in parts, each of whose changes fit one entry of the log: a change of a task carries
     all of it. Reports may be taken up in parts, as each task's status is about itself."""
-    parts: list[list[tuple[str, TaskStatus]]] = [[]]
-    room = PORTION
+    batches: list[list[tuple[str, TaskStatus]]] = [[]]
+    remaining = MAX_BATCH_BYTES
     for task_id, status in statuses:
-        task = world.tasks.get(task_id)
-        need = BESIDE + len(status.err.encode())
+        task = state.tasks.get(task_id)
+        size = TASK_OVERHEAD_BYTES + len(status.err.encode())
         if task is not None:
-            need += len(task.template.encode()) + len(task.endpoint.encode())
-        if need > room and parts[-1]:
-            parts.append([])
-            room = PORTION
-        parts[-1].append((task_id, status))
-        room -= need
-    return tuple(tuple(part) for part in parts)
+            size += len(task.template.encode()) + len(task.endpoint.encode())
+        if size > remaining and batches[-1]:
+            batches.append([])
+            remaining = MAX_BATCH_BYTES
+        batches[-1].append((task_id, status))
+        remaining -= size
+    return tuple(tuple(batch) for batch in batches)
 
 
-def _move(now: int, task: Task, status: TaskStatus) -> Task | None:
-    if status.state < AGENT_FIRST or status.state in (TaskState.REMOVE, TaskState.ORPHANED):
+def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
+    if status.state < FIRST_AGENT_STATE or status.state in (TaskState.REMOVE, TaskState.ORPHANED):
         return None
-    if not may_follow(task.status.state, status.state):
+    if not is_valid_transition(task.status.state, status.state):
         return None
     if not is_container_id(status.container_id):  # its beginning is a name in the task's networks
         status = replace(status, container_id="")
-    after = moved(now, task, status)
-    return after if after.status != task.status else None
+    updated = apply_status(now, task, status)
+    return updated if updated.status != task.status else None
 
 
-def moved(now: int, task: Task, status: TaskStatus) -> Task:
+def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
     """The task with the status that its node reports."""
     enforced = task.status.message == MESSAGE_ENFORCED
     if enforced:  # why it has to go stays with it
@@ -76,8 +82,8 @@ def moved(now: int, task: Task, status: TaskStatus) -> Task:
         return replace(task, status=status)
     if enforced and status.state in TERMINAL:
         status = replace(status, state=TaskState.REJECTED)  # as Swarm calls it
-    elif task.desired > TaskState.RUNNING and status.state in OWN_ENDS:
+    elif task.desired > TaskState.RUNNING and status.state in SELF_TERMINATED:
         # It was to end: however that went, as with a machine that lost its power, nobody's program failed.
         status = replace(status, state=TaskState.SHUTDOWN)
-    ran = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
-    return replace(task, status=status, state_since=now, ran_for=ran)
+    ran_for = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
+    return replace(task, status=status, state_since=now, ran_for=ran_for)

@@ -38,72 +38,72 @@ from swarmpy.plan.scheduler import constraints
 
 MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
-MIN_DURATION = 1_000_000
+MIN_DURATION_NS = 1_000_000
 MAX_REPLICAS = 100_000
 """More tasks than this in one service is taken for a slip of the finger."""
 
-_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
+_NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
 """Docker's own, `[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*`, takes for ever over some names."""
 _DOMAIN = r"(?:\[[a-fA-F0-9:]+\]|(?:[a-zA-Z0-9]|[a-zA-Z0-9][a-zA-Z0-9-]*[a-zA-Z0-9])(?:\.(?:[a-zA-Z0-9]|[a-zA-Z0-9][a-zA-Z0-9-]*[a-zA-Z0-9]))*)(?::[0-9]+)?"  # noqa: E501  one pattern
-_PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
-_IMAGE = re.compile(
-    rf"(?:(?P<domain>{_DOMAIN})/)?(?P<path>{_PART}(?:/{_PART})*)(?::[\w][\w.-]{{0,127}})?"
+_PATH_COMPONENT = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
+_IMAGE_PATTERN = re.compile(
+    rf"(?:(?P<domain>{_DOMAIN})/)?(?P<path>{_PATH_COMPONENT}(?:/{_PATH_COMPONENT})*)(?::[\w][\w.-]{{0,127}})?"
     r"(?:@[A-Za-z][A-Za-z0-9]*(?:[-_+.][A-Za-z][A-Za-z0-9]*)*:[0-9a-fA-F]{32,})?\Z",
     re.ASCII,
 )
-_HEX_ID = re.compile(r"[a-f0-9]{64}\Z")
+_HEX_ID_PATTERN = re.compile(r"[a-f0-9]{64}\Z")
 
-_CONDITIONS = ("", "none", "on-failure", "any")
+_RESTART_CONDITIONS = ("", "none", "on-failure", "any")
 _PROTOCOLS = ("", "tcp", "udp", "sctp")
 _BROADCAST = IPv4Address("255.255.255.255")
-_RELATIVE_MOUNTS = "it must be an absolute path"
+_ERR_RELATIVE_PATH = "it must be an absolute path"
 
 
 def check(spec: ServiceSpec) -> None:
     """Raises InvalidArgument, Unimplemented or Unknown, in the order in which Docker would notice."""
     check_name(spec.name)
-    _runtime(spec.task_template)
-    _resources(spec.task_template.resources)
-    _restart(spec.task_template.restart_policy)
-    _placement(spec.task_template.placement)
-    _container(spec.task_template.container)
+    _check_runtime(spec.task_template)
+    _check_resources(spec.task_template.resources)
+    _check_restart_policy(spec.task_template.restart_policy)
+    _check_placement(spec.task_template.placement)
+    _check_container(spec.task_template.container)
     runnable.check(spec.task_template)
     try:
         template.check_container(spec.task_template.container, spec.name, spec.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
-    _mode(spec.mode)
-    _job(spec)
-    _waits(spec.labels)
-    _api_socket(spec)
+    _check_mode(spec.mode)
+    _check_job(spec)
+    _check_duration_labels(spec.labels)
+    _check_api_socket(spec)
     for config, kind in ((spec.update_config, "update"), (spec.rollback_config, "rollback")):
         if config is not None:
-            _update(config, kind)
+            _check_update_config(config, kind)
     if spec.endpoint_spec is not None:
-        _endpoint(spec.endpoint_spec)
+        _check_endpoint(spec.endpoint_spec)
 
 
 def check_name(name: str) -> None:
     """A service's name is a DNS label (underscores allowed inside)."""
     if not name:
         raise InvalidArgument("meta: name must be provided")
-    if not is_label(name):
+    if not is_dns_label(name):
         raise InvalidArgument("name must be valid as a DNS name component")
     if len(name) > 63:
         raise InvalidArgument("name must be 63 characters or fewer")
 
 
-def is_label(name: str) -> bool:
+def is_dns_label(name: str) -> bool:
     """Whether services and networks can have this name, but for its length."""
-    return _NAME.match(name) is not None
+    return _NAME_PATTERN.match(name) is not None
 
 
 def is_container_id(text: str) -> bool:
     """Whether an Engine can have given that id to a container."""
-    return _HEX_ID.match(text) is not None
+    return _HEX_ID_PATTERN.match(text) is not None
 
 
-def _runtime(task: TaskTemplate) -> None:
+def _check_runtime(task: TaskTemplate) -> None:
     if task.runtime == "plugin" or task.plugin_spec is not None:
         raise Unimplemented("services of plugins are not supported by swarmpy: use runtime container")
     if task.runtime not in {"", "container"}:
@@ -112,7 +112,7 @@ def _runtime(task: TaskTemplate) -> None:
         raise InvalidArgument("mismatched Runtime and *Spec fields")
 
 
-def _resources(resources: Resources) -> None:
+def _check_resources(resources: Resources) -> None:
     limits, reserved = resources.limits, resources.reservations
     for cpus, memory in (
         (limits.nano_cpus, limits.memory_bytes),
@@ -149,8 +149,8 @@ def _resources(resources: Resources) -> None:
         )
 
 
-def _restart(policy: RestartPolicy) -> None:
-    if policy.condition not in _CONDITIONS:
+def _check_restart_policy(policy: RestartPolicy) -> None:
+    if policy.condition not in _RESTART_CONDITIONS:
         raise InvalidArgument(f'invalid RestartCondition: "{policy.condition}"')
     if policy.delay < 0:
         raise InvalidArgument("TaskSpec: restart-delay cannot be negative")
@@ -160,7 +160,7 @@ def _restart(policy: RestartPolicy) -> None:
         raise InvalidArgument("TaskSpec: restart-max-attempts cannot be negative")
 
 
-def _placement(placement: Placement) -> None:
+def _check_placement(placement: Placement) -> None:
     for text in placement.constraints:
         try:
             constraints.parse(text)
@@ -174,19 +174,19 @@ def _placement(placement: Placement) -> None:
         raise InvalidArgument("max replicas per node cannot be negative (0 is no limit)")
 
 
-def _container(container: ContainerSpec) -> None:
-    _unsupported(container)
-    _privileges(container.privileges)
-    _image(container.image)
-    _mounts(container.mounts)
-    _files(container)
+def _check_container(container: ContainerSpec) -> None:
+    _check_windows_options(container)
+    _check_privileges(container.privileges)
+    _check_image(container.image)
+    _check_mounts(container.mounts)
+    _check_files(container)
     if container.healthcheck is not None:
-        _health(container.healthcheck)
+        _check_healthcheck(container.healthcheck)
     if container.stop_grace_period < 0:
         raise InvalidArgument("ContainerSpec: StopGracePeriod cannot be negative")
 
 
-def _unsupported(container: ContainerSpec) -> None:
+def _check_windows_options(container: ContainerSpec) -> None:
     if container.isolation not in {"", "default"}:
         raise Unimplemented(
             f"isolation {container.isolation!r} is only known to Windows, which swarmpy does not run on"
@@ -195,35 +195,35 @@ def _unsupported(container: ContainerSpec) -> None:
         raise Unimplemented("credential specs are only known to Windows, which swarmpy does not run on")
 
 
-def _files(container: ContainerSpec) -> None:
-    if any(one.runtime is not None for one in container.configs):
+def _check_files(container: ContainerSpec) -> None:
+    if any(config.runtime is not None for config in container.configs):
         raise Unimplemented("runtime configs are Windows credential specs, which swarmpy does not support")
     paths = {posixpath.normpath(mount.target): "a mount" for mount in container.mounts}
-    for one in container.files:
-        what, target = f"{one.kind} {one.name}", one.target
-        if not one.id or not one.name:
-            raise InvalidArgument(f"malformed {one.kind} reference: it needs an ID and a name")
-        if not target.name or one.path in ("/", one.folder):
-            raise InvalidArgument(f"invalid target {target.name!r} of {what}: it must name a file")
-        if paths.get(one.path) == what:
-            raise InvalidArgument(f"{what} is mounted at {one.path} already: choose another target")
-        if one.path in paths:
-            raise InvalidArgument(f"{what} and {paths[one.path]} have a conflicting target: {one.path}")
-        paths[one.path] = what
+    for file in container.files:
+        subject, target = f"{file.kind} {file.name}", file.target
+        if not file.id or not file.name:
+            raise InvalidArgument(f"malformed {file.kind} reference: it needs an ID and a name")
+        if not target.name or file.path in ("/", file.directory):
+            raise InvalidArgument(f"invalid target {target.name!r} of {subject}: it must name a file")
+        if paths.get(file.path) == subject:
+            raise InvalidArgument(f"{subject} is mounted at {file.path} already: choose another target")
+        if file.path in paths:
+            raise InvalidArgument(f"{subject} and {paths[file.path]} have a conflicting target: {file.path}")
+        paths[file.path] = subject
         for number in (target.uid or "0", target.gid or "0"):
-            if not re.fullmatch("[0-9]{1,10}", number) or int(number) > runnable.LAST_ID:
-                raise InvalidArgument(f"invalid uid or gid {number!r} of {what}: it must be a number")
+            if not re.fullmatch("[0-9]{1,10}", number) or int(number) > runnable.MAX_UID:
+                raise InvalidArgument(f"invalid uid or gid {number!r} of {subject}: it must be a number")
         if target.mode > 0o777:
-            raise InvalidArgument(f"invalid mode 0{target.mode:o} of {what}: it must be from 0 to 0777")
+            raise InvalidArgument(f"invalid mode 0{target.mode:o} of {subject}: it must be from 0 to 0777")
 
 
-def _api_socket(spec: ServiceSpec) -> None:
+def _check_api_socket(spec: ServiceSpec) -> None:
     """A label that had no effect would leave the task with full access to the cluster."""
     container = spec.task_template.container
-    access = api_socket.access_of(container)
-    if access not in api_socket.ACCESS:
+    access = api_socket.access_mode(container)
+    if access not in api_socket.ACCESS_MODES:
         raise InvalidArgument(
-            f"invalid label {api_socket.LABEL}={access}: it is one of {', '.join(api_socket.ACCESS)}"
+            f"invalid label {api_socket.LABEL}={access}: it is one of {', '.join(api_socket.ACCESS_MODES)}"
         )
     if spec.labels.get(api_socket.LABEL, access) != access:
         raise InvalidArgument(
@@ -233,38 +233,38 @@ def _api_socket(spec: ServiceSpec) -> None:
     if access == api_socket.READ_ONLY and not any(map(api_socket.is_docker_socket, container.mounts)):
         raise InvalidArgument(
             f"the label {api_socket.LABEL}={access} would have no effect: it applies to a bind mount whose "
-            f"source is {' or '.join(api_socket.PATHS)}"
+            f"source is {' or '.join(api_socket.SOCKET_PATHS)}"
         )
 
 
-def _privileges(asked: Privileges) -> None:
-    seccomp, armor = asked.seccomp, asked.app_armor
+def _check_privileges(privileges: Privileges) -> None:
+    seccomp, apparmor = privileges.seccomp, privileges.app_armor
     if seccomp.mode not in {"", "default", "unconfined", "custom"}:
         raise InvalidArgument(f"invalid seccomp mode {seccomp.mode!r}: use default, unconfined or custom")
     if (seccomp.mode == "custom") != bool(seccomp.profile):
         raise InvalidArgument("a seccomp profile and the seccomp mode custom need each other")
-    if armor.mode not in {"", "default", "disabled"}:
-        raise InvalidArgument(f"invalid AppArmor mode {armor.mode!r}: use default or disabled")
+    if apparmor.mode not in {"", "default", "disabled"}:
+        raise InvalidArgument(f"invalid AppArmor mode {apparmor.mode!r}: use default or disabled")
 
 
-def _image(image: str) -> None:
+def _check_image(image: str) -> None:
     if not image:
         raise InvalidArgument("ContainerSpec: image reference must be provided")
-    found = _IMAGE.match(image) if len(image) <= 1024 else None
-    if found is None or _HEX_ID.match(image) or len(found["path"]) > 255:
+    match = _IMAGE_PATTERN.match(image) if len(image) <= 1024 else None
+    if match is None or _HEX_ID_PATTERN.match(image) or len(match["path"]) > 255:
         raise InvalidArgument(f'ContainerSpec: "{image}" is not a valid repository/tag')
 
 
-def _mounts(mounts: Iterable[Mount]) -> None:
+def _check_mounts(mounts: Iterable[Mount]) -> None:
     targets: set[str] = set()
     for mount in mounts:
         if mount.target in targets:
             raise InvalidArgument(f"ContainerSpec: duplicate mount point: {mount.target}")
         targets.add(mount.target)
-        _mount(mount)
+        _check_mount(mount)
 
 
-def _mount(mount: Mount) -> None:
+def _check_mount(mount: Mount) -> None:
     if mount.type in {"npipe", "cluster", "image"}:
         raise Unimplemented(
             f"mounts of type {mount.type} are not supported by this version of swarmpy: "
@@ -272,10 +272,10 @@ def _mount(mount: Mount) -> None:
         )
     if mount.type not in {"", "volume", "bind", "tmpfs"}:
         raise InvalidArgument(f"invalid mount type {mount.type!r}: use volume, bind or tmpfs")
-    if not _absolute(mount.target):
-        raise InvalidArgument(f"invalid mount target {mount.target!r}: {_RELATIVE_MOUNTS}")
-    if mount.type == "bind" and not _absolute(mount.source):
-        raise InvalidArgument(f"invalid bind mount source {mount.source!r}: {_RELATIVE_MOUNTS}")
+    if not _is_absolute(mount.target):
+        raise InvalidArgument(f"invalid mount target {mount.target!r}: {_ERR_RELATIVE_PATH}")
+    if mount.type == "bind" and not _is_absolute(mount.source):
+        raise InvalidArgument(f"invalid bind mount source {mount.source!r}: {_ERR_RELATIVE_PATH}")
     if mount.type == "tmpfs" and mount.source:
         raise InvalidArgument("invalid tmpfs mount: its source must be empty")
     if mount.type in {"", "volume"} and mount.source.startswith("/"):
@@ -287,24 +287,24 @@ def _mount(mount: Mount) -> None:
         raise InvalidArgument("invalid tmpfs mount: its size cannot be negative")
 
 
-def _absolute(path: str) -> bool:
+def _is_absolute(path: str) -> bool:
     return path.startswith("/") or "{{" in path  # what a template gives is only known on the node
 
 
-def _health(check: Healthcheck) -> None:
+def _check_healthcheck(healthcheck: Healthcheck) -> None:
     for name, value in (
-        ("Interval", check.interval),
-        ("Timeout", check.timeout),
-        ("StartPeriod", check.start_period),
-        ("StartInterval", check.start_interval),
+        ("Interval", healthcheck.interval),
+        ("Timeout", healthcheck.timeout),
+        ("StartPeriod", healthcheck.start_period),
+        ("StartInterval", healthcheck.start_interval),
     ):
-        if value != 0 and value < MIN_DURATION:
+        if value != 0 and value < MIN_DURATION_NS:
             raise InvalidArgument(f"ContainerSpec: {name} in HealthConfig cannot be less than 1ms")
-    if check.retries < 0:
+    if healthcheck.retries < 0:
         raise InvalidArgument("ContainerSpec: Retries in HealthConfig cannot be negative")
 
 
-def _mode(mode: Mode) -> None:
+def _check_mode(mode: Mode) -> None:
     parts = (mode.replicated, mode.global_, mode.replicated_job, mode.global_job)
     if sum(part is not None for part in parts) > 1:
         raise InvalidArgument("must specify only one service mode")
@@ -315,7 +315,7 @@ def _mode(mode: Mode) -> None:
         raise InvalidArgument(f"{replicas} replicas are more than one service can have ({MAX_REPLICAS})")
 
 
-def _job(spec: ServiceSpec) -> None:
+def _check_job(spec: ServiceSpec) -> None:
     if not spec.is_job:
         return
     if spec.update_config is not None:
@@ -327,7 +327,7 @@ def _job(spec: ServiceSpec) -> None:
         raise InvalidArgument("a job with MaxConcurrent 0 would never run: set it to at least 1")
 
 
-def _update(config: UpdateConfig, kind: str) -> None:
+def _check_update_config(config: UpdateConfig, kind: str) -> None:
     if config.order not in {"", "stop-first", "start-first"}:
         raise InvalidArgument(f"unrecognized update order {config.order}")
     if config.failure_action not in {"", "pause", "continue", "rollback"}:
@@ -344,23 +344,23 @@ def _update(config: UpdateConfig, kind: str) -> None:
         raise InvalidArgument("a rollback that fails cannot be rolled back: use pause or continue")
 
 
-def _waits(labels: Mapping[str, str]) -> None:
+def _check_duration_labels(labels: Mapping[str, str]) -> None:
     """A time that cannot be read would be the default, and nobody would know."""
     text = labels.get(draining.DRAIN_LABEL)
-    if text is not None and draining.seconds_of(text) is None:
+    if text is not None and draining.parse_drain_delay(text) is None:
         raise InvalidArgument(
             f"invalid label {draining.DRAIN_LABEL}={text}: a number of seconds from 0 to "
-            f"{draining.LONGEST:.0f} is expected, such as 10 or 0.5"
+            f"{draining.MAX_DRAIN_DELAY:.0f} is expected, such as 10 or 0.5"
         )
     text = labels.get(readiness.LABEL)
-    if text is not None and readiness.seconds_of(text) is None:
+    if text is not None and readiness.parse_wait(text) is None:
         raise InvalidArgument(
             f"invalid label {readiness.LABEL}={text}: a duration from 0s (do not wait) to "
-            f"{readiness.LONGEST / 3600:.0f}h is expected, such as 30s or 1m30s"
+            f"{readiness.MAX_WAIT / 3600:.0f}h is expected, such as 30s or 1m30s"
         )
 
 
-def _endpoint(endpoint: EndpointSpec) -> None:
+def _check_endpoint(endpoint: EndpointSpec) -> None:
     if endpoint.mode not in {"", "vip", "dnsrr"}:
         raise InvalidArgument(f'invalid resolution mode: "{endpoint.mode}"')
     if len(endpoint.ports) > MAX_PORTS:
@@ -370,7 +370,7 @@ def _endpoint(endpoint: EndpointSpec) -> None:
         )
     seen: set[tuple[int, str]] = set()
     for port in endpoint.ports:
-        _port(port)
+        _check_port(port)
         if port.publish_mode in {"", "ingress"} and endpoint.mode == "dnsrr":
             raise InvalidArgument(
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode"
@@ -383,12 +383,12 @@ def _endpoint(endpoint: EndpointSpec) -> None:
         seen.add(key)
 
 
-def _port(port: Port) -> None:
+def _check_port(port: Port) -> None:
     if port.protocol not in _PROTOCOLS:
         raise InvalidArgument(f"invalid protocol {port.protocol!r}: ports are tcp, udp or sctp")
     if port.publish_mode not in {"", "ingress", "host"}:
         raise InvalidArgument(f"invalid publish mode {port.publish_mode!r}: ports are ingress or host")
-    _reach(port)
+    _check_port_extensions(port)
     if not 1 <= port.target_port <= 65535:
         raise InvalidArgument(f"invalid target port {port.target_port}: ports are 1 to 65535")
     if not 0 <= port.published_port <= 65535:
@@ -397,7 +397,7 @@ def _port(port: Port) -> None:
         )
 
 
-def _reach(port: Port) -> None:
+def _check_port_extensions(port: Port) -> None:
     """What swarmpy offers beyond Docker: a place of its own, and what the container sees of a client."""
     if port.source not in {"", "preserve", "snat", "local"}:
         raise InvalidArgument(f"invalid port source {port.source!r}: it is preserve, snat or local")
@@ -417,17 +417,17 @@ def _reach(port: Port) -> None:
                 "interface"
             ) from None
         if port.publish_mode != "host":
-            _meshed(address)
+            _check_ingress_address(address)
 
 
-def _meshed(address: IPv4Address | IPv6Address) -> None:
+def _check_ingress_address(address: IPv4Address | IPv6Address) -> None:
     if isinstance(address, IPv6Address):
-        _meshed_over_ipv6(address)
+        _check_ingress_ipv6_address(address)
     if address.is_unspecified or address.is_multicast or address == _BROADCAST:
         raise InvalidArgument(f"host_ip {address} is no node's address: leave host_ip away to publish on all")
 
 
-def _meshed_over_ipv6(address: IPv6Address) -> None:
+def _check_ingress_ipv6_address(address: IPv6Address) -> None:
     if address.ipv4_mapped is not None:
         raise InvalidArgument(f"invalid host_ip {address}: write it as {address.ipv4_mapped}")
     if address.is_link_local or address.scope_id:

@@ -12,11 +12,11 @@ from operator import attrgetter
 
 from swarmpy.model.objects import Task
 
-turn_of: Callable[[Task], tuple[int, int, str]] = attrgetter("created_at", "slot", "id")
+fifo_key: Callable[[Task], tuple[int, int, str]] = attrgetter("created_at", "slot", "id")
 """First come, first served."""
 
 
-def _likeness(task: Task) -> Hashable:
+def _group_key(task: Task) -> Hashable:
     """What it asks for and what it was told. One that has some of its addresses is like no other."""
     status = task.status
     return (
@@ -24,7 +24,7 @@ def _likeness(task: Task) -> Hashable:
     )
 
 
-class Lacking:
+class AddressQueue:
     """Kept up to date by the tasks that changed."""
 
     def __init__(self) -> None:
@@ -36,14 +36,14 @@ class Lacking:
 
     def add(self, task: Task) -> None:
         """It begins to wait."""
-        queue = self._queues.setdefault(key := _likeness(task), {})
-        if queue and turn_of(task) < turn_of(next(reversed(queue.values()))):
+        queue = self._queues.setdefault(key := _group_key(task), {})
+        if queue and fifo_key(task) < fifo_key(next(reversed(queue.values()))):
             self._unsorted.add(key)
         queue[task.id] = task
 
     def remove(self, task: Task) -> bool:
         """It waits no more, or not as it was added. False: it was not here."""
-        queue = self._queues.get(key := _likeness(task))
+        queue = self._queues.get(key := _group_key(task))
         if queue is None or queue.pop(task.id, None) is None:
             return False
         if not queue:
@@ -55,5 +55,5 @@ class Lacking:
         """Each by `turn_of`; none is empty."""
         while self._unsorted:
             key = self._unsorted.pop()
-            self._queues[key] = {task.id: task for task in sorted(self._queues[key].values(), key=turn_of)}
+            self._queues[key] = {task.id: task for task in sorted(self._queues[key].values(), key=fifo_key)}
         return [iter(queue.values()) for queue in self._queues.values()]

@@ -30,177 +30,188 @@ from swarmpy.model.objects import (
     Vip,
 )
 from swarmpy.plan.allocator import attachments, pools
-from swarmpy.plan.allocator.address_queue import Lacking, turn_of
-from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.plan.allocator.address_queue import AddressQueue, fifo_key
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-MESSAGE = "pending address allocation"
-PORTION = 100
+MESSAGE_PENDING_ALLOCATION = "pending address allocation"
+YIELD_EVERY = 100
 """Services or nodes that are looked at in one go."""
-Several = Generator[None, None, tuple[tuple[Change, ...], frozenset[str]]]
+AllocationSteps = Generator[None, None, tuple[tuple[Change, ...], frozenset[str]]]
 """In portions: changes, and the ids of those to look at again: they were changed, or no address was left."""
-IPV6 = "ipv6"
+IPV6_FEATURE = "ipv6"
 """The feature of nodes that can have IPv6 addresses in networks."""
 
 
-class _Ledger:
+class _NetworkAllocator:
     """The addresses of one network within one plan."""
 
-    def __init__(self, world: Snapshot, network: Network) -> None:
+    def __init__(self, state: ClusterState, network: Network) -> None:
         self.network = network
-        self.used = held(world, network)
+        self.used = used_addresses(state, network)
         self.subnets = list(network.subnets)
-        self._out: set[int] = set()
+        self._exhausted: set[int] = set()
         """IP versions of which no address is left: all of a subnet was looked through, which is not for each
         of the thousands who may wait for one."""
 
-    def take(self, versions: frozenset[int] = frozenset({4, 6})) -> tuple[str, ...] | None:
+    def allocate(self, versions: frozenset[int] = frozenset({4, 6})) -> tuple[str, ...] | None:
         """One address of each version that the network has (of those asked for); None where one is out."""
-        found: list[str] = []
+        addresses: list[str] = []
         subnets = list(self.subnets)
-        for version in sorted(versions & {_version(one) for one in subnets}):
-            taken = self._first_free(subnets, version) if version not in self._out else None
-            if taken is None:
-                self._out.add(version)
+        for version in sorted(versions & {_ip_version(subnet) for subnet in subnets}):
+            allocated = self._first_free(subnets, version) if version not in self._exhausted else None
+            if allocated is None:
+                self._exhausted.add(version)
                 return None
-            found.append(taken)
+            addresses.append(allocated)
         self.subnets = subnets
-        self.used.update(addressing.bare(one) for one in found)
-        return tuple(found)
+        self.used.update(addressing.strip_prefix(address) for address in addresses)
+        return tuple(addresses)
 
-    def claim(self, address: str) -> str:
+    def reserve(self, address: str) -> str:
         """That very address, as CIDR. Raises Refusal with Docker's sentence."""
-        wanted = pools.canonical(addressing.bare(address))
-        subnet = next((one for one in self.subnets if wanted and addressing.inside(wanted, one.subnet)), None)
+        requested = pools.canonical(addressing.strip_prefix(address))
+        subnet = next(
+            (
+                subnet
+                for subnet in self.subnets
+                if requested and addressing.in_subnet(requested, subnet.subnet)
+            ),
+            None,
+        )
         if subnet is None:
             raise InvalidArgument(
                 f"Invalid address {address}: It does not belong to any of this network's subnets"
             )
-        if not pools.givable(subnet, wanted):
+        if not pools.is_allocatable(subnet, requested):
             raise InvalidArgument(
                 f"Invalid address {address}: network {self.network.name} keeps it for itself (as its "
                 "gateway, the first or last address of its subnet, or reserved with --aux-address)"
             )
-        if wanted in self.used:
-            raise FailedPrecondition(f"Address already in use: {wanted} in network {self.network.name}")
-        self.used.add(wanted)
-        return f"{wanted}/{addressing.parse(subnet.subnet).prefixlen}"
+        if requested in self.used:
+            raise FailedPrecondition(f"Address already in use: {requested} in network {self.network.name}")
+        self.used.add(requested)
+        return f"{requested}/{addressing.parse(subnet.subnet).prefixlen}"
 
     def _first_free(self, subnets: list[Subnet], version: int) -> str | None:
         for number, subnet in enumerate(subnets):
-            if _version(subnet) == version:
-                taken = pools.take(subnet, self.used)
-                if taken is not None:
-                    address, subnets[number] = taken
+            if _ip_version(subnet) == version:
+                allocated = pools.next_address(subnet, self.used)
+                if allocated is not None:
+                    address, subnets[number] = allocated
                     return address
         return None
 
-    def mark(self) -> list[Subnet]:
+    def checkpoint(self) -> list[Subnet]:
         """Where it stands, for `back`."""
         return list(self.subnets)
 
-    def back(self, mark: list[Subnet], addresses: tuple[str, ...]) -> None:
+    def rollback(self, checkpoint: list[Subnet], addresses: tuple[str, ...]) -> None:
         """Undo what was taken since the mark."""
-        self.subnets = mark
-        self.used.difference_update(addressing.bare(one) for one in addresses)
+        self.subnets = checkpoint
+        self.used.difference_update(addressing.strip_prefix(address) for address in addresses)
 
-    def full(self) -> str:
+    def exhausted_message(self) -> str:
         """The sentence for who waits."""
-        size = sum(pools.capacity(one) for one in self.subnets if _version(one) == 4)
-        which = ", ".join(one.subnet for one in self.subnets)
-        whom = "tasks, or nodes that are gone," if self.network.view.ingress else "tasks"
+        size = sum(pools.capacity(subnet) for subnet in self.subnets if _ip_version(subnet) == 4)
+        subnets = ", ".join(subnet.subnet for subnet in self.subnets)
+        consumers = "tasks, or nodes that are gone," if self.network.view.ingress else "tasks"
         return (
-            f"no address is free in network {self.network.name} ({which}): all {size} are in use; remove "
-            f"{whom} or use a network with a larger subnet"
+            f"no address is free in network {self.network.name} ({subnets}): all {size} are in use; remove "
+            f"{consumers} or use a network with a larger subnet"
         )
 
 
-class _Books:
+class _Ipam:
     """All ledgers of one plan."""
 
-    def __init__(self, world: Snapshot) -> None:
-        self.world = world
-        self.ingress = world.ingress_network()
-        self._open: dict[str, _Ledger] = {}
+    def __init__(self, state: ClusterState) -> None:
+        self.state = state
+        self.ingress = state.ingress_network()
+        self._allocators: dict[str, _NetworkAllocator] = {}
 
-    def of(self, network_id: str) -> _Ledger | None:
+    def for_network(self, network_id: str) -> _NetworkAllocator | None:
         """The network's ledger; None where there is no such network."""
-        ledger = self._open.get(network_id)
-        if ledger is None:
-            network = self.world.networks.get(network_id)
+        allocator = self._allocators.get(network_id)
+        if allocator is None:
+            network = self.state.networks.get(network_id)
             if network is None:
                 return None
-            ledger = self._open[network_id] = _Ledger(self.world, network)
-        return ledger
+            allocator = self._allocators[network_id] = _NetworkAllocator(self.state, network)
+        return allocator
 
-    def cursors(self) -> list[Change]:
+    def cursor_changes(self) -> list[Change]:
         """The networks whose cursor moved."""
         return [
             Put(replace(one.network, subnets=tuple(one.subnets)), "addresses were given away")
-            for _, one in sorted(self._open.items())
+            for _, one in sorted(self._allocators.items())
             if tuple(one.subnets) != one.network.subnets
         ]
 
 
-def first(changes: Sequence[Change], most: int) -> tuple[Change, ...]:
+def truncate_changes(changes: Sequence[Change], limit: int) -> tuple[Change, ...]:
     """The first of the changes, and beside them all cursors, which are behind the others."""
-    return (*changes[:most], *(one for one in changes[most:] if isinstance(_item(one), Network)))
+    return (*changes[:limit], *(item for item in changes[limit:] if isinstance(_put_item(item), Network)))
 
 
-def in_order(changes: Iterable[Change]) -> tuple[Change, ...]:
+def order_cursors_first(changes: Iterable[Change]) -> tuple[Change, ...]:
     """The changes, with each network's cursor before the first who has an address there. Of a large plan only
     the first part is committed: without its cursor, an address that is freed would be another service's at
     once, while clients still know it by the old one's name."""
-    found: list[Change] = []
+    ordered: list[Change] = []
     cursors: dict[str, Change] = {}
     others: list[Change] = []
     for change in changes:
-        item = _item(change)
+        item = _put_item(change)
         if not isinstance(item, Network):
             others.append(change)
         elif item.view.ingress:
-            found.append(change)  # first of all: nodes have addresses there, too
+            ordered.append(change)  # first of all: nodes have addresses there, too
         else:
             cursors[item.id] = change
     for change in others:
-        item = _item(change) if cursors else None
-        there = item.networks if isinstance(item, Task) else item.vips if isinstance(item, Service) else ()
-        found += [cursors.pop(one.network_id) for one in there if one.network_id in cursors]
-        found.append(change)
-    return (*found, *cursors.values())
+        item = _put_item(change) if cursors else None
+        attachments_or_vips = (
+            item.networks if isinstance(item, Task) else item.vips if isinstance(item, Service) else ()
+        )
+        ordered += [cursors.pop(vip.network_id) for vip in attachments_or_vips if vip.network_id in cursors]
+        ordered.append(change)
+    return (*ordered, *cursors.values())
 
 
-def _item(change: Change) -> AnyObject | None:
+def _put_item(change: Change) -> AnyObject | None:
     return change.item if isinstance(change, Put) else None
 
 
-def _version(subnet: Subnet) -> int:
+def _ip_version(subnet: Subnet) -> int:
     return addressing.parse(subnet.subnet).version
 
 
-def held(world: Snapshot, network: Network) -> set[str]:
+def used_addresses(state: ClusterState, network: Network) -> set[str]:
     """The addresses in use in a network, without prefix lengths."""
     used = {
-        addressing.bare(address)
-        for task in (world.bucket_in(network.id) or {}).values()
+        addressing.strip_prefix(address)
+        for task in (state.task_map_in(network.id) or {}).values()
         if task.status.state not in TERMINAL
         for attachment in task.networks
         if attachment.network_id == network.id
         for address in attachment.addresses
     }
-    for guest in (world.guests_in(network.id) or {}).values():
+    for standalone in (state.standalones_in(network.id) or {}).values():
         used.update(
-            addressing.bare(address)
-            for attachment in guest.networks
+            addressing.strip_prefix(address)
+            for attachment in standalone.networks
             if attachment.network_id == network.id
             for address in attachment.addresses
         )
-    for service in (world.services_in(network.id) or {}).values():
-        used.update(addressing.bare(vip.address) for vip in service.vips if vip.network_id == network.id)
+    for service in (state.services_in(network.id) or {}).values():
+        used.update(
+            addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
+        )
     if network.view.ingress:
-        for node in world.nodes.rows.values():
-            used.update(addressing.bare(address) for address in node.ingress)
+        for node in state.nodes.rows.values():
+            used.update(addressing.strip_prefix(address) for address in node.ingress)
     return used
 
 
@@ -213,187 +224,196 @@ def may_have_vips(service: Service) -> bool:
     return bool(service.vips or view.task_template.networks or view.ports)
 
 
-def of_services(_now: int, world: Snapshot, service_ids: Iterable[str], most: int) -> Several:
+def allocate_vips(_now: int, state: ClusterState, service_ids: Iterable[str], limit: int) -> AllocationSteps:
     """These services get the virtual addresses that they should have, until `most` of them were changed. A
     network without room leaves a service without an address there."""
-    books = _Books(world)
+    ipam = _Ipam(state)
     changes: list[Change] = []
-    restless: set[str] = set()
+    requeue: set[str] = set()
     for count, service_id in enumerate(service_ids):
-        if count % PORTION == PORTION - 1:
+        if count % YIELD_EVERY == YIELD_EVERY - 1:
             yield
-        service = world.services[service_id]
-        networks = attachments.of_service(service, books.ingress)
-        wanted = [pair for key in networks for pair in _pairs(world, key)]
-        known = {(vip.network_id, pools.version(vip.address)): vip for vip in service.vips}
-        if list(known) == wanted:
+        service = state.services[service_id]
+        networks = attachments.vip_networks(service, ipam.ingress)
+        wanted = [vip_key for key in networks for vip_key in _vip_keys(state, key)]
+        existing = {(vip.network_id, pools.ip_version(vip.address)): vip for vip in service.vips}
+        if list(existing) == wanted:
             continue
-        vips = [known.get(pair) or _vip(books, *pair) for pair in wanted]
-        after = tuple(vip for vip in vips if vip is not None)
-        restless.add(service_id)
-        if after != service.vips:
-            changes.append(Put(replace(service, vips=after), "virtual addresses were allocated"))
-            if len(changes) > most:
+        vips = [existing.get(vip_key) or _allocate_vip(ipam, *vip_key) for vip_key in wanted]
+        new_vips = tuple(vip for vip in vips if vip is not None)
+        requeue.add(service_id)
+        if new_vips != service.vips:
+            changes.append(Put(replace(service, vips=new_vips), "virtual addresses were allocated"))
+            if len(changes) > limit:
                 break
-    return (*changes, *books.cursors()), frozenset(restless)
+    return (*changes, *ipam.cursor_changes()), frozenset(requeue)
 
 
-def _pairs(world: Snapshot, network_id: str) -> list[tuple[str, int]]:
+def _vip_keys(state: ClusterState, network_id: str) -> list[tuple[str, int]]:
     """A virtual address for each IP version of a network. In the ingress network nobody asks for one: the
     mesh goes by ports, so that Docker's one will do."""
-    network = world.networks.get(network_id)
+    network = state.networks.get(network_id)
     if network is None or network.view.ingress:
         return [(network_id, 4)]
     if network.view.node_local:
         return []
-    return [(network_id, version) for version in sorted({4} | {_version(one) for one in network.subnets})]
+    return [
+        (network_id, version) for version in sorted({4} | {_ip_version(subnet) for subnet in network.subnets})
+    ]
 
 
-def _vip(books: _Books, network_id: str, version: int) -> Vip | None:
-    ledger = books.of(network_id)
-    taken = ledger.take(frozenset({version})) if ledger else None
-    return Vip(network_id, taken[0]) if taken else None
+def _allocate_vip(ipam: _Ipam, network_id: str, version: int) -> Vip | None:
+    allocator = ipam.for_network(network_id)
+    allocated = allocator.allocate(frozenset({version})) if allocator else None
+    return Vip(network_id, allocated[0]) if allocated else None
 
 
 # ---------------------------------------------------------------- tasks
 
 
-def of_tasks(now: int, world: Snapshot, lacking: Lacking, most: int) -> Plan:
+def allocate_tasks(now: int, state: ClusterState, address_queue: AddressQueue, limit: int) -> Plan:
     """Tasks that wait for their addresses in networks get them, or the reason why they cannot: `most` of them
     at most."""
-    books = _Books(world)
+    ipam = _Ipam(state)
     changes: list[Change] = []
-    full: dict[tuple[str, str], str] = {}
+    errors: dict[tuple[str, str], str] = {}
     """Why tasks of a template and an endpoint wait: those behind them need not try."""
-    heads = [(turn_of(task := next(queue)), task, queue) for queue in lacking.queues()]
+    heads = [(fifo_key(task := next(queue)), task, queue) for queue in address_queue.queues()]
     heapify(heads)
-    while heads and len(changes) < most:
+    while heads and len(changes) < limit:
         _, task, queue = heappop(heads)
-        alike = (task.template, task.endpoint)
-        found = ("" if task.networks else full.get(alike, "")) or _attached(books, task)
-        if isinstance(found, str):
+        group_key = (task.template, task.endpoint)
+        result = ("" if task.networks else errors.get(group_key, "")) or _allocate_attachments(ipam, task)
+        if isinstance(result, str):
             if not task.networks:
-                full[alike] = found
-            decided = _waits(now, task, found)
+                errors[group_key] = result
+            task_changes = _mark_pending(now, task, result)
         else:
-            decided = [Put(replace(task, networks=tuple(found)), "addresses were allocated")]
-        changes += decided
+            task_changes = [Put(replace(task, networks=tuple(result)), "addresses were allocated")]
+        changes += task_changes
         # Where nothing is new for this one, nothing is for the rest of its queue.
-        if decided and (behind := next(queue, None)) is not None:
-            heappush(heads, (turn_of(behind), behind, queue))
-    return Plan((*changes, *books.cursors())) if changes else NOTHING
+        if task_changes and (next_task := next(queue, None)) is not None:
+            heappush(heads, (fifo_key(next_task), next_task, queue))
+    return Plan((*changes, *ipam.cursor_changes())) if changes else EMPTY_PLAN
 
 
-def _attached(books: _Books, task: Task) -> list[Attachment] | str:
+def _allocate_attachments(ipam: _Ipam, task: Task) -> list[Attachment] | str:
     """All its attachments, or why it cannot have them: it must not use up addresses in one network while it
     waits for another."""
-    known = {attachment.network_id: attachment for attachment in task.networks}
-    found: list[Attachment] = []
-    undo: list[tuple[_Ledger, list[Subnet], tuple[str, ...]]] = []
-    for one in attachments.of_task(task, books.ingress):
-        attachment = known.get(one.target)
+    existing = {attachment.network_id: attachment for attachment in task.networks}
+    result: list[Attachment] = []
+    undo: list[tuple[_NetworkAllocator, list[Subnet], tuple[str, ...]]] = []
+    for item in attachments.task_attachments(task, ipam.ingress):
+        attachment = existing.get(item.target)
         if attachment is None:
-            ledger = books.of(one.target)
-            mark = ledger.mark() if ledger else []
-            addresses = ledger.take() if ledger else None
-            if ledger is None or addresses is None:
-                for other, before, taken in undo:
-                    other.back(before, taken)
-                return ledger.full() if ledger else f"network {one.target} not found"
-            undo.append((ledger, mark, addresses))
+            allocator = ipam.for_network(item.target)
+            checkpoint = allocator.checkpoint() if allocator else []
+            addresses = allocator.allocate() if allocator else None
+            if allocator is None or addresses is None:
+                for used_allocator, checkpoint_before, allocated in undo:
+                    used_allocator.rollback(checkpoint_before, allocated)
+                return allocator.exhausted_message() if allocator else f"network {item.target} not found"
+            undo.append((allocator, checkpoint, addresses))
             attachment = Attachment(
-                network_id=one.target, addresses=addresses, aliases=one.aliases, driver_opts=one.driver_opts
+                network_id=item.target,
+                addresses=addresses,
+                aliases=item.aliases,
+                driver_opts=item.driver_opts,
             )
-        found.append(attachment)
-    return found
+        result.append(attachment)
+    return result
 
 
-def _waits(now: int, task: Task, err: str) -> list[Change]:
+def _mark_pending(now: int, task: Task, err: str) -> list[Change]:
     status = task.status
-    if (status.state, status.message, status.err) == (TaskState.PENDING, MESSAGE, err):
+    if (status.state, status.message, status.err) == (TaskState.PENDING, MESSAGE_PENDING_ALLOCATION, err):
         return []
-    fresh = status.state != TaskState.PENDING
-    waiting = TaskStatus(state=TaskState.PENDING, at=now, message=MESSAGE, err=err)
-    return [Put(replace(task, status=waiting, state_since=now if fresh else task.state_since), err)]
+    is_new = status.state != TaskState.PENDING
+    pending = TaskStatus(state=TaskState.PENDING, at=now, message=MESSAGE_PENDING_ALLOCATION, err=err)
+    return [Put(replace(task, status=pending, state_since=now if is_new else task.state_since), err)]
 
 
 # ---------------------------------------------------------------- guests
 
 
-def for_guest(world: Snapshot, wanted: Iterable[Attachment]) -> tuple[list[Attachment], list[Change]]:
+def allocate_standalone(
+    state: ClusterState, requested: Iterable[Attachment]
+) -> tuple[list[Attachment], list[Change]]:
     """Those of a container that is no task, and what that changes of the networks. The addresses that are
     asked for are given, or none. Raises Refusal."""
-    books = _Books(world)
-    found: list[Attachment] = []
-    for one in wanted:
-        ledger = books.of(one.network_id)
-        if ledger is None:
-            raise NotFound(f"network {one.network_id} not found")
-        claimed = [ledger.claim(address) for address in one.addresses]
-        rest = frozenset({4, 6}) - {pools.version(address) for address in claimed}
-        taken = ledger.take(rest)
-        if taken is None:
-            raise FailedPrecondition(ledger.full())
-        addresses = sorted((*claimed, *taken), key=pools.version)
-        found.append(replace(one, addresses=tuple(addresses)))
-    return found, books.cursors()
+    ipam = _Ipam(state)
+    result: list[Attachment] = []
+    for item in requested:
+        allocator = ipam.for_network(item.network_id)
+        if allocator is None:
+            raise NotFound(f"network {item.network_id} not found")
+        reserved = [allocator.reserve(address) for address in item.addresses]
+        missing_versions = frozenset({4, 6}) - {pools.ip_version(address) for address in reserved}
+        allocated = allocator.allocate(missing_versions)
+        if allocated is None:
+            raise FailedPrecondition(allocator.exhausted_message())
+        addresses = sorted((*reserved, *allocated), key=pools.ip_version)
+        result.append(replace(item, addresses=tuple(addresses)))
+    return result, ipam.cursor_changes()
 
 
 # ---------------------------------------------------------------- nodes
 
 
-def of_nodes(_now: int, world: Snapshot, node_ids: Iterable[str], most: int) -> Several:
+def allocate_nodes(_now: int, state: ClusterState, node_ids: Iterable[str], limit: int) -> AllocationSteps:
     """These nodes have their own addresses in the ingress network, and none where there is no such network,
     until `most` of them were changed. A node whose kernel has no IPv6 gets none of that kind: it takes part
     with the other. The first is for who is READY: to join takes but a token, and makes a node each time. When
     it has to give them back is up to plan/liveness."""
-    ingress = world.ingress_network()
-    books = _Books(world)
+    ingress = state.ingress_network()
+    ipam = _Ipam(state)
     changes: list[Change] = []
-    restless: set[str] = set()
-    full = False
+    requeue: set[str] = set()
+    exhausted = False
     for count, node_id in enumerate(node_ids):
-        if count % PORTION == PORTION - 1:
+        if count % YIELD_EVERY == YIELD_EVERY - 1:
             yield
-        node = world.nodes[node_id]
+        node = state.nodes[node_id]
         if not node.ingress and node.status.state is not NodeState.READY:
             continue
-        if full and not node.ingress:
-            restless.add(node_id)
+        if exhausted and not node.ingress:
+            requeue.add(node_id)
             continue
-        after, complete = _of_node(books, ingress, node) if ingress is not None else ((), True)
-        full = full or not (after or complete)
-        if not complete or after != node.ingress:
-            restless.add(node_id)
-        if after != node.ingress:
-            why = "it takes part in the routing mesh" if ingress else "the ingress network was removed"
-            changes.append(Put(replace(node, ingress=after), why))
-            if len(changes) > most:
+        addresses, complete = _allocate_node(ipam, ingress, node) if ingress is not None else ((), True)
+        exhausted = exhausted or not (addresses or complete)
+        if not complete or addresses != node.ingress:
+            requeue.add(node_id)
+        if addresses != node.ingress:
+            reason = "it takes part in the routing mesh" if ingress else "the ingress network was removed"
+            changes.append(Put(replace(node, ingress=addresses), reason))
+            if len(changes) > limit:
                 break
-    return (*changes, *books.cursors()), frozenset(restless)
+    return (*changes, *ipam.cursor_changes()), frozenset(requeue)
 
 
-def mesh_of(ingress: Network | None) -> object:
+def ingress_key(ingress: Network | None) -> object:
     """What of the ingress network the addresses of nodes depend on: equal as long as it is so."""
-    return ingress and (ingress.id, *(one.subnet for one in ingress.subnets))
+    return ingress and (ingress.id, *(subnet.subnet for subnet in ingress.subnets))
 
 
-def _of_node(books: _Books, ingress: Network, node: Node) -> tuple[tuple[str, ...], bool]:
+def _allocate_node(ipam: _Ipam, ingress: Network, node: Node) -> tuple[tuple[str, ...], bool]:
     """What it has, and for each version that it lacks the next free address, as before where none is left;
     and whether it has all that it should have."""
-    able = {4, 6} if IPV6 in node.description.features else {4}
-    wanted = able & {_version(one) for one in ingress.subnets}
-    kept = [one for one in node.ingress if pools.version(one) in wanted and _belongs(one, ingress)]
+    supported = {4, 6} if IPV6_FEATURE in node.description.features else {4}
+    wanted = supported & {_ip_version(subnet) for subnet in ingress.subnets}
+    addresses = [
+        item for item in node.ingress if pools.ip_version(item) in wanted and _is_in_network(item, ingress)
+    ]
     complete = True
-    for version in sorted(wanted - {pools.version(one) for one in kept}):
-        ledger = books.of(ingress.id)
-        taken = ledger.take(frozenset({version})) if ledger else None
-        if taken is None and version == 4:
+    for version in sorted(wanted - {pools.ip_version(address) for address in addresses}):
+        allocator = ipam.for_network(ingress.id)
+        allocated = allocator.allocate(frozenset({version})) if allocator else None
+        if allocated is None and version == 4:
             return (), False  # there is no taking part without
-        complete = complete and taken is not None
-        kept += taken or ()
-    return tuple(sorted(kept, key=pools.version)), complete
+        complete = complete and allocated is not None
+        addresses += allocated or ()
+    return tuple(sorted(addresses, key=pools.ip_version)), complete
 
 
-def _belongs(address: str, network: Network) -> bool:
-    return any(addressing.inside(address, one.subnet) for one in network.subnets)
+def _is_in_network(address: str, network: Network) -> bool:
+    return any(addressing.in_subnet(address, subnet.subnet) for subnet in network.subnets)

@@ -7,25 +7,25 @@ tell any more. What does not: addresses (addresses.py), what the node itself fin
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.liveness import ORPHAN_AFTER
+from swarmpy.plan.liveness import ORPHAN_TIMEOUT
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Delete
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
-def plan(now: int, world: Snapshot) -> Plan:
+def plan(now: int, state: ClusterState) -> Plan:
     """Guests of removed and of long lost nodes give up their places. A node that was lost and comes back asks
     for those of its containers that still are there."""
     changes: list[Change] = []
-    wakes: list[int] = []
-    for guest in world.guests:
-        node = world.nodes.get(guest.node_id)
+    wake_times: list[int] = []
+    for standalone in state.standalone_containers:
+        node = state.nodes.get(standalone.node_id)
         if node is None:
-            changes.append(Delete("guest", guest.id, "its node was removed from the cluster"))
+            changes.append(Delete("guest", standalone.id, "its node was removed from the cluster"))
         elif node.status.state is NodeState.DOWN:
-            until = node.status.since + ORPHAN_AFTER
-            if now >= until:
-                changes.append(Delete("guest", guest.id, f"node {node.hostname} was down for 24 hours"))
+            expires_at = node.status.since + ORPHAN_TIMEOUT
+            if now >= expires_at:
+                changes.append(Delete("guest", standalone.id, f"node {node.hostname} was down for 24 hours"))
             else:
-                wakes.append(until)
-    return Plan(tuple(changes), earliest(wakes))
+                wake_times.append(expires_at)
+    return Plan(tuple(changes), earliest(wake_times))

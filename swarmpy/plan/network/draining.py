@@ -14,22 +14,22 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 
-PATIENCE = 10.0
+ACK_TIMEOUT = 10.0
 """Seconds for which nodes that do not answer are waited for. Slow ones took up to three seconds."""
-BACK = 15.0
+DOWN_NODE_GRACE = 15.0
 """Seconds for which a node that is down is taken to come back: of one whose daemon alone is away, and slow to
 start, the kernel goes on balancing."""
-DRAIN = 1.0
+DEFAULT_DRAIN_DELAY = 1.0
 """Seconds between the last answer and the stop signal, where the service does not say."""
-MOMENT = 0.001
+CLOCK_TOLERANCE = 0.001
 """Seconds that are not waited for any more: timers and clocks do not agree to the last digit."""
-LONGEST = 3600.0
+MAX_DRAIN_DELAY = 3600.0
 DRAIN_LABEL = "io.swarmpy.drain-delay"
 """Service label: seconds between leaving traffic and the stop signal."""
 
 
 @dataclass(frozen=True, slots=True)
-class Leaver:
+class DrainingTask:
     """A task on its way out. Times in seconds of the leader's monotonic clock; `answered` is when the last
     node had answered, None while one has not."""
 
@@ -37,43 +37,43 @@ class Leaver:
     version: int
     """The world's version since which it is not in traffic."""
     since: float
-    drain: float
-    answered: float | None = None
+    delay: float
+    acked_at: float | None = None
 
 
-def leaves(task: Task, told: TaskState | None) -> bool:
+def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
     """Whether the task is in traffic as its node was last told, and is not to be any more."""
     return (
         bool(task.networks)
         and task.desired > TaskState.RUNNING
         and task.status.state == TaskState.RUNNING
-        and told is not None
-        and told <= TaskState.RUNNING
+        and sent_desired is not None
+        and sent_desired <= TaskState.RUNNING
     )
 
 
-def drain_of(labels: dict[str, str]) -> float:
+def drain_delay(labels: dict[str, str]) -> float:
     """The drain delay that the service's labels ask for, in seconds; what cannot be read is the default."""
-    seconds = seconds_of(labels.get(DRAIN_LABEL, ""))
-    return DRAIN if seconds is None else seconds
+    seconds = parse_drain_delay(labels.get(DRAIN_LABEL, ""))
+    return DEFAULT_DRAIN_DELAY if seconds is None else seconds
 
 
-def seconds_of(text: str) -> float | None:
+def parse_drain_delay(text: str) -> float | None:
     """A drain delay as it is written; None for what is none."""
     try:
         seconds = float(text)
     except ValueError:
         return None
-    return seconds if 0 <= seconds <= LONGEST else None
+    return seconds if 0 <= seconds <= MAX_DRAIN_DELAY else None
 
 
-def wait(now: float, leaver: Leaver, silent: Collection[str]) -> float:
+def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str]) -> float:
     """Seconds for which the task is to go on; 0: it may be told to stop. `silent`: nodes on its networks
     that have not said that it is out of their balancers."""
-    if leaver.answered is not None:
-        left = leaver.answered + leaver.drain - now
-        return left if left > MOMENT else 0.0
-    patience = leaver.since + PATIENCE - now
-    if silent and patience > 0:
-        return patience + leaver.drain
-    return leaver.drain
+    if draining.acked_at is not None:
+        remaining = draining.acked_at + draining.delay - now
+        return remaining if remaining > CLOCK_TOLERANCE else 0.0
+    ack_wait = draining.since + ACK_TIMEOUT - now
+    if unacked and ack_wait > 0:
+        return ack_wait + draining.delay
+    return draining.delay

@@ -24,39 +24,39 @@ from msgspec.structs import replace
 from swarmpy.model.objects import KeyRing, NetworkKey
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-PERIOD_NS = 12 * 3600 * 1_000_000_000
-RING = 3
+ROTATION_PERIOD_NS = 12 * 3600 * 1_000_000_000
+KEY_RING_SIZE = 3
 
 
-def plan(now: int, world: Snapshot) -> Plan:
+def plan(now: int, state: ClusterState) -> Plan:
     """Make the ring when the first encrypted network comes, turn it when it is due."""
-    cluster = world.cluster
+    cluster = state.cluster
     if cluster is None or not cluster.network_keys.seed:
         return Plan()
-    if not any(network.view.encrypted for network in world.networks.rows.values()):
+    if not any(network.view.encrypted for network in state.networks.rows.values()):
         return Plan()
     ring = cluster.network_keys
-    due = ring.since + PERIOD_NS
+    due = ring.since + ROTATION_PERIOD_NS
     if ring.keys and now < due:
         return Plan(wake_at=due)
-    turned = turn(ring, now)
+    rotated = rotate(ring, now)
     cause = "the keys of encrypted networks were rotated" if ring.keys else "there is an encrypted network"
-    return Plan((Put(replace(cluster, network_keys=turned), cause),), now + PERIOD_NS)
+    return Plan((Put(replace(cluster, network_keys=rotated), cause),), now + ROTATION_PERIOD_NS)
 
 
-def turn(ring: KeyRing, now: int) -> KeyRing:
+def rotate(ring: KeyRing, now: int) -> KeyRing:
     """The next ring: by one secret, however long ago it was due, so that nobody loses touch."""
-    seed, kept = bytes.fromhex(ring.seed), list(ring.keys[1:])
+    seed, keys = bytes.fromhex(ring.seed), list(ring.keys[1:])
     number = ring.keys[-1].number if ring.keys else 0
-    while len(kept) < RING:
+    while len(keys) < KEY_RING_SIZE:
         number += 1
-        kept.append(NetworkKey(number, _derived(seed, b"swarmpy network key").hex()))
-        seed = _derived(seed, b"swarmpy network seed")
-    return KeyRing(seed=seed.hex(), keys=tuple(kept), since=now)
+        keys.append(NetworkKey(number, _hkdf_expand(seed, b"swarmpy network key").hex()))
+        seed = _hkdf_expand(seed, b"swarmpy network seed")
+    return KeyRing(seed=seed.hex(), keys=tuple(keys), since=now)
 
 
-def _derived(seed: bytes, purpose: bytes) -> bytes:
+def _hkdf_expand(seed: bytes, purpose: bytes) -> bytes:
     """HKDF-Expand (RFC 5869) of one block: the seed was drawn evenly and needs no extraction."""
     return hmac.new(seed, purpose + b"\x01", hashlib.sha256).digest()

@@ -11,75 +11,77 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.lifecycle import MESSAGE_ENFORCED, Availability, TaskState, is_held
+from swarmpy.model.lifecycle import MESSAGE_ENFORCED, Availability, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import template_view
-from swarmpy.plan.nodes import availability, reachable
+from swarmpy.plan.nodes import availability, is_reachable
 from swarmpy.plan.orchestrator.slots import Slot
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-ERR_ENFORCED = "assigned node no longer meets constraints"
-_UNKNOWN = 1 << 62
+ERR_EVICTED = "assigned node no longer meets constraints"
+_UNLIMITED = 1 << 62
 
 
-def of_slot(_now: int, world: Snapshot, service: Service, slot: Slot) -> Plan:
+def enforce_constraints(_now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
     """Tasks of one slot whose node no longer satisfies the service's constraints have to go."""
-    texts = service.view.task_template.placement.constraints
+    expressions = service.view.task_template.placement.constraints
     changes: list[Change] = []
-    for task in slot.live if texts else ():
-        node = world.nodes.get(task.node_id)
-        if node is None or not _held(task) or not _enforced(node):
+    for task in slot.live if expressions else ():
+        node = state.nodes.get(task.node_id)
+        if node is None or not _is_evictable(task) or not _is_enforceable(node):
             continue
         # A task with other constraints is of an older spec: the rolling update takes care of it.
-        if task.view.placement.constraints == texts and not constraints.satisfied(texts, node):
-            changes.append(_marked(task, f"node {node.hostname} no longer meets its constraints"))
-    return Plan(tuple(changes)) if changes else NOTHING
+        if task.view.placement.constraints == expressions and not constraints.node_matches(expressions, node):
+            changes.append(_evict(task, f"node {node.hostname} no longer meets its constraints"))
+    return Plan(tuple(changes)) if changes else EMPTY_PLAN
 
 
-def of_node(_now: int, world: Snapshot, node: Node) -> Plan:
+def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
     """The youngest tasks of one node whose reservations exceed what the node has (it shrank)."""
-    if not _enforced(node):
+    if not _is_enforceable(node):
         return Plan()
-    if not any(map(reserves, {task.template for task in (world.bucket_on(node.id) or {}).values()})):
+    if not any(
+        map(has_reservations, {task.template for task in (state.task_map_on(node.id) or {}).values()})
+    ):
         return Plan()  # the usual case, at little cost: many tasks have few templates
     # A node that says nothing of its size is not judged by it.
-    cpus, memory = node.description.nano_cpus or _UNKNOWN, node.description.memory_bytes or _UNKNOWN
+    cpus, memory = node.description.nano_cpus or _UNLIMITED, node.description.memory_bytes or _UNLIMITED
     changes: list[Change] = []
     reserving = [
-        task for task in world.tasks_on(node.id)
-        if reserves(task.template) and is_held(task.status.state) and not is_enforced(task)
+        task for task in state.tasks_on(node.id)
+        if has_reservations(task.template) and holds_resources(task.status.state) and not is_evicted(task)
     ]  # fmt: skip
-    for task in sorted(reserving, key=lambda one: (one.created_at, one.id)):
-        asked = task.view.resources.reservations
-        if asked.nano_cpus <= cpus and asked.memory_bytes <= memory:
-            cpus, memory = cpus - asked.nano_cpus, memory - asked.memory_bytes
-        elif _held(task):
-            changes.append(_marked(task, f"node {node.hostname} no longer has what it reserves"))
+    for task in sorted(reserving, key=lambda item: (item.created_at, item.id)):
+        reserved = task.view.resources.reservations
+        if reserved.nano_cpus <= cpus and reserved.memory_bytes <= memory:
+            cpus, memory = cpus - reserved.nano_cpus, memory - reserved.memory_bytes
+        elif _is_evictable(task):
+            changes.append(_evict(task, f"node {node.hostname} no longer has what it reserves"))
     return Plan(tuple(changes))
 
 
-def reserves(template: str) -> bool:
+def has_reservations(template: str) -> bool:
     """Whether tasks of the template reserve anything of their node."""
-    asked = template_view(template).resources.reservations
-    return bool(asked.nano_cpus or asked.memory_bytes)
+    reserved = template_view(template).resources.reservations
+    return bool(reserved.nano_cpus or reserved.memory_bytes)
 
 
-def _enforced(node: Node) -> bool:
-    return reachable(node) and availability(node) == Availability.ACTIVE
+def _is_enforceable(node: Node) -> bool:
+    return is_reachable(node) and availability(node) == Availability.ACTIVE
 
 
-def is_enforced(task: Task) -> bool:
+def is_evicted(task: Task) -> bool:
     """Whether the task has to go, or went, because its node no longer fits it."""
     return task.status.message == MESSAGE_ENFORCED
 
 
-def _held(task: Task) -> bool:
-    return task.desired <= TaskState.RUNNING and is_held(task.status.state) and not is_enforced(task)
+def _is_evictable(task: Task) -> bool:
+    return task.desired <= TaskState.RUNNING and holds_resources(task.status.state) and not is_evicted(task)
 
 
-def _marked(task: Task, why: str) -> Put:
-    status = replace(task.status, message=MESSAGE_ENFORCED, err=ERR_ENFORCED)
-    return Put(replace(task, status=status), f"task {task.name} must move: {why}")
+def _evict(task: Task, reason: str) -> Put:
+    status = replace(task.status, message=MESSAGE_ENFORCED, err=ERR_EVICTED)
+    return Put(replace(task, status=status), f"task {task.name} must move: {reason}")

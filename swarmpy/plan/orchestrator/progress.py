@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator import update_failures
-from swarmpy.plan.orchestrator.modes.registry import is_completion, mode_of
+from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import occupants
-from swarmpy.plan.orchestrator.slots import is_dirty, slots_of
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.state.snapshot import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class ServiceProgress:
     """`running` tasks are wanted and were last seen running: one on a lost node, which is no longer wanted,
     is not counted (Swarm counts it). `desired`: replicas, or the wanted tasks of a global service.
     `current`: running and of the present spec. `completed` is for jobs."""
@@ -33,40 +33,40 @@ class Counts:
     """The slots that must run, or for a job complete."""
 
 
-def progress(world: Snapshot, service: Service) -> Counts:
+def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
     """Count the tasks of a service."""
-    tasks = world.tasks_of(service.id)
-    wanted = [task for task in tasks if task.desired <= TaskState.RUNNING]
-    running = [task for task in wanted if task.status.state == TaskState.RUNNING]
+    tasks = state.tasks_of(service.id)
+    live = [task for task in tasks if task.desired <= TaskState.RUNNING]
+    running = [task for task in live if task.status.state == TaskState.RUNNING]
     current = [
         task for task in running
-        if task.desired == TaskState.RUNNING and not is_dirty(service, task, world.nodes.get(task.node_id))
+        if task.desired == TaskState.RUNNING and not is_dirty(service, task, state.nodes.get(task.node_id))
     ]  # fmt: skip
     mode = mode_of(service)
-    total = mode.total(world, service)
-    completed = sum(is_completion(service, task) for task in tasks)
-    done = len({task.place for task in current}) if mode.rolling else completed
-    single = all(len(slot.live) <= 1 for slot in slots_of(world, service))
-    return Counts(
+    total = mode.target_slots(state, service)
+    completed = sum(is_job_completion(service, task) for task in tasks)
+    done = len({task.slot_key for task in current}) if mode.rolling else completed
+    no_overlap = all(len(slot.live) <= 1 for slot in service_slots(state, service))
+    return ServiceProgress(
         running=len(running),
-        desired=mode.desired(service, tasks),
+        desired=mode.desired_tasks(service, tasks),
         completed=completed,
         current=len(current),
-        converged=done == total and single and not update_failures.under_way(service),
+        converged=done == total and no_overlap and not update_failures.is_updating(service),
         total=total,
     )
 
 
-def gave_up(world: Snapshot, service: Service) -> bool:
+def has_exhausted_restarts(state: ClusterState, service: Service) -> bool:
     """Whether a task of the current spec has failed, and its restart policy allows no replacement."""
-    return any(task.status.state != TaskState.COMPLETE for task in _final_tasks(world, service))
+    return any(task.status.state != TaskState.COMPLETE for task in _final_tasks(state, service))
 
 
-def finished_slots(world: Snapshot, service: Service) -> int:
+def count_finished_slots(state: ClusterState, service: Service) -> int:
     """How many slots have a task of the current spec that exited with 0 and is not restarted."""
-    return sum(task.status.state == TaskState.COMPLETE for task in _final_tasks(world, service))
+    return sum(task.status.state == TaskState.COMPLETE for task in _final_tasks(state, service))
 
 
-def _final_tasks(world: Snapshot, service: Service) -> list[Task]:
-    final = (task for slot in slots_of(world, service) if not slot.live for task in occupants(slot))
+def _final_tasks(state: ClusterState, service: Service) -> list[Task]:
+    final = (task for slot in service_slots(state, service) if not slot.live for task in occupants(slot))
     return [task for task in final if task.spec_version == service.spec_version]

@@ -8,121 +8,123 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.restart_policy import attempts_of, ended_itself, last_of
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, last_task, max_attempts
 from swarmpy.plan.orchestrator.slots import Slot, retire
-from swarmpy.plan.orchestrator.update_failures import under_way
-from swarmpy.plan.orchestrator.update_index import attempts_of_update, judged_by
-from swarmpy.plan.scheduler.placement import FAILURE_WINDOW, FAILURES, MAX_FAILURES
-from swarmpy.plan.types import NOTHING, Plan, earliest
+from swarmpy.plan.orchestrator.update_failures import is_updating
+from swarmpy.plan.orchestrator.update_index import deciding_task, update_attempts
+from swarmpy.plan.scheduler.placement import FAILURE_STATES, FAILURE_WINDOW, MAX_FAILURES
+from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-FEW = 10
+SMALL_SERVICE_REPLICAS = 10
 """Replicas up to which a service has too little history for placement to know the nodes where it fails."""
 
 
-def of_slot(now: int, world: Snapshot, service: Service | None, slot: Slot) -> Plan:
+def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot) -> Plan:
     """One slot: removed tasks that are gone, unassigned ones that nobody wants, surplus history. Of a removed
     service (None) there is but what is to be removed."""
-    changes = [change for task in slot.leaving for change in _gone(task)]
+    changes = [change for task in slot.removing for change in _delete_if_ended(task)]
     if service is None or not slot.tasks:
         return Plan(tuple(changes))
-    if isinstance(slot.place, str) and slot.place not in world.nodes:
+    if isinstance(slot.slot_key, str) and slot.slot_key not in state.nodes:
         changes += [
             Delete("task", task.id, "its node was removed, and with it the place") for task in slot.tasks
-            if task.desired > TaskState.RUNNING and _over(task)
+            if task.desired > TaskState.RUNNING and _has_ended(task)
         ]  # fmt: skip
         return Plan(tuple(changes))
     changes += [
         Put(retire(task, now), f"task {task.name} is no longer wanted") for task in slot.tasks
         if task.desired == TaskState.SHUTDOWN and task.status.state < TaskState.ASSIGNED
     ]  # fmt: skip
-    limit = world.cluster.view.history_limit if world.cluster else 5
-    wakes: list[int] = []
+    limit = state.cluster.view.history_limit if state.cluster else 5
+    wake_times: list[int] = []
     if 0 <= limit < len(slot.tasks):
-        kept = max(limit, kept_for_policy(slot))
-        surplus = _surplus(slot, kept)
-        counted = _counted(now, service, slot) if surplus else frozenset()
-        wakes = [task.state_since + FAILURE_WINDOW for task in surplus if task.id in counted]
-        surplus = [task for task in surplus if task.id not in counted]
+        retained = max(limit, min_history(slot))
+        surplus = _excess_history(slot, retained)
+        recent_failures = _recent_failure_ids(now, service, slot) if surplus else frozenset()
+        wake_times = [task.state_since + FAILURE_WINDOW for task in surplus if task.id in recent_failures]
+        surplus = [task for task in surplus if task.id not in recent_failures]
         changes += [
-            Delete("task", task.id, f"only {kept} tasks are kept per slot")
-            for task in _dispensable(service, slot, surplus)
+            Delete("task", task.id, f"only {retained} tasks are kept per slot")
+            for task in _deletable(service, slot, surplus)
         ]
-    return Plan(tuple(changes), earliest(wakes)) if changes or wakes else NOTHING
+    return Plan(tuple(changes), earliest(wake_times)) if changes or wake_times else EMPTY_PLAN
 
 
-def _dispensable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
+def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
     """These tasks without those that tell what others are which stay."""
     if not surplus:
         return surplus
-    run, needed = slot.run_of(slot.newest), set[str]()
+    run, needed = slot.version_run(slot.newest), set[str]()
     start = slot.tasks.index(run[0])
-    if any(one.spec_version == run[0].spec_version and one not in surplus for one in slot.tasks[:start]):
+    if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback took up an old version again: what is between keeps its older tasks apart from the run.
         needed.add(slot.tasks[start - 1].id)
-    if under_way(service):
+    if is_updating(service):
         # An update is judged, and paced, by the first task that each slot got by it, or by the first that ran
         # (update_index.py). What the first one replaced tells it from the others; what the newest one replaces says
         # whether it waits for room that is lost.
-        attempts = attempts_of_update(service, slot)
-        first, judged = attempts[0], judged_by(attempts)
-        needed.update((first.id, slot.newest.replaces, judged.id if judged is not None else ""))
-        if any(one not in surplus for one in run[: run.index(first)]):
+        attempts = update_attempts(service, slot)
+        first, deciding = attempts[0], deciding_task(attempts)
+        needed.update((first.id, slot.newest.replaces, deciding.id if deciding is not None else ""))
+        if any(item not in surplus for item in run[: run.index(first)]):
             needed.add(first.replaces)
     return [task for task in surplus if task.id not in needed]
 
 
-def _counted(now: int, service: Service, slot: Slot) -> frozenset[str]:
+def _recent_failure_ids(now: int, service: Service, slot: Slot) -> frozenset[str]:
     """Ids of the tasks by which placement knows the nodes where a small service fails: without them it would
     go back to the same ones for ever."""
-    if isinstance(slot.place, str) or (mode_of(service).replicas(service) or 0) > FEW:
+    if isinstance(slot.slot_key, str) or (mode_of(service).replicas(service) or 0) > SMALL_SERVICE_REPLICAS:
         return frozenset()
     by_node: dict[str, list[str]] = {}
     for task in slot.tasks:
-        recent = task.status.state in FAILURES and task.state_since > now - FAILURE_WINDOW
+        recent = task.status.state in FAILURE_STATES and task.state_since > now - FAILURE_WINDOW
         if recent and task.spec_version == service.spec_version:
             by_node.setdefault(task.node_id, []).append(task.id)
-    return frozenset(one for failed in by_node.values() for one in failed[-MAX_FAILURES:])
+    return frozenset(item for failed in by_node.values() for item in failed[-MAX_FAILURES:])
 
 
-def kept_for_policy(slot: Slot) -> int:
+def min_history(slot: Slot) -> int:
     """How many tasks the slot keeps whatever the limit: MaxAttempts + 1, because restarts are counted from
     them."""
-    most = max(attempts_of(task) for task in _may_follow(slot))
-    return most + 1 if most else 0
+    max_restarts = max(max_attempts(task) for task in _restart_candidates(slot))
+    return max_restarts + 1 if max_restarts else 0
 
 
-def _may_follow(slot: Slot) -> list[Task]:
+def _restart_candidates(slot: Slot) -> list[Task]:
     """The tasks that a restart may still follow: the last one, and who runs on beside it, as an update may be
     taken back."""
-    last = last_of(slot)
-    return [task for task in slot.tasks if task is last or not _over(task)]
+    last = last_task(slot)
+    return [task for task in slot.tasks if task is last or not _has_ended(task)]
 
 
-def _gone(task: Task) -> list[Change]:
-    if task.desired == TaskState.REMOVE and _over(task):
+def _delete_if_ended(task: Task) -> list[Change]:
+    if task.desired == TaskState.REMOVE and _has_ended(task):
         return [Delete("task", task.id, f"task {task.name} was to be removed and has ended")]
     return []
 
 
-def _over(task: Task) -> bool:
+def _has_ended(task: Task) -> bool:
     """Whether the task has ended, or never was on a node."""
     return task.status.state in TERMINAL or task.status.state < TaskState.ASSIGNED
 
 
-def _surplus(slot: Slot, limit: int) -> list[Task]:
+def _excess_history(slot: Slot, limit: int) -> list[Task]:
     """The oldest ended tasks beyond the limit. The last task of a slot stays whatever the limit: it says
     whether the slot may be filled again, or renewed where an older one still runs."""
     surplus = len(slot.tasks) - limit
     if surplus <= 0:
         return []
-    keep = last_of(slot).id
+    last_id = last_task(slot).id
     ended = [
-        task for task in slot.tasks if task.desired > TaskState.RUNNING and _over(task) and task.id != keep
+        task
+        for task in slot.tasks
+        if task.desired > TaskState.RUNNING and _has_ended(task) and task.id != last_id
     ]
-    for last in _may_follow(slot):
-        if attempts := attempts_of(last):  # counted from what crashed, whoever else was there in between
-            crashed = [task.id for task in slot.run_of(last) if ended_itself(task)]
+    for last in _restart_candidates(slot):
+        if attempts := max_attempts(last):  # counted from what crashed, whoever else was there in between
+            crashed = [task.id for task in slot.version_run(last) if exited_on_its_own(task)]
             ended = [task for task in ended if task.id not in crashed[-attempts - 1 :]]
     return ended[:surplus]

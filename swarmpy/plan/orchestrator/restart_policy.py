@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from swarmpy.model.lifecycle import OWN_ENDS, TaskState
+from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan.orchestrator.enforcer import is_enforced
+from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot
 
-COUNTED = 1000
+MAX_COUNTED_ATTEMPTS = 1000
 """Attempts that are counted at most, as each is a task that is kept. Who allows more sets no limit."""
 
 
-def attempts_of(task: Task) -> int:
+def max_attempts(task: Task) -> int:
     """How many attempts the policy that the task was made with allows; 0: any number."""
-    most = task.view.restart_policy.max_attempts
-    return most if 0 < most <= COUNTED else 0
+    limit = task.view.restart_policy.max_attempts
+    return limit if 0 < limit <= MAX_COUNTED_ATTEMPTS else 0
 
 
 def may_restart(slot: Slot, task: Task) -> bool:
@@ -36,29 +36,29 @@ def may_restart(slot: Slot, task: Task) -> bool:
         return False
     if (task.job or policy.condition == "on-failure") and task.status.state == TaskState.COMPLETE:
         return False
-    most = attempts_of(task)
-    if not most or not ended_itself(task):
+    limit = max_attempts(task)
+    if not limit or not exited_on_its_own(task):
         return True
-    attempts = [after for before, after in pairwise(slot.run_of(task)) if ended_itself(before)]
+    attempts = [after for before, after in pairwise(slot.version_run(task)) if exited_on_its_own(before)]
     if policy.window > 0:
-        attempts = [one for one in attempts if one.created_at > task.state_since - policy.window]
-    return len(attempts) < most
+        attempts = [attempt for attempt in attempts if attempt.created_at > task.state_since - policy.window]
+    return len(attempts) < limit
 
 
-def ended_itself(task: Task) -> bool:
+def exited_on_its_own(task: Task) -> bool:
     """Whether the task is over though nobody ended it, nor lost its node."""
-    return task.status.state in OWN_ENDS and not is_enforced(task)
+    return task.status.state in SELF_TERMINATED and not is_evicted(task)
 
 
-def last_of(slot: Slot) -> Task:
+def last_task(slot: Slot) -> Task:
     """The task that says whether another one may follow in the slot: the newest, unless an update made it
     that was taken back, and an older one ran on and ended by itself."""
     newest = slot.newest
     if newest.desired <= TaskState.RUNNING:
         return newest
     # Who was ended takes a while to stop: what counts is when it came to run.
-    since = newest.state_since - (0 if ended_itself(newest) else newest.ran_for)
-    later = [task for task in slot.tasks if ended_itself(task) and task.state_since > since]
+    since = newest.state_since - (0 if exited_on_its_own(newest) else newest.ran_for)
+    later = [task for task in slot.tasks if exited_on_its_own(task) and task.state_since > since]
     return later[-1] if later else newest
 
 
@@ -67,5 +67,5 @@ def occupants(slot: Slot) -> list[Task]:
     may follow it (until an update). Empty: the slot is free."""
     if live := slot.live:
         return live
-    last = last_of(slot)
+    last = last_task(slot)
     return [] if may_restart(slot, last) else [last]

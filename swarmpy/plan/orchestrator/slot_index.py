@@ -11,49 +11,61 @@ from typing import TypeVar
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan.orchestrator.enforcer import is_enforced
+from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.restart_policy import occupants
-from swarmpy.plan.orchestrator.slots import Slot, SlotKey, slot_of
-from swarmpy.plan.orchestrator.update_index import Survey
-from swarmpy.plan.scheduler.placement import FAILURES
-from swarmpy.plan.types import Pairs
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, build_slot
+from swarmpy.plan.orchestrator.update_index import UpdateIndex
+from swarmpy.plan.scheduler.placement import FAILURE_STATES
+from swarmpy.plan.types import TaskChanges
 
 P = TypeVar("P")
 
 
-class Homes:
+class SlotLocations:
     """Where the tasks of a service are."""
 
     def __init__(self) -> None:
-        self.nodes: dict[str, set[SlotKey]] = {}
+        self.by_node: dict[str, set[SlotKey]] = {}
         """Places with but one wanted task, which has a node: by that node."""
-        self.idle: set[SlotKey] = set()
+        self.not_running: set[SlotKey] = set()
         """Places without a wanted task that runs."""
 
-    def move(self, place: SlotKey, old: Slot | None, new: Slot | None) -> None:
+    def update(self, slot_key: SlotKey, old: Slot | None, new: Slot | None) -> None:
         """Take in what became of a slot."""
-        before, after = _home(old), _home(new)
+        before, after = _sole_node(old), _sole_node(new)
         if before and before != after:
-            self.nodes[before].discard(place)
-            if not self.nodes[before]:
-                del self.nodes[before]
+            self.by_node[before].discard(slot_key)
+            if not self.by_node[before]:
+                del self.by_node[before]
         if after and before != after:
-            self.nodes.setdefault(after, set()).add(place)
-        runs = new is not None and any(task.status.state == TaskState.RUNNING for task in new.live)
-        put(self.idle, place, new is not None and not runs)
+            self.by_node.setdefault(after, set()).add(slot_key)
+        is_running = new is not None and any(task.status.state == TaskState.RUNNING for task in new.live)
+        set_membership(self.not_running, slot_key, new is not None and not is_running)
 
 
-class Roster:
+class SlotIndex:
     """The slots of one service; places without any task have none. `usable`: ids of the nodes on which tasks
     may stay, as they are at present: shared with whoever keeps them so."""
 
     __slots__ = (
-        "_homes", "_low", "_usable", "broken", "failed", "filled", "preparing", "restless",
-        "slots", "survey", "unsurveyed", "unwanted", "vacant", "versions",
+        "_filled_up_to",
+        "_locations",
+        "_usable_nodes",
+        "broken",
+        "dirty",
+        "failed",
+        "filled",
+        "preparing",
+        "slots",
+        "unwanted",
+        "update_index",
+        "update_pending",
+        "vacant",
+        "versions",
     )  # fmt: skip
 
-    def __init__(self, usable: Set[str]) -> None:
-        self._usable = usable
+    def __init__(self, usable_nodes: Set[str]) -> None:
+        self._usable_nodes = usable_nodes
         self.slots: dict[SlotKey, Slot] = {}
         """Also those whose tasks are all to be removed."""
         self.filled: set[SlotKey] = set()
@@ -70,166 +82,166 @@ class Roster:
         """Tasks that failed or were rejected."""
         self.versions: dict[int, int] = {}
         """How many tasks there are of each spec version."""
-        self.restless: set[SlotKey] = set()
+        self.dirty: set[SlotKey] = set()
         """Places to look at."""
-        self.survey: Survey | None = None
+        self.update_index: UpdateIndex | None = None
         """Where the slots stand in an update, kept while there is one..."""
-        self.unsurveyed: set[SlotKey] | None = None
+        self.update_pending: set[SlotKey] | None = None
         """...and the places that changed since they were surveyed; None: it is to begin anew."""
-        self._homes: Homes | None = None
-        self._low = 0
+        self._locations: SlotLocations | None = None
+        self._filled_up_to = 0
         """All numbers up to this one are filled."""
 
-    def revise(self, changed: Pairs) -> Collection[SlotKey]:
+    def apply(self, changed: TaskChanges) -> Collection[SlotKey]:
         """Take in what became of tasks. Returns their places."""
-        fresh = {new.place: new for old, new in changed if old is None and new is not None}
-        if len(fresh) == len(changed) and self._found(fresh):
-            return fresh
+        added = {new.slot_key: new for old, new in changed if old is None and new is not None}
+        if len(added) == len(changed) and self._try_add_new(added):
+            return added
         touched: dict[SlotKey, dict[str, Task]] = {}
         for old, new in changed:
             if old is not None:
-                self._count(old, -1)
+                self._count_task(old, -1)
             if new is not None:
-                self._count(new, 1)
+                self._count_task(new, 1)
             task = new or old
             if task is None:
                 continue
-            place = task.place
-            tasks = touched.get(place)
+            slot_key = task.slot_key
+            tasks = touched.get(slot_key)
             if tasks is None:
-                slot = self.slots.get(place)
-                held = (*slot.tasks, *slot.leaving) if slot is not None else ()
-                tasks = touched[place] = {one.id: one for one in held}
+                slot = self.slots.get(slot_key)
+                existing = (*slot.tasks, *slot.removing) if slot is not None else ()
+                tasks = touched[slot_key] = {item.id: item for item in existing}
             if new is None:
                 tasks.pop(task.id, None)
             else:
                 tasks[task.id] = new
-        for place, tasks in touched.items():
-            self._set(place, list(tasks.values()))
+        for slot_key, tasks in touched.items():
+            self._set_slot(slot_key, list(tasks.values()))
         return touched
 
-    def _found(self, fresh: Mapping[SlotKey, Task]) -> bool:
+    def _try_add_new(self, added: Mapping[SlotKey, Task]) -> bool:
         """The usual case, at once: places where nothing was have one task each, and it is to run. False: they
         are others."""
         running = TaskState.RUNNING
-        if not self.slots.keys().isdisjoint(fresh) or any(
-            task.desired is not running or task.status.state in TERMINAL or is_enforced(task)
-            for task in fresh.values()
+        if not self.slots.keys().isdisjoint(added) or any(
+            task.desired is not running or task.status.state in TERMINAL or is_evicted(task)
+            for task in added.values()
         ):
             return False
-        self.slots.update({place: Slot(place, (task,)) for place, task in fresh.items()})
-        self.filled.update(fresh)
-        for task in fresh.values():
+        self.slots.update({key: Slot(key, (task,)) for key, task in added.items()})
+        self.filled.update(added)
+        for task in added.values():
             self.versions[task.spec_version] = self.versions.get(task.spec_version, 0) + 1
-        if {task.node_id for task in fresh.values()} - self._usable:
-            self.broken.update(place for place, task in fresh.items() if self._is_broken(task))
-        self.restless.update(fresh)
-        if self.unsurveyed is not None:
-            self.unsurveyed.update(fresh)
-        if self._homes is not None:
-            for place in fresh:
-                self._homes.move(place, None, self.slots[place])
+        if {task.node_id for task in added.values()} - self._usable_nodes:
+            self.broken.update(key for key, task in added.items() if self._is_broken(task))
+        self.dirty.update(added)
+        if self.update_pending is not None:
+            self.update_pending.update(added)
+        if self._locations is not None:
+            for slot_key in added:
+                self._locations.update(slot_key, None, self.slots[slot_key])
         return True
 
-    def recheck(self, place: SlotKey) -> None:
+    def recheck(self, slot_key: SlotKey) -> None:
         """The node of a task of the place changed."""
-        slot = self.slots.get(place)
-        put(self.broken, place, slot is not None and any(map(self._is_broken, slot.live)))
-        self.stir(place)
+        slot = self.slots.get(slot_key)
+        set_membership(self.broken, slot_key, slot is not None and any(map(self._is_broken, slot.live)))
+        self.mark_dirty(slot_key)
 
     def _is_broken(self, task: Task) -> bool:
-        lost = bool(task.node_id) and task.node_id not in self._usable
-        return lost or task.status.state in TERMINAL or is_enforced(task)
+        node_unusable = bool(task.node_id) and task.node_id not in self._usable_nodes
+        return node_unusable or task.status.state in TERMINAL or is_evicted(task)
 
-    def _count(self, task: Task, number: int) -> None:
-        count = self.versions.get(task.spec_version, 0) + number
+    def _count_task(self, task: Task, delta: int) -> None:
+        count = self.versions.get(task.spec_version, 0) + delta
         if count:
             self.versions[task.spec_version] = count
         else:
             del self.versions[task.spec_version]
-        if task.status.state in FAILURES:
-            if number > 0:
+        if task.status.state in FAILURE_STATES:
+            if delta > 0:
                 self.failed[task.id] = task
             else:
                 self.failed.pop(task.id, None)
 
-    def _set(self, place: SlotKey, tasks: list[Task]) -> None:
-        filled, low = self.filled, self._low
-        old = self.slots.get(place)
+    def _set_slot(self, slot_key: SlotKey, tasks: list[Task]) -> None:
+        filled, filled_up_to = self.filled, self._filled_up_to
+        old = self.slots.get(slot_key)
         new: Slot | None = None
         if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING:  # as almost all are
             [task] = tasks
-            new = self.slots[place] = Slot(place, (task,))
-            filled.add(place)
-            for places in (self.vacant, self.preparing, self.unwanted):
-                if places:
-                    places.discard(place)
+            new = self.slots[slot_key] = Slot(slot_key, (task,))
+            filled.add(slot_key)
+            for slot_keys in (self.vacant, self.preparing, self.unwanted):
+                if slot_keys:
+                    slot_keys.discard(slot_key)
             if self._is_broken(task):
-                self.broken.add(place)
+                self.broken.add(slot_key)
             elif self.broken:
-                self.broken.discard(place)
+                self.broken.discard(slot_key)
         elif tasks:
-            new = self.slots[place] = slot_of(place, tasks)
+            new = self.slots[slot_key] = build_slot(slot_key, tasks)
             live = new.live
-            held = bool(live or (new.tasks and occupants(new)))
-            put(filled, place, held)
-            put(self.vacant, place, bool(new.tasks) and not held)
-            put(self.broken, place, any(map(self._is_broken, live)))
-            put(self.preparing, place, any(task.desired == TaskState.READY for task in live))
-            put(self.unwanted, place, len(live) < len(tasks))
+            is_filled = bool(live or (new.tasks and occupants(new)))
+            set_membership(filled, slot_key, is_filled)
+            set_membership(self.vacant, slot_key, bool(new.tasks) and not is_filled)
+            set_membership(self.broken, slot_key, any(map(self._is_broken, live)))
+            set_membership(self.preparing, slot_key, any(task.desired == TaskState.READY for task in live))
+            set_membership(self.unwanted, slot_key, len(live) < len(tasks))
         else:
-            self.slots.pop(place, None)
-            for places in (filled, self.vacant, self.broken, self.preparing, self.unwanted):
-                places.discard(place)
-        if self._homes is not None:
-            self._homes.move(place, old, new)
-        if isinstance(place, int) and place <= low and place not in filled:
-            self._low = place - 1
-        self.stir(place)
+            self.slots.pop(slot_key, None)
+            for slot_keys in (filled, self.vacant, self.broken, self.preparing, self.unwanted):
+                slot_keys.discard(slot_key)
+        if self._locations is not None:
+            self._locations.update(slot_key, old, new)
+        if isinstance(slot_key, int) and slot_key <= filled_up_to and slot_key not in filled:
+            self._filled_up_to = slot_key - 1
+        self.mark_dirty(slot_key)
 
-    def homes(self) -> Homes:
+    def locations(self) -> SlotLocations:
         """Where the tasks are. Kept up to date until `forget_homes`."""
-        if self._homes is None:
-            self._homes = homes = Homes()
-            for place, slot in self.slots.items():
+        if self._locations is None:
+            self._locations = locations = SlotLocations()
+            for slot_key, slot in self.slots.items():
                 tasks = slot.tasks
                 if len(tasks) != 1 or tasks[0].desired != TaskState.RUNNING or not tasks[0].node_id:
-                    homes.move(place, None, slot)
+                    locations.update(slot_key, None, slot)
                     continue
                 [task] = tasks  # as almost all are
-                homes.nodes.setdefault(task.node_id, set()).add(place)
+                locations.by_node.setdefault(task.node_id, set()).add(slot_key)
                 if task.status.state != TaskState.RUNNING:
-                    homes.idle.add(place)
-        return self._homes
+                    locations.not_running.add(slot_key)
+        return self._locations
 
-    def forget_homes(self) -> None:
+    def drop_locations(self) -> None:
         """Nobody is going to ask for `homes` for a while."""
-        self._homes = None
+        self._locations = None
 
-    def stir(self, place: SlotKey) -> None:
+    def mark_dirty(self, slot_key: SlotKey) -> None:
         """Look at the place again."""
-        self.restless.add(place)
-        if self.unsurveyed is not None:
-            self.unsurveyed.add(place)
+        self.dirty.add(slot_key)
+        if self.update_pending is not None:
+            self.update_pending.add(slot_key)
 
-    def stir_all(self) -> None:
+    def mark_all_dirty(self) -> None:
         """Look at all places again."""
-        self.restless.update(self.slots)
-        if self.unsurveyed is not None:
-            self.unsurveyed.update(self.slots)
+        self.dirty.update(self.slots)
+        if self.update_pending is not None:
+            self.update_pending.update(self.slots)
 
-    def free(self) -> Iterator[int]:
+    def free_slots(self) -> Iterator[int]:
         """The numbers of free slots, from the lowest."""
-        while self._low + 1 in self.filled:
-            self._low += 1
-        number = self._low
+        while self._filled_up_to + 1 in self.filled:
+            self._filled_up_to += 1
+        number = self._filled_up_to
         while True:
             number += 1
             if number not in self.filled:
                 yield number
 
 
-def _home(slot: Slot | None) -> str:
+def _sole_node(slot: Slot | None) -> str:
     """The node of the only wanted task, "" where there is no such."""
     if slot is None:
         return ""
@@ -237,9 +249,9 @@ def _home(slot: Slot | None) -> str:
     return live[0].node_id if len(live) == 1 else ""
 
 
-def put(members: set[P], one: P, member: bool) -> None:
+def set_membership(members: set[P], item: P, is_member: bool) -> None:
     """Make it a member of the set, or none."""
-    if member:
-        members.add(one)
+    if is_member:
+        members.add(item)
     else:
-        members.discard(one)
+        members.discard(item)

@@ -14,72 +14,78 @@ from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
 from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
-from swarmpy.plan.orchestrator.slot_index import Roster
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
-from swarmpy.plan.orchestrator.update_index import FOR_ROOM, Progress, Survey
-from swarmpy.plan.types import NOTHING, Plan, earliest
+from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
+from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
-PAUSED = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})
+PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})
 MESSAGE_UPDATING = "update in progress"
 MESSAGE_COMPLETED = {UPDATING: "update completed", ROLLBACK_STARTED: "rollback completed"}
 
 
-def of_service(now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+def reconcile_update(
+    now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
+) -> Plan:
     """One service: finish what runs, start as many slots as the parallelism allows, keep the status. `most`:
     changes of which no more are of use; the next slots follow at once."""
     status = service.update
-    active = update_failures.under_way(service)
-    if not active and roster.versions.keys() <= {service.spec_version}:
-        roster.survey = roster.unsurveyed = None
-        return NOTHING
-    if roster.survey is None or roster.unsurveyed is None:
-        roster.survey, roster.unsurveyed = Survey(), set(roster.slots)
-    survey = roster.survey
-    survey.revise(world, service, ((place, roster.slots.get(place)) for place in roster.unsurveyed))
-    roster.unsurveyed.clear()
-    config = config_of(service)
-    progress = survey.at(now, config.delay)
+    active = update_failures.is_updating(service)
+    if not active and slot_index.versions.keys() <= {service.spec_version}:
+        slot_index.update_index = slot_index.update_pending = None
+        return EMPTY_PLAN
+    if slot_index.update_index is None or slot_index.update_pending is None:
+        slot_index.update_index, slot_index.update_pending = UpdateIndex(), set(slot_index.slots)
+    index = slot_index.update_index
+    index.refresh(state, service, ((key, slot_index.slots.get(key)) for key in slot_index.update_pending))
+    slot_index.update_pending.clear()
+    config = effective_config(service)
+    progress = index.progress_at(now, config.delay)
     changes: list[Change] = []
-    for place in sorted(survey.replaced):
-        old, runs = survey.replaced[place]
-        changes += [Put(retire(task, now), f"task {runs.name} runs in its place") for task in old]
-    if status is not None and status.state in PAUSED:
+    for slot_key in sorted(index.replaced):
+        old, successor = index.replaced[slot_key]
+        changes += [Put(retire(task, now), f"task {successor.name} runs in its place") for task in old]
+    if status is not None and status.state in PAUSED_STATES:
         return Plan(tuple(changes))
-    end = update_failures.verdict(now, world, service, config, survey) if survey.failed else NOTHING
-    if end.changes:
-        return Plan((*changes, *end.changes), end.wake_at)
-    watched_until = progress.latest + watch(config)
+    failure_plan = (
+        update_failures.apply_failure_action(now, state, service, config, index)
+        if index.failed
+        else EMPTY_PLAN
+    )
+    if failure_plan.changes:
+        return Plan((*changes, *failure_plan.changes), failure_plan.wake_at)
+    monitor_until = progress.last_done_at + monitor_period(config)
     # The status comes before the tasks: of a large plan only the first part is committed, and what fails
     # before an update has a status is no failure of it.
-    changes += _status(now, service, progress, watched_until)
-    waits = [until for until in progress.stranded if until > now]
-    wakes = [*progress.resting, *progress.failed, *waits]
-    if active and watched_until > now:
-        wakes.append(watched_until)
-    busy = progress.flying - len(progress.stranded) + len(waits) + len(progress.resting)
-    room = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
-    turn = progress.dirty[:room]
-    if len(turn) > (part := max(1, (most - len(changes)) // 2)):  # each takes two changes at most
-        turn = turn[:part]
-        wakes.append(now)
-    if turn:
-        wakes.append(now + FOR_ROOM)  # a new task may wait for room
-    for place in turn:
-        changes += _renew(now, world, service, roster.slots[place], config.order)
-    return Plan(tuple(changes), earliest(wakes))
+    changes += _update_status(now, service, progress, monitor_until)
+    stranded_until = [until for until in progress.stranded if until > now]
+    wake_times = [*progress.delayed, *progress.failed, *stranded_until]
+    if active and monitor_until > now:
+        wake_times.append(monitor_until)
+    busy = progress.in_flight - len(progress.stranded) + len(stranded_until) + len(progress.delayed)
+    capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
+    batch = progress.dirty[:capacity]
+    if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # each takes two changes at most
+        batch = batch[:max_batch]
+        wake_times.append(now)
+    if batch:
+        wake_times.append(now + PLACEMENT_TIMEOUT)  # a new task may wait for room
+    for slot_key in batch:
+        changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order)
+    return Plan(tuple(changes), earliest(wake_times))
 
 
-def watch(config: UpdateConfig) -> int:
+def monitor_period(config: UpdateConfig) -> int:
     """For how long, in ns, the last slot is watched before the update counts as complete. Whoever waits
     for the update sees all tasks run by then. Swarm's rule."""
     return config.monitor if config.delay < config.monitor else config.delay + SECOND
 
 
-def config_of(service: Service) -> UpdateConfig:
+def effective_config(service: Service) -> UpdateConfig:
     """The configuration that applies: a rollback has its own, until it is complete."""
     if service.update is not None and service.update.state in (
         ROLLBACK_STARTED,
@@ -89,39 +95,41 @@ def config_of(service: Service) -> UpdateConfig:
     return service.view.update
 
 
-def _renew(now: int, world: Snapshot, service: Service, slot: Slot, order: str) -> list[Change]:
+def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, order: str) -> list[Change]:
     """Make the slot's new task. Stop-first: the old one is shut down, and the new one, prepared meanwhile,
     is promoted when it has stopped. Start-first: the old one stays until the new one runs."""
-    why = f"service {service.name} was updated ({order})"
+    reason = f"service {service.name} was updated ({order})"
     old = occupants(slot)
-    main = max(old, key=lambda task: (task.status.state not in TERMINAL, task.status.state, task.id))
+    primary = max(old, key=lambda task: (task.status.state not in TERMINAL, task.status.state, task.id))
     overlap = order == "start-first"
     task = new_task(
-        now, world, service, slot, why="rollout", replaces=main.id,
+        now, state, service, slot, origin="rollout", replaces=primary.id,
         desired=TaskState.RUNNING if overlap else TaskState.READY,
     )  # fmt: skip
     # What does not run serves nobody: even start-first need not wait for it.
     changes: list[Change] = [
-        Put(retire(one, now), why) for one in old
-        if one.desired <= TaskState.RUNNING and not (overlap and one.status.state == TaskState.RUNNING)
+        Put(retire(item, now), reason) for item in old
+        if item.desired <= TaskState.RUNNING and not (overlap and item.status.state == TaskState.RUNNING)
     ]  # fmt: skip
-    return [*changes, Put(task, why)]
+    return [*changes, Put(task, reason)]
 
 
-def _status(now: int, service: Service, progress: Progress, watched_until: int) -> list[Change]:
+def _update_status(now: int, service: Service, progress: UpdateProgress, monitor_until: int) -> list[Change]:
     """The update's status: it appears when something is dirty, and completes when everything was renewed and
     watched."""
     status = service.update
-    going = update_failures.under_way(service)
-    if not going and progress.dirty:
-        fresh = UpdateStatus(state=UPDATING, started_at=now, message=MESSAGE_UPDATING)
-        return [Put(msgspec.structs.replace(service, update=fresh), f"the update of {service.name} began")]
-    if status is None or not going or watched_until > now:
+    in_progress = update_failures.is_updating(service)
+    if not in_progress and progress.dirty:
+        started = UpdateStatus(state=UPDATING, started_at=now, message=MESSAGE_UPDATING)
+        return [Put(msgspec.structs.replace(service, update=started), f"the update of {service.name} began")]
+    if status is None or not in_progress or monitor_until > now:
         return []
-    if progress.dirty or progress.flying or progress.failed:
+    if progress.dirty or progress.in_flight or progress.failed:
         return []
-    verb = ROLLBACK_COMPLETED if status.state == ROLLBACK_STARTED else COMPLETED
-    done = msgspec.structs.replace(
-        status, state=verb, completed_at=now, message=MESSAGE_COMPLETED[status.state]
+    final_state = ROLLBACK_COMPLETED if status.state == ROLLBACK_STARTED else COMPLETED
+    completed = msgspec.structs.replace(
+        status, state=final_state, completed_at=now, message=MESSAGE_COMPLETED[status.state]
     )
-    return [Put(msgspec.structs.replace(service, update=done), f"the update of {service.name} is complete")]
+    return [
+        Put(msgspec.structs.replace(service, update=completed), f"the update of {service.name} is complete")
+    ]

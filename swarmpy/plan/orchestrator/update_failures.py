@@ -8,26 +8,28 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.errors import FailedPrecondition, Refusal
+from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.plan.allocator import ports
-from swarmpy.plan.orchestrator.update_index import Survey
-from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.plan.orchestrator.update_index import UpdateIndex
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
 
 
-def under_way(service: Service) -> bool:
+def is_updating(service: Service) -> bool:
     """Whether an update or a rollback of the service goes on."""
     return service.update is not None and service.update.state in (UPDATING, ROLLBACK_STARTED)
 
 
-def verdict(now: int, world: Snapshot, service: Service, config: UpdateConfig, survey: Survey) -> Plan:
+def apply_failure_action(
+    now: int, state: ClusterState, service: Service, config: UpdateConfig, index: UpdateIndex
+) -> Plan:
     """The service as it is from now on, where more of its renewed slots failed than `config` allows. What
     follows from the spec that it has again is planned next.
 
@@ -39,44 +41,44 @@ def verdict(now: int, world: Snapshot, service: Service, config: UpdateConfig, s
         or status.state not in (UPDATING, ROLLBACK_STARTED)
         or config.failure_action == "continue"
     ):
-        return NOTHING
+        return EMPTY_PLAN
     # An update that is taken up again after a pause begins anew, and what crashed long ago is no part of it.
     failed = sorted(
-        one.id for one in survey.failed.values()
-        if one.ran_for < config.monitor and one.created_at >= status.started_at
+        item.id for item in index.failed.values()
+        if item.ran_for < config.monitor and item.created_at >= status.started_at
     )  # fmt: skip
-    if not failed or len(failed) / survey.concerned() <= config.max_failure_ratio:
-        return NOTHING
-    why = f"due to failure or early termination of task {failed[0]}"
+    if not failed or len(failed) / index.count_affected() <= config.max_failure_ratio:
+        return EMPTY_PLAN
+    reason = f"due to failure or early termination of task {failed[0]}"
     if status.state == ROLLBACK_STARTED:
-        return _paused(service, status, ROLLBACK_PAUSED, f"rollback paused {why}")
+        return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}")
     if config.failure_action == "rollback":
         try:
-            back = _back(now, world, service, f"update rolled back {why}")
-            return Plan((Put(back, f"its update failed: {failed[0]}"),), now)
-        except Refusal as refusal:
-            why += f"; it cannot be rolled back: {refusal}"
-    return _paused(service, status, PAUSED, f"update paused {why}")
+            rolled_back = _roll_back(now, state, service, f"update rolled back {reason}")
+            return Plan((Put(rolled_back, f"its update failed: {failed[0]}"),), now)
+        except ClusterError as error:
+            reason += f"; it cannot be rolled back: {error}"
+    return _pause(service, status, PAUSED, f"update paused {reason}")
 
 
-def _paused(service: Service, status: UpdateStatus, state: str, message: str) -> Plan:
+def _pause(service: Service, status: UpdateStatus, state: str, message: str) -> Plan:
     paused = replace(service, update=replace(status, state=state, message=message))
     return Plan((Put(paused, message),))
 
 
-def _back(now: int, world: Snapshot, service: Service, message: str) -> Service:
+def _roll_back(now: int, state: ClusterState, service: Service, message: str) -> Service:
     """The service with its previous spec, which is spent by that: two that fail are not exchanged for ever.
     Raises Refusal where that spec needs what is gone by now."""
     if not service.previous_spec:
         raise FailedPrecondition("there is no previous spec")
     spec = service_view(service.previous_spec)
     for name, key in template_references(spec.task_template):
-        item = world.object(name, key)
+        item = state.object(name, key)
         if item is None or REGISTRY[name].removed(item):
             raise FailedPrecondition(f"its {name} {key} was removed")
     return replace(
         service, spec=service.previous_spec, spec_version=service.previous_spec_version,
         auth=service.previous_auth, previous_spec="", previous_spec_version=0, previous_auth="",
-        ports=ports.resolve(world, service.id, spec.ports, service.ports),
+        ports=ports.resolve(state, service.id, spec.ports, service.ports),
         update=UpdateStatus(state=ROLLBACK_STARTED, started_at=now, message=message),
     )  # fmt: skip

@@ -17,12 +17,19 @@ from swarmpy.model.objects import Node
 _OPERATORS = ("==", "!=")
 # The grammar is SwarmKit's (manager/constraint): a key of two or more word characters; a value free of
 # characters that are or may become operators.
-_KEY = re.compile(r"[a-z_][a-z0-9\-_.]+\Z", re.IGNORECASE)
-_VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+\Z", re.IGNORECASE)
+_KEY_PATTERN = re.compile(r"[a-z_][a-z0-9\-_.]+\Z", re.IGNORECASE)
+_VALUE_PATTERN = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+\Z", re.IGNORECASE)
 
-NODE_LABELS = "node.labels."
-ENGINE_LABELS = "engine.labels."
-PROPERTIES = ("node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch")
+NODE_LABEL_PREFIX = "node.labels."
+ENGINE_LABEL_PREFIX = "engine.labels."
+NODE_PROPERTIES = (
+    "node.id",
+    "node.hostname",
+    "node.ip",
+    "node.role",
+    "node.platform.os",
+    "node.platform.arch",
+)
 """Keys beside the labels."""
 
 
@@ -38,14 +45,14 @@ class Constraint:
         """As a user writes it."""
         return f"{self.key}{'==' if self.equal else '!='}{self.value}"
 
-    def allows(self, node: Node) -> bool:
+    def matches(self, node: Node) -> bool:
         """Whether the node satisfies it. An unknown key or a malformed address is never satisfied."""
         if self.key.lower() == "node.ip":
-            return self._allows_address(node.status.address)
-        found = lookup(self.key, node)
-        return found is not None and (found.lower() == self.value.lower()) == self.equal
+            return self._matches_address(node.status.address)
+        actual = lookup(self.key, node)
+        return actual is not None and (actual.lower() == self.value.lower()) == self.equal
 
-    def _allows_address(self, address: str) -> bool:
+    def _matches_address(self, address: str) -> bool:
         try:
             network = ipaddress.ip_network(self.value, strict=False)
         except ValueError:
@@ -57,26 +64,26 @@ class Constraint:
         return inside == self.equal
 
 
-def correction(one: Constraint) -> str:
+def suggest_correction(constraint: Constraint) -> str:
     """What to correct in a constraint that no node can ever satisfy, "" in one that some could."""
-    lower = one.key.lower()
+    lower = constraint.key.lower()
     if lower == "node.ip":
         try:
-            ipaddress.ip_network(one.value, strict=False)
+            ipaddress.ip_network(constraint.value, strict=False)
         except ValueError:
-            return f"correct the address in {one}: an IP address or a subnet is expected"
+            return f"correct the address in {constraint}: an IP address or a subnet is expected"
         return ""
     prefix, _, label = lower.rpartition(".")
-    if lower in PROPERTIES or (label and lower.startswith((NODE_LABELS, ENGINE_LABELS))):
+    if lower in NODE_PROPERTIES or (label and lower.startswith((NODE_LABEL_PREFIX, ENGINE_LABEL_PREFIX))):
         return ""
     if label and prefix in {"node.label", "engine.label"}:
-        return f"write {prefix}s.{one.key.rpartition('.')[2]} for {one.key}"
-    near = get_close_matches(lower, PROPERTIES, 1, cutoff=0.8)
-    if near:
-        return f"write {near[0]} for {one.key}"
+        return f"write {prefix}s.{constraint.key.rpartition('.')[2]} for {constraint.key}"
+    close_matches = get_close_matches(lower, NODE_PROPERTIES, 1, cutoff=0.8)
+    if close_matches:
+        return f"write {close_matches[0]} for {constraint.key}"
     return (
-        f"correct the name {one.key}: constraints know {', '.join(PROPERTIES)}, {NODE_LABELS}NAME or "
-        f"{ENGINE_LABELS}NAME"
+        f"correct the name {constraint.key}: constraints know {', '.join(NODE_PROPERTIES)}, {NODE_LABEL_PREFIX}NAME or "
+        f"{ENGINE_LABEL_PREFIX}NAME"
     )
 
 
@@ -86,21 +93,21 @@ def lookup(key: str, node: Node) -> str | None:
     Label names are case-sensitive, everything before them is not. The role is the node's actual one.
     """
     lower = key.lower()
-    about = node.description
-    known = {
+    description = node.description
+    properties = {
         "node.id": node.id,
-        "node.hostname": about.hostname,
+        "node.hostname": description.hostname,
         "node.ip": node.status.address,
-        "node.role": node.role.word,
-        "node.platform.os": about.os,
-        "node.platform.arch": about.architecture,
+        "node.role": node.role.api_name,
+        "node.platform.os": description.os,
+        "node.platform.arch": description.architecture,
     }
-    if lower in known:
-        return known[lower]
-    if lower.startswith(NODE_LABELS) and len(key) > len(NODE_LABELS):
-        return node.view.labels.get(key[len(NODE_LABELS) :], "")
-    if lower.startswith(ENGINE_LABELS) and len(key) > len(ENGINE_LABELS):
-        return about.engine_labels.get(key[len(ENGINE_LABELS) :], "")
+    if lower in properties:
+        return properties[lower]
+    if lower.startswith(NODE_LABEL_PREFIX) and len(key) > len(NODE_LABEL_PREFIX):
+        return node.view.labels.get(key[len(NODE_LABEL_PREFIX) :], "")
+    if lower.startswith(ENGINE_LABEL_PREFIX) and len(key) > len(ENGINE_LABEL_PREFIX):
+        return description.engine_labels.get(key[len(ENGINE_LABEL_PREFIX) :], "")
     return None
 
 
@@ -108,31 +115,31 @@ def lookup(key: str, node: Node) -> str | None:
 def parse(text: str) -> Constraint:
     """Parse one constraint. Raises ValueError with SwarmKit's sentence."""
     for operator in _OPERATORS:
-        key, found, value = text.partition(operator)
-        if not found:
+        key, separator, value = text.partition(operator)
+        if not separator:
             continue
         key, value = key.strip(), value.strip()
-        if not _KEY.match(key):
+        if not _KEY_PATTERN.match(key):
             raise ValueError(f"key '{key}' is invalid")
-        if not _VALUE.match(value):
+        if not _VALUE_PATTERN.match(value):
             raise ValueError(f"value '{value}' is invalid")
         return Constraint(key, operator == "==", value)
     raise ValueError(f"constraint expected one operator from {', '.join(_OPERATORS)}")
 
 
 @lru_cache(maxsize=10_000)
-def parse_all(texts: tuple[str, ...]) -> tuple[Constraint, ...] | None:
+def parse_all(expressions: tuple[str, ...]) -> tuple[Constraint, ...] | None:
     """The constraints of a template; None where one does not parse (admission refuses it, an older
     version of the program may not have): then no node satisfies them."""
     try:
-        return tuple(parse(text) for text in texts)
+        return tuple(parse(text) for text in expressions)
     except ValueError:
         return None
 
 
-def satisfied(texts: tuple[str, ...], node: Node) -> bool:
+def node_matches(expressions: tuple[str, ...], node: Node) -> bool:
     """Whether the node satisfies every constraint."""
-    if not texts:
+    if not expressions:
         return True
-    parsed = parse_all(texts)
-    return parsed is not None and all(constraint.allows(node) for constraint in parsed)
+    parsed = parse_all(expressions)
+    return parsed is not None and all(constraint.matches(node) for constraint in parsed)

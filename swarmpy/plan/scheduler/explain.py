@@ -9,40 +9,40 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.model.lifecycle import Availability, NodeState, Role, is_held
+from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan import features
-from swarmpy.plan.allocator.attachments import networks_of
+from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.scheduler.constraints import NODE_LABELS, Constraint
+from swarmpy.plan.scheduler.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.scheduler.filters import (
-    Needs,
     NodeInfo,
-    info_of,
-    missing_names,
+    Requirements,
+    build_node_info,
+    missing_named_resources,
     missing_plugins,
-    needs_among,
-    needs_of,
-    supports,
+    placement_requirements,
+    supports_platform,
+    task_requirements,
 )
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 _UNITS = ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
 
 
 @dataclass(frozen=True, slots=True)
-class Reason:
+class Obstacle:
     """Why a node cannot take a task, what would change that, and how much that asks for (1: a flag;
     10: another machine)."""
 
     text: str
-    change: str
+    remedy: str
     cost: int
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class NodeVerdict:
     """A node's judgement: it fits, or all reasons why not and the change that would make it fit."""
 
     node_id: str
@@ -53,142 +53,150 @@ class Verdict:
     cost: int = 0
 
 
-def verdicts(world: Snapshot, task: Task) -> list[Verdict]:
+def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
     """Every node on such a task, by host name. A task that is given to a node hears only that node."""
-    nodes = [node for node in world.nodes if not task.node_id or node.id == task.node_id]
-    need = needs_among(networks_of(world), task.template, task.endpoint, task.job)
-    found = [
-        judge(world, need, info_of(node, 0, [one for one in world.tasks_on(node.id) if one.id != task.id]),
+    nodes = [node for node in state.nodes if not task.node_id or node.id == task.node_id]
+    required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    results = [
+        evaluate_node(state, required, build_node_info(node, 0, [item for item in state.tasks_on(node.id) if item.id != task.id]),
               task.service_id)
         for node in nodes
     ]  # fmt: skip
-    return sorted(found, key=lambda one: (one.node, one.node_id))
+    return sorted(results, key=lambda item: (item.node, item.node_id))
 
 
-def smallest_change(found: list[Verdict]) -> str:
+def cheapest_remedy(results: list[NodeVerdict]) -> str:
     """The cheapest of the changes that would make one node fit ("" where one fits or nothing would)."""
-    if any(one.fits for one in found):
+    if any(result.fits for result in results):
         return ""
-    best = min(found, key=lambda one: (one.cost, len(one.reasons), one.node), default=None)
+    best = min(results, key=lambda item: (item.cost, len(item.reasons), item.node), default=None)
     return best.change if best else "add a node to the cluster"
 
 
-def judge(world: Snapshot, need: Needs, info: NodeInfo, service_id: str) -> Verdict:
+def evaluate_node(
+    state: ClusterState, required: Requirements, info: NodeInfo, service_id: str
+) -> NodeVerdict:
     """One node's verdict."""
-    found = [
-        *_of_state(info.node), *_of_resources(need, info), *_of_plugins(need, info),
-        *_of_encryption(need, info.node), *_of_version(need, info.node),
-        *_of_constraints(need, info), *_of_platform(need, info),
-        *_of_ports(world, need, info), *_of_replicas(need, info, service_id),
+    obstacles = [
+        *_check_state(info.node), *_check_resources(required, info), *_check_plugins(required, info),
+        *_check_encryption(required, info.node), *_check_version(required, info.node),
+        *_check_constraints(required, info), *_check_platform(required, info),
+        *_check_ports(state, required, info), *_check_max_replicas(required, info, service_id),
     ]  # fmt: skip
     node = info.node
-    changes = {one.change: one.cost for one in found}  # one change may mend several things
-    return Verdict(
-        node.id, node.hostname, not found, tuple(one.text for one in found),
-        " and ".join(changes), sum(changes.values()),
+    remedies = {
+        obstacle.remedy: obstacle.cost for obstacle in obstacles
+    }  # one change may mend several things
+    return NodeVerdict(
+        node.id, node.hostname, not obstacles, tuple(obstacle.text for obstacle in obstacles),
+        " and ".join(remedies), sum(remedies.values()),
     )  # fmt: skip
 
 
-def _of_state(node: Node) -> list[Reason]:
+def _check_state(node: Node) -> list[Obstacle]:
     name, state = node.hostname, node.status.state
-    found: list[Reason] = []
+    obstacles: list[Obstacle] = []
     if state == NodeState.DOWN:
         note = f" ({node.status.message})" if node.status.message else ""
-        found.append(Reason(f"it is down{note}", f"bring node {name} back", 10))
+        obstacles.append(Obstacle(f"it is down{note}", f"bring node {name} back", 10))
     elif state != NodeState.READY:
-        word = "suspect: its connection broke" if state == NodeState.DISCONNECTED else "not connected yet"
-        found.append(Reason(f"it is {word}", f"wait for node {name} to connect", 6))
-    if node.description.trouble:
-        found.append(Reason(f"it is in trouble: {node.description.trouble}", f"mend node {name}", 8))
-    asked = availability(node)
-    if asked != Availability.ACTIVE:
-        word = "paused" if asked == Availability.PAUSE else "drained"
-        found.append(Reason(f"it is {word}", f"set node {name} active", 1))
-    return found
+        label = "suspect: its connection broke" if state == NodeState.DISCONNECTED else "not connected yet"
+        obstacles.append(Obstacle(f"it is {label}", f"wait for node {name} to connect", 6))
+    if node.description.problem:
+        obstacles.append(Obstacle(f"it is in trouble: {node.description.problem}", f"mend node {name}", 8))
+    node_availability = availability(node)
+    if node_availability != Availability.ACTIVE:
+        label = "paused" if node_availability == Availability.PAUSE else "drained"
+        obstacles.append(Obstacle(f"it is {label}", f"set node {name} active", 1))
+    return obstacles
 
 
-def _of_resources(need: Needs, info: NodeInfo) -> list[Reason]:
-    about, found = info.node.description, []
-    if need.cpus > max(info.cpus, 0):
-        found.append(_short("CPU", cpus(need.cpus), cpus(max(info.cpus, 0)), cpus(about.nano_cpus),
+def _check_resources(required: Requirements, info: NodeInfo) -> list[Obstacle]:
+    description, obstacles = info.node.description, []
+    if required.cpus > max(info.cpus, 0):
+        obstacles.append(_shortage("CPU", format_cpus(required.cpus), format_cpus(max(info.cpus, 0)), format_cpus(description.nano_cpus),
                             "reserve-cpu", info, info.cpus > 0))  # fmt: skip
-    if need.memory > max(info.memory, 0):
-        found.append(_short("memory", size(need.memory), size(max(info.memory, 0)), size(about.memory_bytes),
+    if required.memory > max(info.memory, 0):
+        obstacles.append(_shortage("memory", format_bytes(required.memory), format_bytes(max(info.memory, 0)), format_bytes(description.memory_bytes),
                             "reserve-memory", info, info.memory > 0))  # fmt: skip
-    for kind, value in need.generic:
+    for kind, value in required.generic:
         free = max(0, info.generic.get(kind, 0))
         if value > free:
-            total = sum(len(one.names) or one.value for one in about.generic if one.kind == kind)
-            short = _short(kind, str(value), str(free), str(total), "generic-resource", info, free > 0)
+            total = sum(len(item.names) or item.value for item in description.generic if item.kind == kind)
+            shortage = _shortage(kind, str(value), str(free), str(total), "generic-resource", info, free > 0)
             if not free and total < value:  # nothing that ends there would help
-                change = (
+                remedy = (
                     f"add {value} {kind} to node-generic-resources of the Engine on node {info.node.hostname}"
                 )
-                short = Reason(short.text, change, 10)
-            found.append(short)
-    found += (
-        Reason(
+                shortage = Obstacle(shortage.text, remedy, 10)
+            obstacles.append(shortage)
+    obstacles += (
+        Obstacle(
             f"has no free {kind} named {name}", f"free or add {kind}={name} on node {info.node.hostname}", 6
         )
-        for kind, name in missing_names(need, info)
+        for kind, name in missing_named_resources(required, info)
     )
-    return found
+    return obstacles
 
 
-def _short(what: str, asked: str, free: str, total: str, flag: str, info: NodeInfo, some: bool) -> Reason:
-    text = f"needs {asked} {what}, free {free} of {total}"
-    if some:
-        return Reason(text, f"lower {flag} to {free}", 2)
-    return Reason(text, f"free {asked} {what} on node {info.node.hostname}", 5)
+def _shortage(
+    resource: str, requested: str, free: str, total: str, flag: str, info: NodeInfo, any_free: bool
+) -> Obstacle:
+    text = f"needs {requested} {resource}, free {free} of {total}"
+    if any_free:
+        return Obstacle(text, f"lower {flag} to {free}", 2)
+    return Obstacle(text, f"free {requested} {resource} on node {info.node.hostname}", 5)
 
 
-def _of_version(need: Needs, node: Node) -> list[Reason]:
-    if features.level_of(node.description) >= need.feature_level:
+def _check_version(required: Requirements, node: Node) -> list[Obstacle]:
+    if features.node_level(node.description) >= required.feature_level:
         return []
-    version = features.VERSIONS[need.feature_level]
+    version = features.VERSIONS[required.feature_level]
     return [
-        Reason(f"the task needs swarmpy {version} or later", f"upgrade swarmpy on node {node.hostname}", 4)
+        Obstacle(f"the task needs swarmpy {version} or later", f"upgrade swarmpy on node {node.hostname}", 4)
     ]
 
 
-def _of_plugins(need: Needs, info: NodeInfo) -> list[Reason]:
+def _check_plugins(required: Requirements, info: NodeInfo) -> list[Obstacle]:
     return [
-        Reason(f"lacks the {kind.lower()} plugin {name}",
+        Obstacle(f"lacks the {kind.lower()} plugin {name}",
                f"install the {kind.lower()} plugin {name} on node {info.node.hostname}", 4)
-        for kind, name in missing_plugins(need, info.node.description)
+        for kind, name in missing_plugins(required, info.node.description)
     ]  # fmt: skip
 
 
-def _of_encryption(need: Needs, node: Node) -> list[Reason]:
-    if not need.encrypted or "encryption" in node.description.features:
+def _check_encryption(required: Requirements, node: Node) -> list[Obstacle]:
+    if not required.encrypted or "encryption" in node.description.features:
         return []
     text = "its kernel has no IPsec, which encrypted networks need"
-    return [Reason(text, f"load the modules esp4 and xfrm_user on node {node.hostname}", 4)]
+    return [Obstacle(text, f"load the modules esp4 and xfrm_user on node {node.hostname}", 4)]
 
 
-def _of_constraints(need: Needs, info: NodeInfo) -> list[Reason]:
-    found: list[Reason] = []
-    for text in need.constraints:
+def _check_constraints(required: Requirements, info: NodeInfo) -> list[Obstacle]:
+    obstacles: list[Obstacle] = []
+    for text in required.constraints:
         try:
             one = constraints.parse(text)
         except ValueError as error:
-            found.append(
-                Reason(f"no node satisfies '{text}': {error}", f"correct the constraint '{text}'", 2)
+            obstacles.append(
+                Obstacle(f"no node satisfies '{text}': {error}", f"correct the constraint '{text}'", 2)
             )
             continue
-        if not one.allows(info.node):
+        if not one.matches(info.node):
             value = constraints.lookup(one.key, info.node)
-            has = "no node has such a property" if value is None else f"it has '{value}'"
-            found.append(Reason(f"does not satisfy {one}: {has}", *_to_satisfy(one, info.node)))
-    return found
+            actual = "no node has such a property" if value is None else f"it has '{value}'"
+            obstacles.append(
+                Obstacle(f"does not satisfy {one}: {actual}", *_constraint_remedy(one, info.node))
+            )
+    return obstacles
 
 
-def _to_satisfy(one: Constraint, node: Node) -> tuple[str, int]:
-    wrong = constraints.correction(one)
-    if wrong:
-        return wrong, 1
-    if one.key.lower().startswith(NODE_LABELS):
-        label = one.key[len(NODE_LABELS) :]
+def _constraint_remedy(one: Constraint, node: Node) -> tuple[str, int]:
+    correction = constraints.suggest_correction(one)
+    if correction:
+        return correction, 1
+    if one.key.lower().startswith(NODE_LABEL_PREFIX):
+        label = one.key[len(NODE_LABEL_PREFIX) :]
         if one.equal:
             return f"add label {label}={one.value} to node {node.hostname}", 1
         return f"remove label {label} from node {node.hostname}", 1
@@ -198,48 +206,50 @@ def _to_satisfy(one: Constraint, node: Node) -> tuple[str, int]:
     return f"drop the constraint {one}", 3
 
 
-def _of_platform(need: Needs, info: NodeInfo) -> list[Reason]:
-    about = info.node.description
-    if supports(need.platforms, about):
+def _check_platform(required: Requirements, info: NodeInfo) -> list[Obstacle]:
+    description = info.node.description
+    if supports_platform(required.platforms, description):
         return []
-    wanted = ", ".join(f"{one.os or 'any'}/{one.architecture or 'any'}" for one in need.platforms)
-    here = f"{about.os}/{about.architecture}"
-    return [Reason(f"is {here}, the image is for {wanted}", f"use an image built for {here}", 5)]
+    supported = ", ".join(
+        f"{platform.os or 'any'}/{platform.architecture or 'any'}" for platform in required.platforms
+    )
+    actual = f"{description.os}/{description.architecture}"
+    return [Obstacle(f"is {actual}, the image is for {supported}", f"use an image built for {actual}", 5)]
 
 
-def _of_ports(world: Snapshot, need: Needs, info: NodeInfo) -> list[Reason]:
-    found: list[Reason] = []
-    for protocol, number in need.ports:
+def _check_ports(state: ClusterState, required: Requirements, info: NodeInfo) -> list[Obstacle]:
+    obstacles: list[Obstacle] = []
+    for protocol, number in required.ports:
         if (protocol, number) in info.ports:
-            holder = _holder(world, info.node, (protocol, number))
-            found.append(Reason(f"host port {number}/{protocol} is taken by task {holder}",
+            holder = _port_holder(state, info.node, (protocol, number))
+            obstacles.append(Obstacle(f"host port {number}/{protocol} is taken by task {holder}",
                                 f"publish another port than {number}/{protocol}", 3))  # fmt: skip
-    return found
+    return obstacles
 
 
-def _holder(world: Snapshot, node: Node, port: tuple[str, int]) -> str:
-    for task in world.tasks_on(node.id):
-        if is_held(task.status.state) and port in needs_of(task).ports:
+def _port_holder(state: ClusterState, node: Node, port: tuple[str, int]) -> str:
+    for task in state.tasks_on(node.id):
+        if holds_resources(task.status.state) and port in task_requirements(task).ports:
             return task.name
     return "of the same service"
 
 
-def _of_replicas(need: Needs, info: NodeInfo, service_id: str) -> list[Reason]:
-    here = info.services.get(service_id, 0)
-    if not need.max_replicas or here < need.max_replicas:
+def _check_max_replicas(required: Requirements, info: NodeInfo, service_id: str) -> list[Obstacle]:
+    count = info.active_by_service.get(service_id, 0)
+    if not required.max_replicas or count < required.max_replicas:
         return []
-    return [Reason(f"has {here} tasks of the service already, at most {need.max_replicas} are allowed",
-                   f"raise replicas-max-per-node to {here + 1}", 1)]  # fmt: skip
+    return [Obstacle(f"has {count} tasks of the service already, at most {required.max_replicas} are allowed",
+                   f"raise replicas-max-per-node to {count + 1}", 1)]  # fmt: skip
 
 
-def size(number: int) -> str:
+def format_bytes(number: int) -> str:
     """Bytes for people: 512MiB, 1.5GiB. Rounded down, so that the value can be used as a reservation."""
-    for unit, word in _UNITS:
+    for unit, suffix in _UNITS:
         if number >= unit:
-            return f"{number * 100 // unit / 100:g}{word}"
+            return f"{number * 100 // unit / 100:g}{suffix}"
     return f"{number}B"
 
 
-def cpus(nano: int) -> str:
+def format_cpus(nano: int) -> str:
     """Nano-CPUs for people: 0.5. Rounded down."""
     return f"{nano // 1_000_000 / 1000:g}"

@@ -13,200 +13,206 @@ from operator import attrgetter
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.allocator import attachments
-from swarmpy.plan.allocator.address_queue import Lacking
-from swarmpy.plan.scheduler.filters import Needs, needs_among
-from swarmpy.plan.scheduler.queue import Lines
-from swarmpy.plan.types import Pairs
+from swarmpy.plan.allocator.address_queue import AddressQueue
+from swarmpy.plan.scheduler.filters import Requirements, placement_requirements
+from swarmpy.plan.scheduler.queue import SchedulingQueues
+from swarmpy.plan.types import TaskChanges
 
 MESSAGE_PENDING = "pending task scheduling"
 
-Group = tuple[str, int, str, str, str]
+GroupKey = tuple[str, int, str, str, str]
 """(service id, spec version, template, endpoint): tasks that are alike for placement."""
-Kind = tuple[Needs, str]
+FitKey = tuple[Requirements, str]
 """What tasks need, and their service where that matters to whether they fit ("" if not)."""
 
 
-group_of: Callable[[Task], Group] = attrgetter("service_id", "spec_version", "template", "endpoint", "job")
+group_key: Callable[[Task], GroupKey] = attrgetter(
+    "service_id", "spec_version", "template", "endpoint", "job"
+)
 """The group of a task."""
 
 
-def reason_of(task: Task) -> str | None:
+def pending_reason(task: Task) -> str | None:
     """Why the task was told that no node takes it; None: it was not told yet."""
     status = task.status
     return status.err if status.state == TaskState.PENDING and status.message == MESSAGE_PENDING else None
 
 
-class Crowd:
+class TaskGroup:
     """The waiting tasks of a group."""
 
-    __slots__ = ("_sorted", "_told", "_turn", "kind", "need", "tasks")
+    __slots__ = ("_by_reason", "_priority", "_sorted", "fit_key", "requirements", "tasks")
 
-    def __init__(self, group: Group, need: Needs) -> None:
-        self.need = need
-        self.kind: Kind = (self.need, group[0] if self.need.max_replicas else "")
+    def __init__(self, group: GroupKey, required: Requirements) -> None:
+        self.requirements = required
+        self.fit_key: FitKey = (self.requirements, group[0] if self.requirements.max_replicas else "")
         self.tasks: dict[str, Task] = {}
-        self._told: dict[str | None, dict[str, Task]] | None = None
+        self._by_reason: dict[str | None, dict[str, Task]] | None = None
         """The same by the reason that they were told, once somebody has asked: most never wait so long."""
-        self._turn: int | None = None
+        self._priority: int | None = None
         self._sorted = True
 
-    def put(self, tasks: Mapping[str, Task]) -> None:
+    def add(self, tasks: Mapping[str, Task]) -> None:
         """Tasks that begin to wait, by id."""
         self.tasks.update(tasks)
-        if self._told is not None:
-            _file(self._told, tasks.values())
-        self._turn, self._sorted = None, len(self.tasks) == 1
+        if self._by_reason is not None:
+            _index_by_reason(self._by_reason, tasks.values())
+        self._priority, self._sorted = None, len(self.tasks) == 1
 
-    def pop(self, task_ids: Collection[str]) -> None:
+    def remove(self, task_ids: Collection[str]) -> None:
         """They do not wait any more, or not as they were."""
         for task_id in task_ids:
             task = self.tasks.pop(task_id, None)
-            if task is not None and self._told is not None:
-                alike = self._told[reason := reason_of(task)]
-                del alike[task_id]
-                if not alike:
-                    del self._told[reason]
-        self._turn = None
+            if task is not None and self._by_reason is not None:
+                bucket = self._by_reason[reason := pending_reason(task)]
+                del bucket[task_id]
+                if not bucket:
+                    del self._by_reason[reason]
+        self._priority = None
 
-    def turn(self) -> int:
+    def priority(self) -> int:
         """Lower is sooner. First come, first served: who waits for room is not overtaken for ever by what is
         made later. But successors go before all others, the youngest first: the room that a task just gave up
         is its successor's, or each crash or update would cost a service a replica."""
-        if self._turn is None:
+        if self._priority is None:
             tasks = self.tasks.values()
-            self._turn = min([-task.created_at if task.replaces else task.created_at for task in tasks])
-        return self._turn
+            self._priority = min([-task.created_at if task.replaces else task.created_at for task in tasks])
+        return self._priority
 
     def in_order(self) -> Iterable[Task]:
         """Successors first, the youngest first; else by slot. Those who leave do not disturb the order."""
         if not self._sorted:
-            self.tasks = {task.id: task for task in sorted(self.tasks.values(), key=_order)}
+            self.tasks = {task.id: task for task in sorted(self.tasks.values(), key=_sort_key)}
             self._sorted = True
         return self.tasks.values()
 
-    def unaware(self, reason: str, but: Collection[str]) -> tuple[list[Task], list[Task]]:
+    def without_reason(self, reason: str, exclude: Collection[str]) -> tuple[list[Task], list[Task]]:
         """Who was not told this reason, but for some ids: those with none, and those with another."""
-        if self._told is None:
-            self._told = {}
-            _file(self._told, self.tasks.values())
-        fresh: list[Task] = []
+        if self._by_reason is None:
+            self._by_reason = {}
+            _index_by_reason(self._by_reason, self.tasks.values())
+        unexplained: list[Task] = []
         stale: list[Task] = []
-        for told, tasks in self._told.items():
-            if told != reason:
-                (fresh if told is None else stale).extend(
-                    [one for key, one in tasks.items() if key not in but]
+        for current, tasks in self._by_reason.items():
+            if current != reason:
+                (unexplained if current is None else stale).extend(
+                    [one for key, one in tasks.items() if key not in exclude]
                 )
-        return fresh, stale
+        return unexplained, stale
 
 
-def _file(told: dict[str | None, dict[str, Task]], tasks: Iterable[Task]) -> None:
+def _index_by_reason(by_reason: dict[str | None, dict[str, Task]], tasks: Iterable[Task]) -> None:
     for task in tasks:
-        told.setdefault(reason_of(task), {})[task.id] = task
+        by_reason.setdefault(pending_reason(task), {})[task.id] = task
 
 
-def _order(task: Task) -> tuple[int, int, str]:
+def _sort_key(task: Task) -> tuple[int, int, str]:
     return (-task.created_at if task.replaces else 0, task.slot, task.id)
 
 
-class Waiting:
+class PendingTasks:
     """All tasks that wait, where these networks exist; at first those of `tasks` that no node has."""
 
-    def __init__(self, networks: attachments.Networks, tasks: Iterable[Task] = ()) -> None:
-        crowds: dict[Group, Crowd] = {}
+    def __init__(self, networks: attachments.NetworkSummary, tasks: Iterable[Task] = ()) -> None:
+        task_groups: dict[GroupKey, TaskGroup] = {}
         self.networks = networks
-        self.crowds = crowds
+        self.task_groups = task_groups
         """Tasks that need a node, by their groups..."""
-        self.groups: Lines[Group] = Lines(lambda group: crowds[group].turn())
+        self.group_queues: SchedulingQueues[GroupKey] = SchedulingQueues(
+            lambda group: task_groups[group].priority()
+        )
         """...and the groups to look at."""
-        self.untold: dict[Group, int] = {}
+        self.explain_at: dict[GroupKey, int] = {}
         """Groups whose reason to wait is another than they were told: when they are told of it."""
-        self.given: dict[str, Task] = {}
+        self.preassigned: dict[str, Task] = {}
         """Tasks whose node is given, by id..."""
-        self.singles: Lines[str] = Lines(lambda _: 0)
+        self.preassigned_queues: SchedulingQueues[str] = SchedulingQueues(lambda _: 0)
         """...and those to look at."""
-        self.lacking = Lacking()
+        self.unallocated = AddressQueue()
         """Tasks without their addresses."""
-        self.kinds: dict[Kind, set[Group]] = {}
+        self.by_fit_key: dict[FitKey, set[GroupKey]] = {}
         """The groups of each kind."""
-        self._given_on: dict[str, set[str]] = {}
+        self._preassigned_by_node: dict[str, set[str]] = {}
         self.add(tasks)
 
     def __bool__(self) -> bool:
-        return bool(self.crowds or self.given)
+        return bool(self.task_groups or self.preassigned)
 
-    def revise(self, changed: Pairs) -> None:
+    def apply(self, changed: TaskChanges) -> None:
         """Take in what became of tasks."""
         assigned = TaskState.ASSIGNED
         self.remove(old for old, _ in changed if old is not None and old.status.state < assigned)
         self.add((new for _, new in changed if new is not None and new.status.state < assigned))
 
-    def try_all(self) -> None:
+    def retry_all(self) -> None:
         """Anybody may fit now."""
-        self.groups.untried.add(self.crowds.keys())
-        self.singles.untried.add(self.given.keys())
+        self.group_queues.untried.add_all(self.task_groups.keys())
+        self.preassigned_queues.untried.add_all(self.preassigned.keys())
 
-    def given_on(self, nodes: Iterable[str]) -> set[str]:
+    def preassigned_on(self, nodes: Iterable[str]) -> set[str]:
         """Ids of the waiting tasks for which one of these nodes is given."""
-        if not self._given_on:
+        if not self._preassigned_by_node:
             return set()
-        return {task_id for node_id in nodes for task_id in self._given_on.get(node_id, ())}
+        return {task_id for node_id in nodes for task_id in self._preassigned_by_node.get(node_id, ())}
 
     def add(self, tasks: Iterable[Task]) -> None:
         """Tasks that no node has. Those that are not wanted do not wait for one."""
-        for group, alike in groupby(tasks, group_of):
-            wanted = attachments.targets(group[2], group[3], self.networks.ingress)
+        for group, members in groupby(tasks, group_key):
+            network_ids = attachments.task_network_ids(group[2], group[3], self.networks.ingress)
             ready: dict[str, Task] = {}
-            for task in alike:
+            for task in members:
                 if task.desired > TaskState.COMPLETE:
                     continue
-                if not attachments.settled(task, wanted):
-                    self.lacking.add(task)
+                if not attachments.is_allocated(task, network_ids):
+                    self.unallocated.add(task)
                 elif task.node_id:
-                    self.given[task.id] = task
-                    self.singles.renew(task.id)
-                    self._given_on.setdefault(task.node_id, set()).add(task.id)
+                    self.preassigned[task.id] = task
+                    self.preassigned_queues.requeue(task.id)
+                    self._preassigned_by_node.setdefault(task.node_id, set()).add(task.id)
                 else:
                     ready[task.id] = task
             if ready:
-                self._crowd(group).put(ready)
-                self.groups.renew(group)
+                self._ensure_group(group).add(ready)
+                self.group_queues.requeue(group)
 
-    def _crowd(self, group: Group) -> Crowd:
-        crowd = self.crowds.get(group)
-        if crowd is None:
-            crowd = self.crowds[group] = Crowd(group, needs_among(self.networks, *group[2:]))
-            self.kinds.setdefault(crowd.kind, set()).add(group)
-        return crowd
+    def _ensure_group(self, group: GroupKey) -> TaskGroup:
+        task_group = self.task_groups.get(group)
+        if task_group is None:
+            task_group = self.task_groups[group] = TaskGroup(
+                group, placement_requirements(self.networks, *group[2:])
+            )
+            self.by_fit_key.setdefault(task_group.fit_key, set()).add(group)
+        return task_group
 
     def remove(self, tasks: Iterable[Task]) -> None:
         """They do not wait any more, or not as they were."""
-        some_lack = bool(self.lacking)
-        for group, alike in groupby(tasks, group_of):
+        any_unallocated = bool(self.unallocated)
+        for group, members in groupby(tasks, group_key):
             ready: list[str] = []
-            for task in alike:
-                if some_lack and self.lacking.remove(task):
+            for task in members:
+                if any_unallocated and self.unallocated.remove(task):
                     continue
                 if task.node_id:
-                    self._remove_given(task)
+                    self._remove_preassigned(task)
                 else:
                     ready.append(task.id)
-            crowd = self.crowds.get(group)
-            if crowd is None:
+            task_group = self.task_groups.get(group)
+            if task_group is None:
                 continue
-            crowd.pop(ready)
-            if not crowd.tasks:
-                del self.crowds[group]
-                self.groups.discard(group)
-                self.untold.pop(group, None)
-                self.kinds[crowd.kind].discard(group)
-                if not self.kinds[crowd.kind]:
-                    del self.kinds[crowd.kind]
+            task_group.remove(ready)
+            if not task_group.tasks:
+                del self.task_groups[group]
+                self.group_queues.discard(group)
+                self.explain_at.pop(group, None)
+                self.by_fit_key[task_group.fit_key].discard(group)
+                if not self.by_fit_key[task_group.fit_key]:
+                    del self.by_fit_key[task_group.fit_key]
             else:  # its turn, and when it is told, depend on who they are
-                self.groups.renew(group)
+                self.group_queues.requeue(group)
 
-    def _remove_given(self, task: Task) -> None:
-        if self.given.pop(task.id, None) is not None:
-            self.singles.discard(task.id)
-            self._given_on[task.node_id].discard(task.id)
-            if not self._given_on[task.node_id]:
-                del self._given_on[task.node_id]
+    def _remove_preassigned(self, task: Task) -> None:
+        if self.preassigned.pop(task.id, None) is not None:
+            self.preassigned_queues.discard(task.id)
+            self._preassigned_by_node[task.node_id].discard(task.id)
+            if not self._preassigned_by_node[task.node_id]:
+                del self._preassigned_by_node[task.node_id]

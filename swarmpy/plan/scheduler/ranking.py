@@ -12,99 +12,119 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heapreplace
 
 from swarmpy.plan.scheduler.filters import NodeInfo
-from swarmpy.plan.scheduler.node_set import NodeSet, Ranks, members
-from swarmpy.plan.scheduler.pending import Kind
+from swarmpy.plan.scheduler.node_set import NodeMask, NodeSet, iter_ranks
+from swarmpy.plan.scheduler.pending import FitKey
 
-Order = tuple[int, int, int, int]
+NodeScore = tuple[int, int, int, int]
 """(failures if many, tasks of the service, tasks, less its rank): smaller is better."""
 
 
-def order_of(info: NodeInfo, service_id: str, failures: Mapping[str, int]) -> Order:
+def score_node(info: NodeInfo, service_id: str, failures: Mapping[str, int]) -> NodeScore:
     """How good the node is for one more task of the service. `failures`: of the nodes with many of them."""
-    return (failures.get(info.node.id, 0), info.services.get(service_id, 0), info.total, -info.rank)
+    return (
+        failures.get(info.node.id, 0),
+        info.active_by_service.get(service_id, 0),
+        info.active_tasks,
+        -info.rank,
+    )
 
 
-class Choice:
+class NodeRanker:
     """Nodes for the tasks of one group. Who takes an offer puts a task on it before the next one is made."""
 
-    def __init__(self, node_set: NodeSet, kind: Kind, service_id: str, failures: Mapping[str, int]) -> None:
-        self._node_set, self._kind, self._service_id, self._failures = node_set, kind, service_id, failures
+    def __init__(
+        self, node_set: NodeSet, fit_key: FitKey, service_id: str, failures: Mapping[str, int]
+    ) -> None:
+        self._node_set, self._fit_key, self._service_id, self._failures = (
+            node_set,
+            fit_key,
+            service_id,
+            failures,
+        )
 
-    def offers(self, ranks: Ranks) -> Iterator[NodeInfo]:
+    def best_nodes(self, mask: NodeMask) -> Iterator[NodeInfo]:
         """These nodes, best first, each as often as it has room.
 
         They are gone through in turns: first those without a task of the service, then those with one, and
         so on. Which turn is a node's own is seen when it comes up: few tasks cost a look at few nodes.
         """
-        turns = {(0, 0): ranks}
-        while turns:
-            turn = min(turns)
-            for info in self._node_set.by_load(turns.pop(turn)):
-                failures, tasks, *_ = order_of(info, self._service_id, self._failures)
-                if (failures, tasks) == turn:
-                    if not self._node_set.has_room(self._kind, info, self._service_id):
+        tiers = {(0, 0): mask}
+        while tiers:
+            tier = min(tiers)
+            for info in self._node_set.by_load(tiers.pop(tier)):
+                failures, tasks, *_ = score_node(info, self._service_id, self._failures)
+                if (failures, tasks) == tier:
+                    if not self._node_set.check_capacity(self._fit_key, info, self._service_id):
                         continue
                     yield info
                     tasks += 1
-                turns[failures, tasks] = turns.get((failures, tasks), 0) | 1 << info.rank
+                tiers[failures, tasks] = tiers.get((failures, tasks), 0) | 1 << info.rank
 
-    def spread(self, ranks: Ranks, homes: Ranks) -> Iterator[NodeInfo]:
+    def spread_nodes(self, mask: NodeMask, service_nodes: NodeMask) -> Iterator[NodeInfo]:
         """Likewise, but so that branches of the label tree get equally many. `homes`: the nodes that have
         tasks of the service, also those that can take no more."""
-        root = self._branch(self._node_set.everywhere, self._kind[0].spread, ranks, homes)
-        while root.best is not None:
+        root = self._build_tree(self._node_set.all_nodes, self._fit_key[0].spread, mask, service_nodes)
+        while root.best_score is not None:
             path = [root]
-            while path[-1].branches:
-                path.append(path[-1].branches[0][2])
+            while path[-1].children:
+                path.append(path[-1].children[0][2])
             leaf = path.pop()
-            if leaf.offer is not None:
-                yield leaf.offer
+            if leaf.candidate is not None:
+                yield leaf.candidate
             leaf.count += 1
-            self._renew(leaf)
+            self._advance(leaf)
             for branch in reversed(path):  # nothing else is another than before
                 branch.count += 1
-                branch.renew()
+                branch.reorder()
 
-    def _branch(self, inside: Ranks, labels: tuple[str, ...], ranks: Ranks, homes: Ranks) -> _Branch:
+    def _build_tree(
+        self, subtree: NodeMask, labels: tuple[str, ...], mask: NodeMask, service_nodes: NodeMask
+    ) -> _SpreadTree:
         """The branch of the nodes that are `inside`; of it those branches that have something to offer."""
-        infos = (self._node_set.all[rank] for rank in members(inside & homes))
-        count = sum(info.services.get(self._service_id, 0) for info in infos)
+        infos = (self._node_set.infos[rank] for rank in iter_ranks(subtree & service_nodes))
+        count = sum(info.active_by_service.get(self._service_id, 0) for info in infos)
         if not labels:
-            leaf = _Branch(count, offers=self.offers(inside & ranks))
-            self._renew(leaf)
+            leaf = _SpreadTree(count, candidates=self.best_nodes(subtree & mask))
+            self._advance(leaf)
             return leaf
-        parts = (inside & part for part in self._node_set.by_label(labels[0]))
-        return _Branch(
-            count, [self._branch(part, labels[1:], ranks, homes) for part in parts if part & ranks]
+        parts = (subtree & part for part in self._node_set.by_label(labels[0]))
+        return _SpreadTree(
+            count, [self._build_tree(part, labels[1:], mask, service_nodes) for part in parts if part & mask]
         )
 
-    def _renew(self, leaf: _Branch) -> None:
+    def _advance(self, leaf: _SpreadTree) -> None:
         """Its last offer was taken."""
-        leaf.offer = offer = next(leaf.offers, None)
-        leaf.best = None if offer is None else order_of(offer, self._service_id, self._failures)
+        leaf.candidate = candidate = next(leaf.candidates, None)
+        leaf.best_score = (
+            None if candidate is None else score_node(candidate, self._service_id, self._failures)
+        )
 
 
-class _Branch:
+class _SpreadTree:
     """Nodes with the same values of the first labels: branches by the next one, or what the nodes offer."""
 
-    __slots__ = ("best", "branches", "count", "offer", "offers")
+    __slots__ = ("best_score", "candidate", "candidates", "children", "count")
 
-    def __init__(self, count: int, branches: Iterable[_Branch] = (), offers: Iterable[NodeInfo] = ()) -> None:
+    def __init__(
+        self, count: int, children: Iterable[_SpreadTree] = (), candidates: Iterable[NodeInfo] = ()
+    ) -> None:
         self.count = count
         """Tasks of the service on all its nodes."""
-        self.offers = iter(offers)
-        self.offer: NodeInfo | None = None
-        self.branches = [(one.count, one.best, one) for one in branches if one.best is not None]
+        self.candidates = iter(candidates)
+        self.candidate: NodeInfo | None = None
+        self.children = [
+            (item.count, item.best_score, item) for item in children if item.best_score is not None
+        ]
         """A heap: among branches with equally many tasks the one with the better node comes first."""
-        heapify(self.branches)
-        self.best: Order | None = self.branches[0][1] if self.branches else None
+        heapify(self.children)
+        self.best_score: NodeScore | None = self.children[0][1] if self.children else None
         """How good the node is that it would offer next; None: nothing fits."""
 
-    def renew(self) -> None:
+    def reorder(self) -> None:
         """Its first branch is another than it was."""
-        first = self.branches[0][2]
-        if first.best is None:
-            heappop(self.branches)
+        first = self.children[0][2]
+        if first.best_score is None:
+            heappop(self.children)
         else:
-            heapreplace(self.branches, (first.count, first.best, first))
-        self.best = self.branches[0][1] if self.branches else None
+            heapreplace(self.children, (first.count, first.best_score, first))
+        self.best_score = self.children[0][1] if self.children else None

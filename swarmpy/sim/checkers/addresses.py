@@ -13,72 +13,76 @@ from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Network
 from swarmpy.plan.allocator import pools
-from swarmpy.plan.allocator.addresses import MESSAGE
-from swarmpy.sim.checkers.base import Broken, Checker, Transition
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.plan.allocator.addresses import MESSAGE_PENDING_ALLOCATION
+from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.state.snapshot import ClusterState
 
 
 class AddressChecker(Checker):
     """Checks address allocation in the cluster state."""
 
-    def check_step(self, step: Transition) -> Iterator[Broken]:
+    def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check that an assigned task keeps its addresses."""
-        for key, task in step.new.tasks.rows.items():
-            before = step.old.tasks.rows.get(key)
+        for key, task in transition.new.tasks.rows.items():
+            before = transition.old.tasks.rows.get(key)
             if before is None or before is task or before.status.state < TaskState.ASSIGNED:
                 continue
             if before.networks != task.networks:
                 yield "address-kept", f"task {task.name} has other addresses than when it was assigned"
 
 
-def _used(world: Snapshot, network: Network) -> Iterator[str]:
+def _used_addresses(state: ClusterState, network: Network) -> Iterator[str]:
     """Every address of the network that somebody has."""
-    for service in world.services:
-        yield from (addressing.bare(vip.address) for vip in service.vips if vip.network_id == network.id)
-    for _, task in sorted((world.bucket_in(network.id) or {}).items()):
+    for service in state.services:
+        yield from (
+            addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
+        )
+    for _, task in sorted((state.task_map_in(network.id) or {}).items()):
         if task.status.state not in TERMINAL:
-            for place in task.networks:
-                if place.network_id == network.id:
-                    yield from (addressing.bare(one) for one in place.addresses)
+            for attachment in task.networks:
+                if attachment.network_id == network.id:
+                    yield from (addressing.strip_prefix(address) for address in attachment.addresses)
     if network.view.ingress:
-        for node in world.nodes:
-            yield from (addressing.bare(one) for one in node.ingress)
+        for node in state.nodes:
+            yield from (addressing.strip_prefix(item) for item in node.ingress)
 
 
-def waiting(world: Snapshot) -> tuple[frozenset[str], list[Broken]]:
+def check_address_waits(state: ClusterState) -> tuple[frozenset[str], list[CheckFailure]]:
     """Ids of services whose tasks wait for an address in a network that is full, and waits without cause."""
-    excused: set[str] = set()
-    broken: list[Broken] = []
-    for task in world.unplaced():
-        if task.status.message != MESSAGE or not task.status.err:
+    exempt: set[str] = set()
+    failures: list[CheckFailure] = []
+    for task in state.unassigned_tasks():
+        if task.status.message != MESSAGE_PENDING_ALLOCATION or not task.status.err:
             continue
-        full = [network for network in _of(world, task.view.networks) if _is_full(world, network)]
-        if full or _ingress_full(world):
-            excused.add(task.service_id)
+        full = [
+            network for network in _attached_networks(state, task.view.networks) if _is_full(state, network)
+        ]
+        if full or _is_ingress_full(state):
+            exempt.add(task.service_id)
         else:
-            broken.append(
+            failures.append(
                 ("room-is-used", f"task {task.name} waits though no network is full: {task.status.err}")
             )
-    return frozenset(excused), broken
+    return frozenset(exempt), failures
 
 
-def _of(world: Snapshot, attachments: Iterable[object]) -> Iterator[Network]:
-    for one in attachments:
-        network = world.networks.get(getattr(one, "target", ""))
+def _attached_networks(state: ClusterState, attachments: Iterable[object]) -> Iterator[Network]:
+    for attachment in attachments:
+        network = state.networks.get(getattr(attachment, "target", ""))
         if network is not None:
             yield network
 
 
-def _is_full(world: Snapshot, network: Network) -> bool:
-    used = set(_used(world, network))
+def _is_full(state: ClusterState, network: Network) -> bool:
+    used = set(_used_addresses(state, network))
     for subnet in network.subnets:
         if ":" in subnet.subnet:
             continue
-        if sum(addressing.inside(one, subnet.subnet) for one in used) < pools.capacity(subnet):
+        if sum(addressing.in_subnet(item, subnet.subnet) for item in used) < pools.capacity(subnet):
             return False
     return True
 
 
-def _ingress_full(world: Snapshot) -> bool:
-    ingress = world.ingress_network()
-    return ingress is not None and _is_full(world, ingress)
+def _is_ingress_full(state: ClusterState) -> bool:
+    ingress = state.ingress_network()
+    return ingress is not None and _is_full(state, ingress)

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-Broken = tuple[str, str]
+CheckFailure = tuple[str, str]
 """A violated invariant: (rule name, error message)."""
 
 
@@ -21,8 +21,8 @@ class Transition:
     """One committed batch. `machine` is the name of the manager that applied it first."""
 
     machine: str
-    old: Snapshot
-    new: Snapshot
+    old: ClusterState
+    new: ClusterState
     changes: Sequence[Change]
 
 
@@ -32,11 +32,11 @@ class Checker:
     def start(self) -> None:
         """Schedule periodic checks. Called once, when the cluster has formed."""
 
-    def check_step(self, step: Transition) -> Iterable[Broken]:
+    def check_transition(self, transition: Transition) -> Iterable[CheckFailure]:
         """Check safety. Called once for each batch that changes the cluster state, in log order."""
         return ()
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterable[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterable[CheckFailure]:
         """Check convergence. Polled with the leader's state after the last fault, until no checker reports
         anything or the scenario times out.
 

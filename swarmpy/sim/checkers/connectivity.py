@@ -9,241 +9,281 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.adapters.overlay.naming import room_name
+from swarmpy.adapters.overlay.naming import namespace_name
 from swarmpy.model import addressing
-from swarmpy.model.dataplane import Question
+from swarmpy.model.dataplane import DnsQuery
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import Port
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.sim.checkers.base import Broken, Checker
-from swarmpy.sim.checkers.network import CALM, DEAD, NetWatch, addresses_of, of_container
+from swarmpy.sim.checkers.base import Checker, CheckFailure
+from swarmpy.sim.checkers.network import (
+    STABLE_PERIOD,
+    STALE_BACKEND_TIMEOUT,
+    NetworkChecker,
+    addresses_of,
+    task_id_of,
+)
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.environment import Box
+from swarmpy.sim.fakes.environment import SimMachine
 
-EVERY = 0.5
+CHECK_INTERVAL = 0.5
 """Virtual seconds between two rounds of requests."""
-SETTLED = 2.0
+PROPAGATION_DELAY = 2.0
 """Seconds after which everybody who is well knows of a task in traffic."""
 
 
-class Oracle(Checker):
+class ConnectivityChecker(Checker):
     """See the file's charter."""
 
-    def __init__(self, watch: NetWatch) -> None:
-        self.watch = watch
-        self.stage = watch.stage
-        self.asked = 0
+    def __init__(self, checker: NetworkChecker) -> None:
+        self.checker = checker
+        self.sim = checker.sim
+        self.request_count = 0
         """Requests that had to be answered."""
-        self.asked_six = 0
+        self.ipv6_request_count = 0
         """Those among them that came to the routing mesh over IPv6."""
 
     def start(self) -> None:
         """Ask every now and then, from now on."""
-        self.stage.net.later(EVERY, self._round)
+        self.sim.net.schedule(CHECK_INTERVAL, self._run_checks)
 
-    def _round(self) -> None:
-        for rule, sentence in self._requests():
-            self.stage.violate(rule, sentence)
-        self.stage.net.later(EVERY, self._round)
+    def _run_checks(self) -> None:
+        for rule, message in self._check_requests():
+            self.sim.report_violation(rule, message)
+        self.sim.net.schedule(CHECK_INTERVAL, self._run_checks)
 
-    def _requests(self) -> Iterator[Broken]:
-        calm = [box for box in self.stage.up if self.watch.calm(box, CALM)]
-        for network in self.watch.world.networks:
-            sure = self._sure(network, six=False)
+    def _check_requests(self) -> Iterator[CheckFailure]:
+        stable = [host for host in self.sim.running if self.checker.is_stable(host, STABLE_PERIOD)]
+        for network in self.checker.state.networks:
+            backends = self._ready_backends(network, ipv6=False)
             if network.view.ingress:
-                for six, targets in ((False, sure), (True, self._sure(network, six=True))):
-                    for box in calm if targets else ():
-                        yield from self._from_outside(box, network, targets, six=six)
-            elif sure:
-                for box in calm:
-                    yield from self._from_inside(box, network, sure)
+                for ipv6, targets in ((False, backends), (True, self._ready_backends(network, ipv6=True))):
+                    for machine in stable if targets else ():
+                        yield from self._check_ingress(machine, network, targets, ipv6=ipv6)
+            elif backends:
+                for machine in stable:
+                    yield from self._check_overlay(machine, network, backends)
 
     # ------------------------------------------------------------ who surely serves
 
-    def _sure(self, network: Network, *, six: bool) -> dict[str, dict[str, tuple[Box, Container]]]:
+    def _ready_backends(
+        self, network: Network, *, ipv6: bool
+    ) -> dict[str, dict[str, tuple[SimMachine, Container]]]:
         """By service: (machine, container) by address of tasks that all who are well know to serve. `six`: by
         IPv6 address."""
-        found: dict[str, dict[str, tuple[Box, Container]]] = {}
-        for _, task in sorted((self.watch.world.bucket_in(network.id) or {}).items()):
-            box = self.watch.box_of(task.node_id)
-            container = self.watch.container_of(task.id, box)
-            if box is None or container is None or container.state != "running" or not self.watch.calm(box):
+        found: dict[str, dict[str, tuple[SimMachine, Container]]] = {}
+        for _, task in sorted((self.checker.state.task_map_in(network.id) or {}).items()):
+            machine = self.checker.machine_of(task.node_id)
+            container = self.checker.container_of(task.id, machine)
+            if (
+                machine is None
+                or container is None
+                or container.state != "running"
+                or not self.checker.is_stable(machine)
+            ):
                 continue
-            if container.sandbox in box.kernel.stack.severed:
+            if container.sandbox in machine.kernel.stack.disconnected:
                 continue  # it is to be replaced; that it is, is seen at rest
             for key, address in addresses_of(container):
-                if key == network.id and self._long(address) and (":" in address) == six:
-                    found.setdefault(task.service_id, {})[address] = (box, container)
+                if key == network.id and self._is_propagated(address) and (":" in address) == ipv6:
+                    found.setdefault(task.service_id, {})[address] = (machine, container)
         return found
 
-    def _long(self, address: str) -> bool:
-        since = self.watch.began.get(address)
-        return since is not None and self.stage.loop.instant - since >= SETTLED
+    def _is_propagated(self, address: str) -> bool:
+        since = self.checker.serving_since.get(address)
+        return since is not None and self.sim.loop.now - since >= PROPAGATION_DELAY
 
     # ------------------------------------------------------------ requests
 
-    def _from_inside(
-        self, box: Box, network: Network, sure: dict[str, dict[str, tuple[Box, Container]]]
-    ) -> Iterator[Broken]:
-        for client in self._clients(box, network):
-            for service in self.watch.world.services:
-                targets = sure.get(service.id)
+    def _check_overlay(
+        self,
+        machine: SimMachine,
+        network: Network,
+        backends: dict[str, dict[str, tuple[SimMachine, Container]]],
+    ) -> Iterator[CheckFailure]:
+        for client in self._client_containers(machine, network):
+            for service in self.checker.state.services:
+                targets = backends.get(service.id)
                 vip = next(
-                    (addressing.bare(one.address) for one in service.vips if one.network_id == network.id), ""
+                    (
+                        addressing.strip_prefix(vip.address)
+                        for vip in service.vips
+                        if vip.network_id == network.id
+                    ),
+                    "",
                 )
-                if not targets or not self._published(service):
+                if not targets or not self._is_published(service):
                     continue
-                yield from self._names(box, network, client, service, vip, targets)
+                yield from self._check_dns(machine, network, client, service, vip, targets)
                 if vip:
-                    self.asked += 1
-                    picked = box.kernel.filter.pick(client.sandbox, vip)
-                    yield from self._judge(box, client.name, network, service, picked, targets)
-                for address, (there, target) in sorted(targets.items()):
-                    if not self._reaches(box, network, address, there, target):
-                        where = f"{address} ({target.name} on {there.name}) in {network.name}"
-                        yield "request-arrives", f"{client.name} on {box.name} does not reach {where}"
+                    self.request_count += 1
+                    backend = machine.kernel.netfilter.pick_backend(client.sandbox, vip)
+                    yield from self._check_backend_picked(
+                        machine, client.name, network, service, backend, targets
+                    )
+                for address, (remote, target) in sorted(targets.items()):
+                    if not self._is_reachable(machine, network, address, remote, target):
+                        where = f"{address} ({target.name} on {remote.name}) in {network.name}"
+                        yield "request-arrives", f"{client.name} on {machine.name} does not reach {where}"
 
-    def _clients(self, box: Box, network: Network) -> Iterator[Container]:
-        for container in box.dockerd.listed:
-            task: Task | None = self.watch.world.tasks.get(of_container(container))
+    def _client_containers(self, machine: SimMachine, network: Network) -> Iterator[Container]:
+        for container in machine.dockerd.all_containers:
+            task: Task | None = self.checker.state.tasks.get(task_id_of(container))
             if task is None or container.state != "running" or task.status.state is not TaskState.RUNNING:
                 continue
-            mine = [
+            own_addresses = [
                 address
                 for key, address in addresses_of(container)
                 if key == network.id and ":" not in address
             ]
-            if any(self._long(address) for address in mine):
+            if any(self._is_propagated(address) for address in own_addresses):
                 yield container
 
-    def _from_outside(
-        self, box: Box, network: Network, sure: dict[str, dict[str, tuple[Box, Container]]], *, six: bool
-    ) -> Iterator[Broken]:
-        own = self._own(box, six=six)
-        if six and not own:
+    def _check_ingress(
+        self,
+        machine: SimMachine,
+        network: Network,
+        backends: dict[str, dict[str, tuple[SimMachine, Container]]],
+        *,
+        ipv6: bool,
+    ) -> Iterator[CheckFailure]:
+        ingress_address = self._ingress_address(machine, ipv6=ipv6)
+        if ipv6 and not ingress_address:
             return
-        for service in self.watch.world.services:
-            targets = sure.get(service.id)
+        for service in self.checker.state.services:
+            targets = backends.get(service.id)
             ports = [port for port in service.ports if port.publish_mode != "host"]
-            if not targets or not ports or not self._published(service):
+            if not targets or not ports or not self._is_published(service):
                 continue
             for port in ports:
-                picked = box.kernel.filter.enter(port.protocol, port.published_port, six=six)
-                client = f"a client of {box.name}:{port.published_port}{' (IPv6)' if six else ''}"
-                if any(self._offers(container, port) for _, container in targets.values()):
-                    self.asked += 1
-                    yield from self._judge(box, client, network, service, picked, targets)
-                yield from self._refused(client, service, picked)
-                if picked:
-                    aimed = box.kernel.filter.target(port.protocol, port.published_port, picked)
-                    yield from self._astray(client, service, picked, aimed)
-                if six:
-                    self.asked_six += 1
-            for address, (there, target) in sorted(targets.items()):
-                if not self._reaches(box, network, address, there, target):
-                    yield "request-arrives", (f"the routing mesh of {box.name} does not reach {address} "
-                                              f"({target.name} on {there.name})")  # fmt: skip
-                if own and own not in there.kernel.filter.returned(target.sandbox):
+                backend = machine.kernel.netfilter.pick_ingress_backend(
+                    port.protocol, port.published_port, ipv6=ipv6
+                )
+                client = f"a client of {machine.name}:{port.published_port}{' (IPv6)' if ipv6 else ''}"
+                if any(self._serves_port(container, port) for _, container in targets.values()):
+                    self.request_count += 1
+                    yield from self._check_backend_picked(machine, client, network, service, backend, targets)
+                yield from self._check_listening(client, service, backend)
+                if backend:
+                    target_port = machine.kernel.netfilter.target_port(
+                        port.protocol, port.published_port, backend
+                    )
+                    yield from self._check_target_port(client, service, backend, target_port)
+                if ipv6:
+                    self.ipv6_request_count += 1
+            for address, (remote, target) in sorted(targets.items()):
+                if not self._is_reachable(machine, network, address, remote, target):
+                    yield "request-arrives", (f"the routing mesh of {machine.name} does not reach {address} "
+                                              f"({target.name} on {remote.name})")  # fmt: skip
+                if ingress_address and ingress_address not in remote.kernel.netfilter.return_addresses(
+                    target.sandbox
+                ):
                     yield (
                         "answer-returns",
-                        f"{target.name} on {there.name} cannot answer clients of {box.name} over {own}",
+                        f"{target.name} on {remote.name} cannot answer clients of {machine.name} over {ingress_address}",
                     )
 
-    def _own(self, box: Box, *, six: bool) -> str:
+    def _ingress_address(self, machine: SimMachine, *, ipv6: bool) -> str:
         """The machine's address in the ingress network, "" where it has none."""
-        for node in self.watch.world.nodes:
-            if self.watch.box_of(node.id) is box:
-                found = (addressing.bare(one) for one in node.ingress if (":" in one) == six)
+        for node in self.checker.state.nodes:
+            if self.checker.machine_of(node.id) is machine:
+                found = (addressing.strip_prefix(item) for item in node.ingress if (":" in item) == ipv6)
                 return next(found, "")
         return ""
 
-    def _published(self, service: Service) -> bool:
-        since = self.watch.published.get(service.id)
-        return since is not None and self.stage.loop.instant - since >= SETTLED
+    def _is_published(self, service: Service) -> bool:
+        since = self.checker.published_at.get(service.id)
+        return since is not None and self.sim.loop.now - since >= PROPAGATION_DELAY
 
-    def _judge(
-        self, box: Box, client: str, network: Network, service: Service, picked: str | None,
-        targets: dict[str, tuple[Box, Container]],
-    ) -> Iterator[Broken]:  # fmt: skip
-        if not picked:
-            how = "is refused" if picked == "" else "goes into the void"
-            where = f"{service.name} in {network.name} on {box.name}"
-            sentence = f"a request of {client} to {where} {how}, though {len(targets)} tasks serve"
-            yield "request-answered", sentence
+    def _check_backend_picked(
+        self, machine: SimMachine, client: str, network: Network, service: Service, backend: str | None,
+        targets: dict[str, tuple[SimMachine, Container]],
+    ) -> Iterator[CheckFailure]:  # fmt: skip
+        if not backend:
+            failure = "is refused" if backend == "" else "goes into the void"
+            where = f"{service.name} in {network.name} on {machine.name}"
+            message = f"a request of {client} to {where} {failure}, though {len(targets)} tasks serve"
+            yield "request-answered", message
 
-    def _refused(self, client: str, service: Service, picked: str | None) -> Iterator[Broken]:
+    def _check_listening(self, client: str, service: Service, backend: str | None) -> Iterator[CheckFailure]:
         """Where a request goes, somebody listens."""
-        for box in self.stage.boxes.values() if picked else ():
-            for container in box.dockerd.listed:
-                task = self.watch.world.tasks.get(of_container(container))
-                if task is None or picked not in [address for _, address in addresses_of(container)]:
+        for machine in self.sim.machines.values() if backend else ():
+            for container in machine.dockerd.all_containers:
+                task = self.checker.state.tasks.get(task_id_of(container))
+                if task is None or backend not in [address for _, address in addresses_of(container)]:
                     continue
-                for port in self.watch.refusing(task, container):
-                    where = f"{service.name}, at port {port} of {container.name} on {box.name}"
+                for port in self.checker.refused_ports(task, container):
+                    where = f"{service.name}, at port {port} of {container.name} on {machine.name}"
                     yield "request-refused", f"a request of {client} to {where}, finds nobody who listens"
 
-    def _offers(self, container: Container, port: Port) -> bool:
+    def _serves_port(self, container: Container, port: Port) -> bool:
         """Whether the task surely serves a port of its service, which may have got that by a later spec."""
-        task = self.watch.world.tasks.get(of_container(container))
+        task = self.checker.state.tasks.get(task_id_of(container))
         return task is not None and any(
-            one.published_port == port.published_port or one.target_port == port.target_port
-            for one in task.endpoint_view.ports
+            item.published_port == port.published_port or item.target_port == port.target_port
+            for item in task.endpoint_view.ports
         )
 
-    def _astray(self, client: str, service: Service, picked: str, target: int) -> Iterator[Broken]:
+    def _check_target_port(
+        self, client: str, service: Service, backend: str, target: int
+    ) -> Iterator[CheckFailure]:
         """A task's program listens where its own spec says, whatever that of the service says by now."""
-        for box in self.stage.boxes.values():
-            for container in box.dockerd.listed:
-                task = self.watch.world.tasks.get(of_container(container))
-                if task is None or picked not in [address for _, address in addresses_of(container)]:
+        for machine in self.sim.machines.values():
+            for container in machine.dockerd.all_containers:
+                task = self.checker.state.tasks.get(task_id_of(container))
+                if task is None or backend not in [address for _, address in addresses_of(container)]:
                     continue
-                if target not in readiness.awaited(task.endpoint):
-                    where = f"{service.name}, at port {target} of {container.name} on {box.name}"
+                if target not in readiness.awaited_ports(task.endpoint):
+                    where = f"{service.name}, at port {target} of {container.name} on {machine.name}"
                     yield "request-astray", f"a request of {client} to {where}, is for another version of it"
 
-    def _names(
-        self, box: Box, network: Network, client: Container, service: Service, vip: str,
-        targets: dict[str, tuple[Box, Container]],
-    ) -> Iterator[Broken]:  # fmt: skip
+    def _check_dns(
+        self, machine: SimMachine, network: Network, client: Container, service: Service, vip: str,
+        targets: dict[str, tuple[SimMachine, Container]],
+    ) -> Iterator[CheckFailure]:  # fmt: skip
         """What the name server of the client's network says of the service and of its tasks."""
-        if box.kernel.resolve is None:
+        if machine.kernel.resolve is None:
             return
         source = next(
             address for key, address in addresses_of(client) if key == network.id and ":" not in address
         )
         suffix = f"{service.name}.{network.name}".lower()
-        tasks = box.kernel.resolve(Question(network.id, source, f"tasks.{suffix}", "A")).addresses
+        tasks = machine.kernel.resolve(DnsQuery(network.id, source, f"tasks.{suffix}", "A")).addresses
         missing = sorted(set(targets) - set(tasks))
         if missing:
-            yield "name-answered", f"{box.name} does not name {missing[0]} among the tasks of {suffix}"
+            yield "name-answered", f"{machine.name} does not name {missing[0]} among the tasks of {suffix}"
         for address in tasks:
-            left = self.watch.ended.get(address)
-            if address not in self.watch.began and (left is None or self.stage.loop.instant - left > DEAD):
+            removed_at = self.checker.removed_at.get(address)
+            if address not in self.checker.serving_since and (
+                removed_at is None or self.sim.loop.now - removed_at > STALE_BACKEND_TIMEOUT
+            ):
                 yield (
                     "dead-name",
-                    f"{box.name} names {address} among the tasks of {suffix}: it gets no traffic",
+                    f"{machine.name} names {address} among the tasks of {suffix}: it gets no traffic",
                 )
-        kind = "AAAA" if ":" in vip else "A"  # where the IPv4 ones are used up it has but the other
-        answer = box.kernel.resolve(Question(network.id, source, suffix, kind)).addresses
+        record_type = "AAAA" if ":" in vip else "A"  # where the IPv4 ones are used up it has but the other
+        answer = machine.kernel.resolve(DnsQuery(network.id, source, suffix, record_type)).addresses
         if vip and answer != (vip,):
-            yield "name-answered", f"{box.name} names {answer} for {suffix}, whose address is {vip}"
+            yield "name-answered", f"{machine.name} names {answer} for {suffix}, whose address is {vip}"
 
     # ------------------------------------------------------------ frames
 
-    def _reaches(self, box: Box, network: Network, address: str, there: Box, target: Container) -> bool:
+    def _is_reachable(
+        self, machine: SimMachine, network: Network, address: str, remote: SimMachine, target: Container
+    ) -> bool:
         """Whether a frame from the network on one machine arrives at the target."""
-        name = room_name(network.id)
-        endpoints = {target.endpoint(place) for place in target.places}
-        if there is box:
-            room = box.kernel.stack.rooms.get(name)
-            ports = room.ports.values() if room is not None and room.bridge is not None else ()
-            return any(one.plug is not None and one.plug.endpoint_id in endpoints and one.up and one.enslaved
-                       and one.place == target.sandbox for one in ports)  # fmt: skip
-        if self.stage.net.blocked(box.host, there.host):
+        name = namespace_name(network.id)
+        endpoints = {target.endpoint(attachment) for attachment in target.networks}
+        if remote is machine:
+            namespace = machine.kernel.stack.namespaces.get(name)
+            ports = namespace.ports.values() if namespace is not None and namespace.bridge is not None else ()
+            return any(port.plug is not None and port.plug.endpoint_id in endpoints and port.up and port.enslaved
+                       and port.sandbox == target.sandbox for port in ports)  # fmt: skip
+        if self.sim.net.is_blocked(machine.host, remote.host):
             return True  # the underlay is at fault
-        way = box.kernel.stack.route(name, address)
-        if way is None or way[1] != there.host:
+        route = machine.kernel.stack.route(name, address)
+        if route is None or route[1] != remote.host:
             return False
-        mac, _, vni, port = way
-        return there.kernel.stack.arrives(vni, port, mac) in endpoints
+        mac, _, vni, port = route
+        return remote.kernel.stack.receiving_endpoint(vni, port, mac) in endpoints

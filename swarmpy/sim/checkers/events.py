@@ -16,79 +16,79 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from swarmpy.api.resources.events import RETRY_SECONDS, SwarmEvents
+from swarmpy.api.resources.events import RETRY_INTERVAL, EventHub
 from swarmpy.manager.store import Store
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.sim.checkers.base import Broken, Checker
+from swarmpy.sim.checkers.base import Checker, CheckFailure
 from swarmpy.sim.fakes.cluster_view import ClusterView
-from swarmpy.sim.fakes.environment import Box
+from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runtime.loop import Process
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.node.node import Node
 
-Told = tuple[str, str, str, int]
+EventKey = tuple[str, str, str, int]
 """Of one event: what kind of object, what became of it, its id, and when (ns)."""
 
 
-class Ear:
+class Subscriber:
     """Who listens to one manager's events, and what he has still to hear."""
 
     def __init__(self, store: Store, process: Process | None) -> None:
         self.store, self.process = store, process
-        self.begun = False
+        self.started = False
         """Whether the stream said that it tells of everything."""
-        self.world = store.world
+        self.state = store.state
         """The newest world of that manager so far."""
-        self.due: deque[tuple[int, set[Told]]] = deque()
+        self.expected: deque[tuple[int, set[EventKey]]] = deque()
         """What each step of the store is to be heard as, by the version that it led to, oldest first."""
 
-    def begins(self, version: int) -> None:
+    def start_at(self, version: int) -> None:
         """Everything after that version is to be heard."""
-        self.begun = True
-        while self.due and self.due[0][0] <= version:
-            self.due.popleft()
+        self.started = True
+        while self.expected and self.expected[0][0] <= version:
+            self.expected.popleft()
 
-    def hear(self, what: Told) -> str:
+    def receive(self, event_key: EventKey) -> str:
         """An event came; why it should not have, or not yet ("" if all is well)."""
-        if not self.due:
-            return f"{what} is heard, which no entry says, or not again"
-        _, step = self.due[0]
-        if what not in step:
-            return f"{what} is heard before {min(step)}"
-        step.discard(what)
-        if not step:
-            self.due.popleft()
+        if not self.expected:
+            return f"{event_key} is heard, which no entry says, or not again"
+        _, pending = self.expected[0]
+        if event_key not in pending:
+            return f"{event_key} is heard before {min(pending)}"
+        pending.discard(event_key)
+        if not pending:
+            self.expected.popleft()
         return ""
 
 
-class EventWatch(Checker):
+class EventChecker(Checker):
     """See the file's charter."""
 
     def __init__(self, cluster: ClusterView) -> None:
         self._cluster = cluster
-        self._stage = cluster.stage
-        self.ears: dict[str, Ear] = {}
+        self._sim = cluster.sim
+        self.subscribers: dict[str, Subscriber] = {}
         """By machine."""
-        self.heard = 0
-        self._steps: dict[tuple[int, int], frozenset[Told]] = {}
+        self.event_count = 0
+        self._expected_cache: dict[tuple[int, int], frozenset[EventKey]] = {}
 
-    def moved(self, box: Box, store: Store) -> None:
+    def on_state_change(self, machine: SimMachine, store: Store) -> None:
         """The store of that machine's manager made a step."""
-        ear, new = self.ears.get(box.name), store.world
-        if ear is None or ear.store is not store or new.version <= ear.world.version:
+        subscriber, new = self.subscribers.get(machine.name), store.state
+        if subscriber is None or subscriber.store is not store or new.version <= subscriber.state.version:
             return  # nobody listens, or the log is being read again
-        key = ear.world.version, new.version
-        if key not in self._steps:
-            self._steps[key] = frozenset(told(ear.world, new))
-        if self._steps[key]:
-            ear.due.append((new.version, set(self._steps[key])))
-        ear.world = new
+        key = subscriber.state.version, new.version
+        if key not in self._expected_cache:
+            self._expected_cache[key] = frozenset(expected_events(subscriber.state, new))
+        if self._expected_cache[key]:
+            subscriber.expected.append((new.version, set(self._expected_cache[key])))
+        subscriber.state = new
 
-    async def listen(self, box: Box, node: Node) -> None:
+    async def listen(self, machine: SimMachine, node: Node) -> None:
         """Follow the cluster's events on that machine for as long as its program lives."""
-        hub = SwarmEvents()
+        hub = EventHub()
         queue = hub.subscribe()
         followed: Any = None
         while True:
@@ -96,59 +96,61 @@ class EventWatch(Checker):
             if control is not None and control is not followed:
                 while not queue.empty():  # of the seat that it had before
                     event = queue.get_nowait()
-                    if self.ears[box.name].begun:
-                        self._hear(box, event)
+                    if self.subscribers[machine.name].started:
+                        self._check_event(machine, event)
                 followed = control
-                self.ears[box.name] = Ear(followed._store, box.process)
+                self.subscribers[machine.name] = Subscriber(followed._store, machine.process)
                 hub.watch(control)
-            if followed is None or not self.ears[box.name].begun:
-                since = await hub.begins()
+            if followed is None or not self.subscribers[machine.name].started:
+                since = await hub.wait_started()
                 if since is None:
-                    await asyncio.sleep(RETRY_SECONDS)
+                    await asyncio.sleep(RETRY_INTERVAL)
                     continue
-                self.ears[box.name].begins(since)
+                self.subscribers[machine.name].start_at(since)
             try:
                 while True:
-                    async with asyncio.timeout(RETRY_SECONDS):
+                    async with asyncio.timeout(RETRY_INTERVAL):
                         event = await queue.get()
-                    self._hear(box, event)
+                    self._check_event(machine, event)
             except TimeoutError:
                 continue
 
-    def _hear(self, box: Box, event: dict[str, Any] | None) -> None:
+    def _check_event(self, machine: SimMachine, event: dict[str, Any] | None) -> None:
         if event is None:
-            self._stage.violate("events-heard", f"the stream of {box.name} ends, though nobody is slow")
+            self._sim.report_violation(
+                "events-heard", f"the stream of {machine.name} ends, though nobody is slow"
+            )
             return
-        self.heard += 1
-        what = event["Type"], event["Action"], event["Actor"]["ID"], event["timeNano"]
-        why = self.ears[box.name].hear(what)
-        if why:
-            self._stage.violate("events-heard", f"on {box.name} {why}")
+        self.event_count += 1
+        event_key = event["Type"], event["Action"], event["Actor"]["ID"], event["timeNano"]
+        reason = self.subscribers[machine.name].receive(event_key)
+        if reason:
+            self._sim.report_violation("events-heard", f"on {machine.name} {reason}")
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """A cluster at rest has told everything."""
-        for box in self._stage.up:
-            control, ear = self._cluster.control(box), self.ears.get(box.name)
+        for machine in self._sim.running:
+            control, subscriber = self._cluster.control(machine), self.subscribers.get(machine.name)
             if control is None:
                 continue
-            if ear is None or ear.process is not box.process or not ear.begun:
-                yield "events-heard", f"the events of {box.name} do not begin"
-            elif ear.due:
-                yield "events-heard", f"{box.name} does not tell of {min(ear.due[0][1])}"
+            if subscriber is None or subscriber.process is not machine.process or not subscriber.started:
+                yield "events-heard", f"the events of {machine.name} do not begin"
+            elif subscriber.expected:
+                yield "events-heard", f"{machine.name} does not tell of {min(subscriber.expected[0][1])}"
 
 
-def told(old: Snapshot, new: Snapshot) -> Iterator[Told]:
+def expected_events(old: ClusterState, new: ClusterState) -> Iterator[EventKey]:
     """The events that a step must produce. A network has no updates, and its removal is reported when the
     user removes it, not when its last task has stopped."""
     for kind in ("node", "service", "network", "secret", "config"):
         if getattr(old, f"{kind}s") is getattr(new, f"{kind}s"):
             continue
-        before, after = ({one.id: one for one in state.listed(REGISTRY[kind])} for state in (old, new))
+        before, after = ({entry.id: entry for entry in state.listed(REGISTRY[kind])} for state in (old, new))
         for key, item in after.items():
-            known = before.get(key)
-            if known is None:
+            previous = before.get(key)
+            if previous is None:
                 yield kind, "create", key, item.created_at
-            elif known.version != item.version and kind != "network":
+            elif previous.version != item.version and kind != "network":
                 yield kind, "update", key, item.updated_at
         for key in before.keys() - after.keys():
             yield kind, "remove", key, new.at

@@ -9,110 +9,131 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.network_tables import NetworkTable
-from swarmpy.plan.agent.network.endpoints import OPTION
-from swarmpy.plan.agent.network.local_tables import Sandboxes, link_of, mesh_of, neighbours, served_at
-from swarmpy.plan.network.tables import of_node, table
-from swarmpy.sim.checkers.base import Broken, Checker
-from swarmpy.sim.checkers.network import agent_of, of_container
+from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
+from swarmpy.plan.agent.network.local_tables import (
+    SandboxTables,
+    desired_link,
+    desired_mesh,
+    dns_addresses,
+    neighbours,
+)
+from swarmpy.plan.network.tables import build_table, node_networks
+from swarmpy.sim.checkers.base import Checker, CheckFailure
+from swarmpy.sim.checkers.network import agent_of, task_id_of
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.environment import Box, Stage
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.overlay import SimOverlay
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
 class NetworkConvergenceChecker(Checker):
     """Checks that the data plane converges to the cluster state."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Compare each node's network tables, kernel and Engine with the leader's state."""
-        return _check_nodes(state, self._stage.boxes)
+        return _check_nodes(state, self._sim.machines)
 
 
-def _check_nodes(world: Snapshot, boxes: dict[str, Box]) -> Iterator[Broken]:
-    made = {network.id: table(world, network) for network in world.networks}
-    for node in world.nodes:
-        box = boxes.get(node.hostname)
-        agent = agent_of(box) if box is not None else None
-        if box is None or agent is None or agent._node_id != node.id:
+def _check_nodes(state: ClusterState, machines: dict[str, SimMachine]) -> Iterator[CheckFailure]:
+    all_tables = {network.id: build_table(state, network) for network in state.networks}
+    for node in state.nodes:
+        machine = machines.get(node.hostname)
+        agent = agent_of(machine) if machine is not None else None
+        if machine is None or agent is None or agent._node_id != node.id:
             continue
-        tables = {key: made[key] for key in sorted(of_node(world, node.id))}
-        if agent._fabric.tables != tables:
+        tables = {key: all_tables[key] for key in sorted(node_networks(state, node.id))}
+        if agent._reconciler.tables != tables:
             yield (
                 "tables-agree",
-                f"{box.name} has other network tables than the leader: {_which(agent, tables)}",
+                f"{machine.name} has other network tables than the leader: {_differing_tables(agent, tables)}",
             )
-        yield from _box(box, node.id, node.vtep, tables)
-        yield from _engine(box, world)
+        yield from _check_kernel(machine, node.id, node.vtep, tables)
+        yield from _check_engine_networks(machine, state)
 
 
-def _which(agent: object, tables: dict[str, NetworkTable]) -> str:
-    known = agent._fabric.tables  # type: ignore[attr-defined]  # an Agent
-    return ", ".join(sorted(key for key in {*known, *tables} if known.get(key) != tables.get(key)))
+def _differing_tables(agent: object, tables: dict[str, NetworkTable]) -> str:
+    actual = agent._fabric.tables  # type: ignore[attr-defined]  # an Agent
+    return ", ".join(sorted(key for key in {*actual, *tables} if actual.get(key) != tables.get(key)))
 
 
-def _box(box: Box, node_id: str, vtep: str, tables: dict[str, NetworkTable]) -> Iterator[Broken]:
-    running = [one for one in box.dockerd.listed if one.state == "running" and one.places]
-    yield from _links(box, node_id, vtep, tables, running)
-    wanted = Sandboxes(tables)
-    rules = box.kernel.filter
-    paths = {one.sandbox: wanted.table(of_container(one)) for one in running}
+def _check_kernel(
+    machine: SimMachine, node_id: str, vtep: str, tables: dict[str, NetworkTable]
+) -> Iterator[CheckFailure]:
+    running = [
+        container
+        for container in machine.dockerd.all_containers
+        if container.state == "running" and container.networks
+    ]
+    yield from _check_links(machine, node_id, vtep, tables, running)
+    expected = SandboxTables(tables)
+    rules = machine.kernel.netfilter
+    paths = {item.sandbox: expected.table(task_id_of(item)) for item in running}
     for path in sorted({*paths, *rules.sandboxes}):
-        held = rules.sandboxes.get(path)
-        if held is None or path not in paths or held.table != paths[path]:
-            yield "sandboxes-agree", f"the rules of {path} on {box.name} are not as they should be"
-    if set(box.kernel.namespaces) != set(paths):
-        left = sorted(set(box.kernel.namespaces) ^ set(paths))
-        yield "nothing-leaks", f"namespaces of {box.name} without containers, or the reverse: {left}"
-    ingress = [one for one in tables.values() if one.ingress]
-    mesh = mesh_of(ingress[0], node_id) if ingress else None
-    have = rules.mesh.table if rules.mesh is not None else None
-    if have != mesh:
-        yield "mesh-agrees", f"the routing mesh of {box.name} is not as it should be"
+        entry = rules.sandboxes.get(path)
+        if entry is None or path not in paths or entry.table != paths[path]:
+            yield "sandboxes-agree", f"the rules of {path} on {machine.name} are not as they should be"
+    if set(machine.kernel.namespaces) != set(paths):
+        difference = sorted(set(machine.kernel.namespaces) ^ set(paths))
+        yield (
+            "nothing-leaks",
+            f"namespaces of {machine.name} without containers, or the reverse: {difference}",
+        )
+    ingress = [table for table in tables.values() if table.ingress]
+    mesh = desired_mesh(ingress[0], node_id) if ingress else None
+    actual = rules.mesh.table if rules.mesh is not None else None
+    if actual != mesh:
+        yield "mesh-agrees", f"the routing mesh of {machine.name} is not as it should be"
 
 
-def _links(
-    box: Box, node_id: str, vtep: str, tables: dict[str, NetworkTable], running: list[Container]
-) -> Iterator[Broken]:
-    seen = SimOverlay(box.kernel.stack)._look()
-    for key in sorted({*seen, *tables}):
-        if key not in tables or key not in seen:
-            yield "links-agree", f"{box.name} has links of network {key}, or lacks them, against its table"
+def _check_links(
+    machine: SimMachine, node_id: str, vtep: str, tables: dict[str, NetworkTable], running: list[Container]
+) -> Iterator[CheckFailure]:
+    observed = SimOverlay(machine.kernel.stack)._inspect_all()
+    for key in sorted({*observed, *tables}):
+        if key not in tables or key not in observed:
+            yield (
+                "links-agree",
+                f"{machine.name} has links of network {key}, or lacks them, against its table",
+            )
             continue
-        link, one = seen[key], tables[key]
-        if link.link != link_of(one, node_id, vtep, link.plugs.values()):
-            yield "links-agree", f"the links of {one.name} on {box.name} are not as they should be"
+        link, one = observed[key], tables[key]
+        if link.link != desired_link(one, node_id, vtep, link.plugs.values()):
+            yield "links-agree", f"the links of {one.name} on {machine.name} are not as they should be"
         if dict(link.neighbours) != {n.mac: n for n in neighbours(one, node_id)}:
-            yield "neighbours-agree", f"the neighbours of {one.name} on {box.name} are not as they should be"
-        ends = {end for container in running for end in _ends(container, key)}
-        if set(link.plugs) != ends:
-            odd = sorted(set(link.plugs) ^ ends)
+            yield (
+                "neighbours-agree",
+                f"the neighbours of {one.name} on {machine.name} are not as they should be",
+            )
+        endpoint_ids = {endpoint_id for container in running for endpoint_id in _endpoint_ids(container, key)}
+        if set(link.plugs) != endpoint_ids:
+            difference = sorted(set(link.plugs) ^ endpoint_ids)
             yield (
                 "plugs-agree",
-                f"the plugs of {one.name} on {box.name} are not those of its containers: {odd}",
+                f"the plugs of {one.name} on {machine.name} are not those of its containers: {difference}",
             )
-        served = box.kernel.served.get(key)
-        where = served[1] if served is not None else ()
-        if where != served_at(one):
-            yield "names-served", f"names of {one.name} are served at {where} on {box.name}"
-        elif served is not None and served[0] not in box.kernel.stack.rooms.values():
+        served = machine.kernel.dns_servers.get(key)
+        addresses = served[1] if served is not None else ()
+        if addresses != dns_addresses(one):
+            yield "names-served", f"names of {one.name} are served at {addresses} on {machine.name}"
+        elif served is not None and served[0] not in machine.kernel.stack.namespaces.values():
             yield (
                 "names-served",
-                f"the name server of {one.name} on {box.name} is in a namespace that is gone",
+                f"the name server of {one.name} on {machine.name} is in a namespace that is gone",
             )
-    for key in sorted(set(box.kernel.served) - set(tables)):
-        yield "nothing-leaks", f"{box.name} serves names of network {key}, which it is not on"
+    for key in sorted(set(machine.kernel.dns_servers) - set(tables)):
+        yield "nothing-leaks", f"{machine.name} serves names of network {key}, which it is not on"
 
 
-def _ends(container: Container, network_id: str) -> Iterator[str]:
-    for name, options in container.places.items():
-        if options.get(OPTION + "network") == network_id:
+def _endpoint_ids(container: Container, network_id: str) -> Iterator[str]:
+    for name, options in container.networks.items():
+        if options.get(OPTION_PREFIX + "network") == network_id:
             yield container.endpoint(name)
 
 
-def _engine(box: Box, world: Snapshot) -> Iterator[Broken]:
-    for name, key in sorted(box.dockerd.networks.items()):
-        if key not in world.networks:
-            yield "nothing-leaks", f"the Engine of {box.name} keeps network {name}, which was removed"
+def _check_engine_networks(machine: SimMachine, state: ClusterState) -> Iterator[CheckFailure]:
+    for name, key in sorted(machine.dockerd.networks.items()):
+        if key not in state.networks:
+            yield "nothing-leaks", f"the Engine of {machine.name} keeps network {name}, which was removed"

@@ -19,90 +19,92 @@ from collections.abc import Iterable, Iterator
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.network.draining import PATIENCE, drain_of
-from swarmpy.plan.orchestrator.restart_policy import ended_itself
-from swarmpy.sim.checkers.base import Broken, Checker, Transition
-from swarmpy.sim.checkers.updates import UpdateWatch, overlaps, place_of, taken_out_early
+from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.sim.checkers.updates import UpdateChecker, check_start_first, is_start_first, slot_key
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.environment import Stage
+from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.runtime.clock import LONGER_THAN_ANY_RUN
 from swarmpy.state.invariants import check, check_transition
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-OVERDUE = 60 * 10**9
+STOP_TIMEOUT_NS = 60 * 10**9
 """Nanoseconds that a replacement waits at least for the task before it, beside those in which that one runs
 on to leave traffic."""
 
 
-class SlotWatch(Checker):
+class SlotChecker(Checker):
     """See the file's charter. `check_step` is fed every new world, in order."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
         self.tasks: dict[str, Task] = {}
         """Every task that ever was, as it was last."""
-        self.updates = UpdateWatch(self.tasks)
+        self.updates = UpdateChecker(self.tasks)
         self.abandoned: set[str] = set()
         self.overdue: set[str] = set()
         self.overlapping: dict[str, frozenset[str]] = {}
         """Task to the tasks beside which it may run."""
         self.restarts: dict[str, int] = {}
         """Task to how many restarts of the same version in its slot led to it."""
-        self.earliest: dict[str, int] = {}
+        self.earliest_start: dict[str, int] = {}
         """A restarted task to the cluster time before which it may not start."""
 
     # ------------------------------------------------------------ worlds
 
-    def check_step(self, step: Transition) -> Iterator[Broken]:
+    def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """A batch changed the world."""
-        old, new = step.old, step.new
+        old, new = transition.old, transition.new
         for violation in (*check(new), *check_transition(old, new)):
-            yield violation.name, violation.why
-        fresh: list[Task] = []
+            yield violation.name, violation.reason
+        new_tasks: list[Task] = []
         for key, task in new.tasks.rows.items():
             before = old.tasks.get(key)
             if before is task:
                 continue
             self.tasks[key] = task
             if before is None:
-                fresh.append(task)
-                yield from self._made(new, task)
+                new_tasks.append(task)
+                yield from self._check_new_task(new, task)
             if task.desired == TaskState.RUNNING and (before is None or before.desired < TaskState.RUNNING):
-                yield from self._may_start(new, task)
+                yield from self._check_restart_delay(new, task)
             if before is not None:
-                yield from taken_out_early(old, new, before, task)
+                yield from check_start_first(old, new, before, task)
         if old.tasks is not new.tasks:
-            gone = [task for key, task in old.tasks.rows.items() if key not in new.tasks.rows]
+            deleted = [task for key, task in old.tasks.rows.items() if key not in new.tasks.rows]
             # In one batch with its node: where few tasks are kept it is never seen on one that is no member.
-            self.abandoned.update(task.id for task in gone if task.node_id and task.node_id not in new.nodes)
-        self._abandon(new)
-        yield from _drained(new)
-        yield from self.updates.step(old, new, fresh)
+            self.abandoned.update(
+                task.id for task in deleted if task.node_id and task.node_id not in new.nodes
+            )
+        self._mark_abandoned(new)
+        yield from _check_drained_nodes(new)
+        yield from self.updates.check_transition(old, new, new_tasks)
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that every update has finished."""
-        return self.updates.rest(state, excused)
+        return self.updates.check_converged(state, exempt)
 
-    def _abandon(self, world: Snapshot) -> None:
-        for node in world.nodes.rows.values():
+    def _mark_abandoned(self, state: ClusterState) -> None:
+        for node in state.nodes.rows.values():
             if node.status.state is NodeState.DOWN:
                 self.abandoned.update(
-                    task.id for task in world.tasks_on(node.id) if task.desired > TaskState.RUNNING
+                    task.id for task in state.tasks_on(node.id) if task.desired > TaskState.RUNNING
                 )
-        for node_id in world.lost_nodes():
-            self.abandoned.update(task.id for task in world.tasks_on(node_id))
+        for node_id in state.removed_nodes_with_tasks():
+            self.abandoned.update(task.id for task in state.tasks_on(node_id))
 
-    def _made(self, new: Snapshot, task: Task) -> Iterator[Broken]:
+    def _check_new_task(self, new: ClusterState, task: Task) -> Iterator[CheckFailure]:
         """A new task: may it overlap, and which restart of its slot is it?"""
         service, before = new.services.get(task.service_id), self.tasks.get(task.replaces)
         if service is None or before is None:
             return
-        if task.desired == TaskState.RUNNING and overlaps(service):
-            beside = (one for one in new.tasks_of(service.id) if place_of(one) == place_of(task))
-            self.overlapping[task.id] = frozenset(one.id for one in beside)
+        if task.desired == TaskState.RUNNING and is_start_first(service):
+            siblings = (item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(task))
+            self.overlapping[task.id] = frozenset(sibling.id for sibling in siblings)
         if before.spec_version != task.spec_version or before.desired == TaskState.REMOVE:
             return  # another version, or the slot was given up and is filled anew: no restart
-        crashed = ended_itself(new.tasks.get(before.id) or before)  # who lost its node did not
+        crashed = exited_on_its_own(new.tasks.get(before.id) or before)  # who lost its node did not
         count = self.restarts[task.id] = self.restarts.get(before.id, 0) + crashed
         policy = before.view.restart_policy
         if 0 < policy.max_attempts < count and (not policy.window or policy.window >= LONGER_THAN_ANY_RUN):
@@ -115,56 +117,58 @@ class SlotWatch(Checker):
         if usable and node is not None and node.view.availability != "drain" and before.status.state in (
             TaskState.FAILED, TaskState.COMPLETE, TaskState.REJECTED,
         ):  # fmt: skip
-            self.earliest[task.id] = before.state_since + policy.delay
+            self.earliest_start[task.id] = before.state_since + policy.delay
 
-    def _may_start(self, world: Snapshot, task: Task) -> Iterator[Broken]:
+    def _check_restart_delay(self, state: ClusterState, task: Task) -> Iterator[CheckFailure]:
         """A task may run from now on."""
-        earliest = self.earliest.get(task.id, 0)
-        if world.at < earliest:
-            yield "restart-delay", f"task {task.name} starts {(earliest - world.at) / 1e9:.2f} s too early"
-        late = world.at - max(task.not_before, task.created_at) - OVERDUE
+        earliest = self.earliest_start.get(task.id, 0)
+        if state.at < earliest:
+            yield "restart-delay", f"task {task.name} starts {(earliest - state.at) / 1e9:.2f} s too early"
+        late = state.at - max(task.not_before, task.created_at) - STOP_TIMEOUT_NS
         if late >= 0:
-            self.overdue.update(one.id for one in world.tasks_of(task.service_id)
-                                if place_of(one) == place_of(task) and one.id != task.id
-                                and late >= _leaving(world, one))  # fmt: skip
+            self.overdue.update(item.id for item in state.tasks_of(task.service_id)
+                                if slot_key(item) == slot_key(task) and item.id != task.id
+                                and late >= _max_drain_ns(state, item))  # fmt: skip
 
     # ------------------------------------------------------------ containers
 
-    def starts(self, container: Container, machine: str,
-               running: Iterable[tuple[Container, str]]) -> Iterator[Broken]:  # fmt: skip
+    def check_container_start(self, container: Container, machine: str,
+               running: Iterable[tuple[Container, str]]) -> Iterator[CheckFailure]:  # fmt: skip
         """A container starts on a machine while those others run: none of them may be of its slot."""
         task = self.tasks.get(container.labels.get(TASK_LABEL, ""))
         if task is None:
             yield "no-stray", f"a container starts on {machine} that is of no task: {container.name}"
             return
-        for other, where in running:
-            beside = self.tasks.get(other.labels.get(TASK_LABEL, ""))
-            if beside is None or place_of(beside) != place_of(task):
+        for other, other_machine in running:
+            other_task = self.tasks.get(other.labels.get(TASK_LABEL, ""))
+            if other_task is None or slot_key(other_task) != slot_key(task):
                 continue
-            if beside.id == task.id:
-                yield "one-container", f"task {task.name} runs twice: on {where} and on {machine}"
-            elif not self._excused(task, beside):
-                yield "one-per-slot", (f"{task.name} starts on {machine} while {beside.name} of its slot "
-                                       f"runs on {where}")  # fmt: skip
+            if other_task.id == task.id:
+                yield "one-container", f"task {task.name} runs twice: on {other_machine} and on {machine}"
+            elif not self._may_overlap(task, other_task):
+                yield "one-per-slot", (f"{task.name} starts on {machine} while {other_task.name} of its slot "
+                                       f"runs on {other_machine}")  # fmt: skip
 
-    def _excused(self, task: Task, other: Task) -> bool:
+    def _may_overlap(self, task: Task, other: Task) -> bool:
         return (task.id in self.abandoned or other.id in self.abandoned or other.id in self.overdue
                 or other.id in self.overlapping.get(task.id, ())
                 or task.id in self.overlapping.get(other.id, ()))  # fmt: skip
 
 
-def _leaving(world: Snapshot, task: Task) -> int:
+def _max_drain_ns(state: ClusterState, task: Task) -> int:
     """Nanoseconds for which a task that is to stop may run on first, while its nodes' balancers are told."""
-    service = world.services.get(task.service_id)
-    drain = drain_of(service.view.labels if service else {})
-    return int((PATIENCE + drain) * 10**9) if task.networks and task.status.state == TaskState.RUNNING else 0
+    service = state.services.get(task.service_id)
+    drain = drain_delay(service.view.labels if service else {})
+    return (
+        int((ACK_TIMEOUT + drain) * 10**9) if task.networks and task.status.state == TaskState.RUNNING else 0
+    )
 
 
-def _drained(world: Snapshot) -> Iterator[Broken]:
+def _check_drained_nodes(state: ClusterState) -> Iterator[CheckFailure]:
     """A drained node keeps nothing: its tasks are to end in the batch that drains it (19)."""
-    for node in world.nodes.rows.values():
+    for node in state.nodes.rows.values():
         if node.view.availability != "drain":
             continue
-        for task in world.tasks_on(node.id):
+        for task in state.tasks_on(node.id):
             if task.desired <= TaskState.RUNNING and task.status.state not in TERMINAL:
                 yield "drained-lets-go", f"task {task.name} stays wanted on drained node {node.hostname}"

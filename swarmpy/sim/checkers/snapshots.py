@@ -8,21 +8,21 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.state.serialization import PIECES, head, parts
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.serialization import SECTIONS, encode_header, encode_section
+from swarmpy.state.snapshot import ClusterState
 
 
-class Images:
+class SnapshotEncoder:
     """See the file's charter."""
 
     def __init__(self) -> None:
-        self._known: dict[str, tuple[Any, bytes]] = {}
+        self._cache: dict[str, tuple[Any, bytes]] = {}
         """Each table as it was last, which never changes, and its bytes."""
 
-    def of(self, world: Snapshot) -> tuple[bytes, ...]:
+    def encode(self, state: ClusterState) -> tuple[bytes, ...]:
         """The image of the world, in pieces: joined they are what `save` makes of it."""
-        for name in PIECES:
-            table = getattr(world, name)
-            if name not in self._known or self._known[name][0] is not table:
-                self._known[name] = table, b"".join(parts(world, name))
-        return head(world), *(self._known[name][1] for name in PIECES)
+        for name in SECTIONS:
+            table = getattr(state, name)
+            if name not in self._cache or self._cache[name][0] is not table:
+                self._cache[name] = table, b"".join(encode_section(state, name))
+        return encode_header(state), *(self._cache[name][1] for name in SECTIONS)

@@ -9,51 +9,59 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
-from swarmpy.model.lifecycle import DESIRED, TERMINAL, Availability, NodeState, TaskState, is_held, may_follow
+from swarmpy.model.lifecycle import (
+    DESIRED_STATES,
+    TERMINAL,
+    Availability,
+    NodeState,
+    TaskState,
+    holds_resources,
+    is_valid_transition,
+)
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs.task import Reservations
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.allocator import addresses
 from swarmpy.plan.orchestrator.restart_policy import may_restart, occupants
-from swarmpy.plan.orchestrator.slots import slots_of
-from swarmpy.plan.scheduler.constraints import satisfied
-from swarmpy.sim.checkers.base import Broken, Checker, Transition
-from swarmpy.sim.fakes.environment import Stage
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.scheduler.constraints import node_matches
+from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-REPORTED = "node reported"
+NODE_REPORT_CAUSE = "node reported"
 """In the causes of what nodes say of their tasks."""
 
 
 class TaskChecker(Checker):
     """Checks task transitions and placement, and that nodes and services converge."""
 
-    def check_step(self, step: Transition) -> Iterator[Broken]:
+    def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check each changed task, and which component changed it."""
-        yield from check_step(step.old, step.new)
-        yield from check_owners(step.old, step.changes)
+        yield from check_task_transitions(transition.old, transition.new)
+        yield from check_owners(transition.old, transition.changes)
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that all nodes are ready and all services run their desired tasks."""
-        return check_rest(state, excused)
+        return check_convergence(state, exempt)
 
 
 class ContainerChecker(Checker):
     """Compares the cluster state with the containers on the simulated Engines."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
 
-    def check_at_rest(self, state: Snapshot, excused: frozenset[str]) -> Iterator[Broken]:
+    def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that running tasks and running containers correspond one to one."""
-        running = [(container.labels[TASK_LABEL], box.name) for box in self._stage.boxes.values()
-                   for container in box.dockerd.listed
+        running = [(container.labels[TASK_LABEL], machine.name) for machine in self._sim.machines.values()
+                   for container in machine.dockerd.all_containers
                    if container.state == "running" and TASK_LABEL in container.labels]  # fmt: skip
         return check_containers(state, running)
 
 
-def check_step(old: Snapshot, new: Snapshot) -> Iterator[Broken]:
+def check_task_transitions(old: ClusterState, new: ClusterState) -> Iterator[CheckFailure]:
     """What one committed batch may not do."""
     if new.version <= old.version:
         yield "version-grows", f"version {old.version} is followed by {new.version}"
@@ -62,16 +70,16 @@ def check_step(old: Snapshot, new: Snapshot) -> Iterator[Broken]:
         if before is task:
             continue
         if before is not None:
-            yield from _changed_task(before, task)
+            yield from _check_task_change(before, task)
         if before is None or before.status.state < TaskState.ASSIGNED <= task.status.state:
-            yield from _assigned_task(new, task)
+            yield from _check_assignment(new, task)
     names = Counter(service.name.lower() for service in new.services.rows.values())
     for name, count in names.items():
         if count > 1:
             yield "unique-name", f"{count} services are named {name}"
 
 
-def check_owners(old: Snapshot, changes: Iterable[Change]) -> Iterator[Broken]:
+def check_owners(old: ClusterState, changes: Iterable[Change]) -> Iterator[CheckFailure]:
     """A task's state is the leader's until its node has the task, and that node's from then on. Only that the
     node is gone, or may not run it any more, is for the leader to say."""
     for change in changes:
@@ -81,157 +89,171 @@ def check_owners(old: Snapshot, changes: Iterable[Change]) -> Iterator[Broken]:
         if before is None or after in (before.status.state, TaskState.ORPHANED, TaskState.REJECTED):
             continue
         owned = before.status.state >= TaskState.ASSIGNED
-        if owned != (REPORTED in change.cause):
-            whose = "its node" if owned else "the leader"
+        if owned != (NODE_REPORT_CAUSE in change.cause):
+            owner = "its node" if owned else "the leader"
             yield (
                 "one-owner",
-                f"task {change.item.name} is {after.word}, as {whose} should say: {change.cause}",
+                f"task {change.item.name} is {after.api_name}, as {owner} should say: {change.cause}",
             )
 
 
-def _assigned_task(world: Snapshot, task: Task) -> Iterator[Broken]:
-    node = world.nodes.get(task.node_id)
+def _check_assignment(state: ClusterState, task: Task) -> Iterator[CheckFailure]:
+    node = state.nodes.get(task.node_id)
     if node is not None and task.status.state is TaskState.ASSIGNED:
-        yield from _placed(task, node)
+        yield from _check_placement(task, node)
 
 
-def _changed_task(before: Task, after: Task) -> Iterator[Broken]:
+def _check_task_change(before: Task, after: Task) -> Iterator[CheckFailure]:
     label = f"task {after.name}"
-    if not may_follow(before.status.state, after.status.state):
-        yield "state-forward", f"{label} goes from {before.status.state.word} to {after.status.state.word}"
+    if not is_valid_transition(before.status.state, after.status.state):
+        yield (
+            "state-forward",
+            f"{label} goes from {before.status.state.api_name} to {after.status.state.api_name}",
+        )
     if (before.service_id, before.slot) != (after.service_id, after.slot):
         yield "task-fixed", f"{label} changes its service or slot"
     if before.node_id and before.node_id != after.node_id:
         yield "task-fixed", f"{label} moves from node {before.node_id} to {after.node_id}"
-    if before.desired in DESIRED and DESIRED.index(after.desired) < DESIRED.index(before.desired):
-        yield "desired-forward", f"{label} is wanted {before.desired.word}, then {after.desired.word}"
+    if before.desired in DESIRED_STATES and DESIRED_STATES.index(after.desired) < DESIRED_STATES.index(
+        before.desired
+    ):
+        yield "desired-forward", f"{label} is wanted {before.desired.api_name}, then {after.desired.api_name}"
 
 
-def _placed(task: Task, node: Node) -> Iterator[Broken]:
+def _check_placement(task: Task, node: Node) -> Iterator[CheckFailure]:
     if task.desired > TaskState.RUNNING:
         return
     if node.view.availability != "active":
         yield "not-on-drained", f"task {task.name} is placed on node {node.hostname}, which takes no tasks"
-    if not satisfied(task.view.placement.constraints, node):
+    if not node_matches(task.view.placement.constraints, node):
         yield (
             "constraints-hold",
             f"task {task.name} is placed on node {node.hostname} against its constraints",
         )
     state = node.status.state
     if state in (NodeState.DOWN, NodeState.DISCONNECTED):
-        yield "not-on-lost", f"task {task.name} is placed on node {node.hostname}, which is {state.word}"
+        yield "not-on-lost", f"task {task.name} is placed on node {node.hostname}, which is {state.api_name}"
 
 
-def check_rest(world: Snapshot, excused: Collection[str] = ()) -> Iterator[Broken]:
+def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iterator[CheckFailure]:
     """What a cluster without faults or work left must look like. `excused`: ids of services that cannot
     have all that they want."""
-    for node in world.nodes:
+    for node in state.nodes:
         if node.status.state is not NodeState.READY:
-            yield "node-ready", f"node {node.hostname} is {node.status.state.word}: {node.status.message}"
-        busy = [task.name for task in world.tasks_on(node.id)
+            yield "node-ready", f"node {node.hostname} is {node.status.state.api_name}: {node.status.message}"
+        busy = [task.name for task in state.tasks_on(node.id)
                 if task.status.state not in TERMINAL and task.status.state >= TaskState.ASSIGNED]  # fmt: skip
-        if node.view.availability == Availability.DRAIN.word and busy:
+        if node.view.availability == Availability.DRAIN.api_name and busy:
             yield "drained-empty", f"node {node.hostname} is drained but has {busy[0]}"
-    for service in world.services:
-        if service.id in excused:
+    for service in state.services:
+        if service.id in exempt:
             continue
-        yield from _service_rest(world, service)
-    for key in world.orphan_services():
-        left = [task.name for task in world.tasks_of(key) if task.status.state not in TERMINAL]
-        if left:
-            yield "removed-is-gone", f"task {left[0]} outlives its service"
+        yield from _check_service_converged(state, service)
+    for key in state.removed_services_with_tasks():
+        remaining = [task.name for task in state.tasks_of(key) if task.status.state not in TERMINAL]
+        if remaining:
+            yield "removed-is-gone", f"task {remaining[0]} outlives its service"
 
 
-def _service_rest(world: Snapshot, service: Service) -> Iterator[Broken]:
-    if not any(may_hold(service, node) for node in world.nodes):
+def _check_service_converged(state: ClusterState, service: Service) -> Iterator[CheckFailure]:
+    if not any(is_eligible(service, node) for node in state.nodes):
         return
-    tasks = [task for task in world.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
+    tasks = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
     mode = service.view.mode
     running = [task for task in tasks if task.status.state is TaskState.RUNNING]
     if mode.global_ is not None:  # what already runs on a paused node stays there
-        paused_nodes = {node.id for node in world.nodes if node.view.availability == "pause"}
+        paused_nodes = {node.id for node in state.nodes if node.view.availability == "pause"}
         tasks = [task for task in tasks if task.node_id not in paused_nodes]
         running = [task for task in running if task.node_id not in paused_nodes]
-        wanted = sum(node.view.availability == "active" for node in world.nodes)
+        wanted = sum(node.view.availability == "active" for node in state.nodes)
     else:
         replicas = mode.replicated.replicas if mode.replicated is not None else None
         wanted = 1 if replicas is None else replicas
-    wanted -= _given_up(world, service)
+    wanted -= _count_exhausted_slots(state, service)
     if len(running) != wanted or len(tasks) != wanted:
-        states = ", ".join(f"{task.name}: {task.status.state.word} {task.status.err}" for task in tasks)
+        states = ", ".join(f"{task.name}: {task.status.state.api_name} {task.status.err}" for task in tasks)
         yield "converges", f"service {service.name} has {len(running)} of {wanted} running ({states})"
     old = [
         task.name for task in running
-        if task.spec_version != service.spec_version and not _outlived(world, service, task)
+        if task.spec_version != service.spec_version and not _survived_failed_update(state, service, task)
     ]  # fmt: skip
     paused = service.update is not None and service.update.state in ("paused", "rollback_paused")
     if old and not paused:
         yield "converges", f"task {old[0]} still runs an old version of its service"
 
 
-def _outlived(world: Snapshot, service: Service, task: Task) -> bool:
+def _survived_failed_update(state: ClusterState, service: Service, task: Task) -> bool:
     """Whether an old task stays because all that was started beside it failed, and may not be tried again."""
-    slot = next(one for one in slots_of(world, service) if task in one.tasks)
+    slot = next(slot for slot in service_slots(state, service) if task in slot.tasks)
     return slot.newest.spec_version == service.spec_version and not may_restart(slot, slot.newest)
 
 
-def may_hold(service: Service, node: Node) -> bool:
+def is_eligible(service: Service, node: Node) -> bool:
     """Whether the node takes tasks of the service, if it has room."""
-    asked = service.view.task_template.placement.constraints
-    return node.view.availability == "active" and satisfied(asked, node)
+    constraints = service.view.task_template.placement.constraints
+    return node.view.availability == "active" and node_matches(constraints, node)
 
 
-def _given_up(world: Snapshot, service: Service) -> int:
+def _count_exhausted_slots(state: ClusterState, service: Service) -> int:
     """Slots whose last task ended and may not be replaced any more."""
     return sum(
         not slot.live and bool(occupants(slot))
-        for slot in slots_of(world, service)
-        if service.view.mode.global_ is None or _takes(world, str(slot.place))
+        for slot in service_slots(state, service)
+        if service.view.mode.global_ is None or _is_active(state, str(slot.slot_key))
     )
 
 
-def _takes(world: Snapshot, node_id: str) -> bool:
-    node = world.nodes.get(node_id)
+def _is_active(state: ClusterState, node_id: str) -> bool:
+    node = state.nodes.get(node_id)
     return node is not None and node.view.availability == "active"
 
 
-def waiting_for_room(world: Snapshot) -> tuple[frozenset[str], list[Broken]]:
+def check_resource_waits(state: ClusterState) -> tuple[frozenset[str], list[CheckFailure]]:
     """Ids of services whose tasks wait for a node with what they reserve, and waits though one has it."""
-    excused: set[str] = set()
-    broken: list[Broken] = []
-    for task in world.unplaced():
-        service = world.services.get(task.service_id)
-        asked = task.view.resources.reservations
-        if service is None or task.desired > TaskState.RUNNING or not (asked.nano_cpus or asked.memory_bytes):
+    exempt: set[str] = set()
+    failures: list[CheckFailure] = []
+    for task in state.unassigned_tasks():
+        service = state.services.get(task.service_id)
+        requested = task.view.resources.reservations
+        if (
+            service is None
+            or task.desired > TaskState.RUNNING
+            or not (requested.nano_cpus or requested.memory_bytes)
+        ):
             continue
-        if task.status.message == addresses.MESSAGE:
+        if task.status.message == addresses.MESSAGE_PENDING_ALLOCATION:
             continue  # it has no address yet, and looks for no node before
-        nodes = [world.nodes.get(task.node_id)] if task.node_id else list(world.nodes)
-        room = [
+        nodes = [state.nodes.get(task.node_id)] if task.node_id else list(state.nodes)
+        candidates = [
             node.hostname
             for node in nodes
-            if node and may_hold(service, node) and _has_room(world, node, asked)
+            if node and is_eligible(service, node) and _has_capacity(state, node, requested)
         ]
-        if room:
-            broken.append(("room-is-used", f"task {task.name} waits though {room[0]} has what it reserves"))
+        if candidates:
+            failures.append(
+                ("room-is-used", f"task {task.name} waits though {candidates[0]} has what it reserves")
+            )
         else:
-            excused.add(service.id)
-    return frozenset(excused), broken
+            exempt.add(service.id)
+    return frozenset(exempt), failures
 
 
-def _has_room(world: Snapshot, node: Node, asked: Reservations) -> bool:
-    held = [
-        task.view.resources.reservations for task in world.tasks_on(node.id) if is_held(task.status.state)
+def _has_capacity(state: ClusterState, node: Node, requested: Reservations) -> bool:
+    reserved = [
+        task.view.resources.reservations
+        for task in state.tasks_on(node.id)
+        if holds_resources(task.status.state)
     ]
     return (
-        sum(one.nano_cpus for one in held) + asked.nano_cpus <= node.description.nano_cpus
-        and sum(one.memory_bytes for one in held) + asked.memory_bytes <= node.description.memory_bytes
+        sum(item.nano_cpus for item in reserved) + requested.nano_cpus <= node.description.nano_cpus
+        and sum(item.memory_bytes for item in reserved) + requested.memory_bytes
+        <= node.description.memory_bytes
     )
 
 
-def check_containers(world: Snapshot, running: Iterable[tuple[str, str]]) -> Iterator[Broken]:
+def check_containers(state: ClusterState, running: Iterable[tuple[str, str]]) -> Iterator[CheckFailure]:
     """At rest, the containers that really run, (task id, machine), are those of the running tasks."""
-    wanted = {task.id: task for task in world.tasks if task.status.state is TaskState.RUNNING}
+    wanted = {task.id: task for task in state.tasks if task.status.state is TaskState.RUNNING}
     seen: Counter[str] = Counter()
     for task_id, machine in running:
         seen[task_id] += 1

@@ -12,13 +12,13 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.ports import Body, Peer, RefusedError, WireError
+from swarmpy.ports import Body, Peer, RemoteError, TransportError
 from swarmpy.sim.runtime.network import Endpoint, SimNet
 
 ACCEPT, REFUSE, DATA, CLOSE = 1, 2, 3, 5
-WINDOW = 256 * 1024
+WINDOW_BYTES = 256 * 1024
 """Bytes that may be under way and unread in one direction."""
-GIVE_UP = (3.0, 10.0)
+DEAD_PEER_TIMEOUT = (3.0, 10.0)
 """Seconds after which an end of a silent connection gives it up."""
 
 
@@ -34,234 +34,244 @@ def unpack(data: bytes) -> dict[str, Any]:
     return body
 
 
-def raise_in(answer: asyncio.Future[Any], error: Exception) -> None:
+def fail_future(future: asyncio.Future[Any], error: Exception) -> None:
     """Fail what somebody waits for; nobody may be waiting any more, and that is fine."""
-    if not answer.done():
-        answer.set_exception(error)
-        answer.exception()  # seen: asyncio must not report it as forgotten
+    if not future.done():
+        future.set_exception(error)
+        future.exception()  # seen: asyncio must not report it as forgotten
 
 
-class ChannelRefusedError(WireError, RefusedError):
+class ChannelRefusedError(TransportError, RemoteError):
     """The channel ended with a refusal."""
 
-    def __init__(self, refusal: RefusedError) -> None:
-        RefusedError.__init__(self, refusal.code, refusal.message, refusal.data)
+    def __init__(self, error: RemoteError) -> None:
+        RemoteError.__init__(self, error.code, error.message, error.data)
 
 
 class SimChannel:
     """See ports.Channel. `opened` is the dialling side's future, None on the serving side."""
 
-    def __init__(self, net: SimNet, wire: Endpoint, peer: Peer, opened: asyncio.Future[Any] | None) -> None:
+    def __init__(
+        self, net: SimNet, transport: Endpoint, peer: Peer, opened: asyncio.Future[Any] | None
+    ) -> None:
         self.peer = peer
-        self.arriving = False  # here all of a body comes at once
-        self.wire = wire
+        self.has_partial_message = False  # here all of a body comes at once
+        self.transport = transport
         self.before_use: Callable[[], None] | None = None
         self.method = ""
         """What it is for, on the side that serves it."""
         self._net = net
         self._opened = opened
-        self._number = net.number()
-        self._other: SimChannel | None = None
+        self._number = net.next_id()
+        self._remote: SimChannel | None = None
         self._inbox: deque[bytes] = deque()
         self._stalled: deque[tuple[int, bytes]] = deque()
         self._reader: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
-        self._credit = WINDOW
+        self._credit_available: asyncio.Future[None] | None = None
+        self._credit = WINDOW_BYTES
         self._last_arrival = 0.0
-        self._giving_up = False
-        self._end: WireError | None = None
+        self._timeout_armed = False
+        self._close_reason: TransportError | None = None
 
-    def join(self, other: SimChannel) -> None:
+    def connect(self, other: SimChannel) -> None:
         """Connect the two ends."""
-        self._other, other._other = other, self
+        self._remote, other._remote = other, self
         self._net.channels[self._number] = self
         self._net.channels[other._number] = other
 
-    def between(self, one: str, other: str) -> bool:
+    def connects(self, one: str, other: str) -> bool:
         """Whether this is an end of a channel between the two hosts."""
-        return self._other is not None and {self.wire.host, self._other.wire.host} == {one, other}
+        return self._remote is not None and {self.transport.host, self._remote.transport.host} == {one, other}
 
     # ------------------------------------------------------------ the port
 
     async def send(self, body: Body) -> None:
         """Send one body, waiting while the other side is slow. Raises WireError."""
-        self._use()
-        while self._credit <= 0 and self._end is None:
-            if self._room is None:
-                self._room = self._net.loop.create_future()
-            await asyncio.shield(self._room)
-        if self._end is not None:
-            raise self._again()
-        self._say(body)
+        self._run_before_use()
+        while self._credit <= 0 and self._close_reason is None:
+            if self._credit_available is None:
+                self._credit_available = self._net.loop.create_future()
+            await asyncio.shield(self._credit_available)
+        if self._close_reason is not None:
+            raise self._close_error()
+        self._send_body(body)
 
-    def offer(self, body: Body) -> bool:
+    def try_send(self, body: Body) -> bool:
         """Send one body if nothing has to be waited for; whether it was sent."""
-        self._use()
-        if self._credit <= 0 or self._end is not None:
+        self._run_before_use()
+        if self._credit <= 0 or self._close_reason is not None:
             return False
-        self._say(body)
+        self._send_body(body)
         return True
 
     async def recv(self) -> Body:
         """The next body. Raises WireError."""
-        self._use()
+        self._run_before_use()
         while not self._inbox:
-            if self._end is not None:
-                raise self._again()
+            if self._close_reason is not None:
+                raise self._close_error()
             self._reader = self._net.loop.create_future()
             await self._reader
         data = self._inbox.popleft()
-        if self._other is not None:
-            self._other.grant(len(data))
+        if self._remote is not None:
+            self._remote.grant_credit(len(data))
         return unpack(data)
 
     async def close(self) -> None:
         """Say goodbye after what was sent; idempotent."""
-        if self._end is None:
-            self.post(CLOSE, b"")
-            self._finish(WireError("the channel was closed on this side"))
+        if self._close_reason is None:
+            self.send_frame(CLOSE, b"")
+            self._finish(TransportError("the channel was closed on this side"))
 
     # ------------------------------------------------------------ the connection
 
-    def post(self, kind: int, data: bytes) -> None:
+    def send_frame(self, kind: int, data: bytes) -> None:
         """Put a frame on the way, behind everything before it."""
-        other, net = self._other, self._net
-        if other is None or self._end is not None or not self.wire.process.alive:
+        other, net = self._remote, self._net
+        if other is None or self._close_reason is not None or not self.transport.process.alive:
             return
-        source, target = self.wire.host, other.wire.host
+        source, target = self.transport.host, other.transport.host
         link = net.link(source, target)
-        if link.reset and net.chance.random() < link.reset:
-            self.cut("the connection was reset")
+        if link.reset and net.rng.random() < link.reset:
+            self.abort("the connection was reset")
             return
-        arrival = max(self._last_arrival, net.loop.instant + net.delay(source, target))
+        arrival = max(self._last_arrival, net.loop.now + net.delay(source, target))
         self._last_arrival = arrival
-        net.later(arrival - net.loop.instant, other._arrive, kind, data)
+        net.schedule(arrival - net.loop.now, other._receive_frame, kind, data)
 
-    def _arrive(self, kind: int, data: bytes) -> None:
-        other, net = self._other, self._net
+    def _receive_frame(self, kind: int, data: bytes) -> None:
+        other, net = self._remote, self._net
         assert other is not None
-        if self._end is not None:
+        if self._close_reason is not None:
             return
-        if self._stalled or net.blocked(other.wire.host, self.wire.host):
+        if self._stalled or net.is_blocked(other.transport.host, self.transport.host):
             self._stalled.append((kind, data))
-            self._doubt()
-            other._doubt()
+            self._arm_timeout()
+            other._arm_timeout()
             return
-        if net.blocked(self.wire.host, other.wire.host):
-            other._doubt()  # its packets arrive, our acknowledgements do not
-        self._take(kind, data)
+        if net.is_blocked(self.transport.host, other.transport.host):
+            other._arm_timeout()  # its packets arrive, our acknowledgements do not
+        self._handle_frame(kind, data)
 
-    def _take(self, kind: int, data: bytes) -> None:
+    def _handle_frame(self, kind: int, data: bytes) -> None:
         net = self._net
         net.delivered += 1
         net.trace.mark(b"frame %d %d %d" % (self._number, kind, len(data)))
         if kind == DATA:
-            if self.method and net.serving is not None:
-                net.serving(self.wire, self.peer, self.method)()
+            if self.method and net.on_request is not None:
+                net.on_request(self.transport, self.peer, self.method)()
             self._inbox.append(data)
-            self._wake()
+            self._wake_reader()
         elif kind == ACCEPT:
             if self._opened is not None and not self._opened.done():
                 self._opened.set_result(None)
         elif kind == REFUSE:
             code, message, extra = msgpack.unpackb(data)
-            self._finish(ChannelRefusedError(RefusedError(code, message, extra)))
+            self._finish(ChannelRefusedError(RemoteError(code, message, extra)))
         else:
-            self._finish(WireError(f"node {self.peer.node_id} closed the channel"))
+            self._finish(TransportError(f"node {self.peer.node_id} closed the channel"))
 
-    def thaw(self) -> None:
+    def deliver_stalled(self) -> None:
         """A wall went down: what was held arrives now, unless a side had lost patience."""
-        other, net = self._other, self._net
-        if not self._stalled or other is None or net.blocked(other.wire.host, self.wire.host):
+        other, net = self._remote, self._net
+        if not self._stalled or other is None or net.is_blocked(other.transport.host, self.transport.host):
             return
-        if net.chance.random() < 0.3:
-            self.cut("the connection was reset")
+        if net.rng.random() < 0.3:
+            self.abort("the connection was reset")
             return
-        held, self._stalled = self._stalled, deque()
-        for kind, data in held:
-            if self._end is None:
-                self._take(kind, data)
+        stalled, self._stalled = self._stalled, deque()
+        for kind, data in stalled:
+            if self._close_reason is None:
+                self._handle_frame(kind, data)
 
-    def grant(self, size: int) -> None:
+    def grant_credit(self, size: int) -> None:
         """The other side read that many bytes."""
         self._credit += size
-        if self._credit > 0 and self._room is not None:
-            self._net.later(0.0, self._go_on)
+        if self._credit > 0 and self._credit_available is not None:
+            self._net.schedule(0.0, self._wake_sender)
 
-    def _go_on(self) -> None:
-        room, self._room = self._room, None
-        if room is not None and not room.done():
-            room.set_result(None)
+    def _wake_sender(self) -> None:
+        waiter, self._credit_available = self._credit_available, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
 
-    def cut(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """End at once. The other side learns it when a reset can reach it, or by its own patience."""
-        if self._end is not None:
+        if self._close_reason is not None:
             return
-        other, net = self._other, self._net
-        self._finish(WireError(reason))
-        if other is None or other._end is not None:
+        other, net = self._remote, self._net
+        self._finish(TransportError(reason))
+        if other is None or other._close_reason is not None:
             return
-        if net.blocked(self.wire.host, other.wire.host):
-            other._doubt()
+        if net.is_blocked(self.transport.host, other.transport.host):
+            other._arm_timeout()
         else:
-            net.later(net.delay(self.wire.host, other.wire.host), other._broken)
+            net.schedule(net.delay(self.transport.host, other.transport.host), other._on_reset)
 
-    def _broken(self) -> None:
-        other = self._other
-        if other is not None and self._net.blocked(other.wire.host, self.wire.host):
-            self._doubt()
+    def _on_reset(self) -> None:
+        other = self._remote
+        if other is not None and self._net.is_blocked(other.transport.host, self.transport.host):
+            self._arm_timeout()
             return
-        self._finish(WireError(f"the channel to node {self.peer.node_id} broke"))
+        self._finish(TransportError(f"the channel to node {self.peer.node_id} broke"))
 
-    def _doubt(self) -> None:
+    def _arm_timeout(self) -> None:
         """Nothing is heard: give up after a while unless it thaws."""
-        if self._giving_up or self._end is not None:
+        if self._timeout_armed or self._close_reason is not None:
             return
-        self._giving_up = True
-        self._net.later(self._net.chance.uniform(*GIVE_UP), self._patience_ends)
+        self._timeout_armed = True
+        self._net.schedule(self._net.rng.uniform(*DEAD_PEER_TIMEOUT), self._on_timeout)
 
-    def _patience_ends(self) -> None:
-        self._giving_up = False
-        other, net = self._other, self._net
-        if other is None or self._end is not None:
+    def _on_timeout(self) -> None:
+        self._timeout_armed = False
+        other, net = self._remote, self._net
+        if other is None or self._close_reason is not None:
             return
-        here, there = self.wire.host, other.wire.host
-        if other._end is not None or net.blocked(here, there) or net.blocked(there, here):
-            self.cut("the other side does not answer any more")
+        local_host, remote_host = self.transport.host, other.transport.host
+        if (
+            other._close_reason is not None
+            or net.is_blocked(local_host, remote_host)
+            or net.is_blocked(remote_host, local_host)
+        ):
+            self.abort("the other side does not answer any more")
 
     # ------------------------------------------------------------ inside
 
-    def _use(self) -> None:
+    def _run_before_use(self) -> None:
         if self.before_use is not None:
             before, self.before_use = self.before_use, None
             before()
 
-    def _say(self, body: Body) -> None:
+    def _send_body(self, body: Body) -> None:
         data = pack(body)
         self._credit -= len(data)
-        if self._net.tap is not None and self._other is not None:
-            self._net.tap(self.wire.host, self._other.wire.host, body)
-        self.post(DATA, data)
+        if self._net.on_message is not None and self._remote is not None:
+            self._net.on_message(self.transport.host, self._remote.transport.host, body)
+        self.send_frame(DATA, data)
 
-    def _again(self) -> WireError:
-        end = self._end
-        assert end is not None
-        return ChannelRefusedError(end) if isinstance(end, ChannelRefusedError) else WireError(str(end))
+    def _close_error(self) -> TransportError:
+        reason = self._close_reason
+        assert reason is not None
+        return (
+            ChannelRefusedError(reason)
+            if isinstance(reason, ChannelRefusedError)
+            else TransportError(str(reason))
+        )
 
-    def _wake(self) -> None:
+    def _wake_reader(self) -> None:
         reader, self._reader = self._reader, None
         if reader is not None and not reader.done():
             reader.set_result(None)
 
-    def _finish(self, reason: WireError) -> None:
-        if self._end is not None:
+    def _finish(self, reason: TransportError) -> None:
+        if self._close_reason is not None:
             return
-        self._end = reason
+        self._close_reason = reason
         self._net.channels.pop(self._number, None)
         if self._opened is not None and not self._opened.done():
             failure: Exception = reason
             if isinstance(reason, ChannelRefusedError):
-                failure = RefusedError(reason.code, reason.message, reason.data)
-            raise_in(self._opened, failure)
-        self._wake()
-        self._go_on()
+                failure = RemoteError(reason.code, reason.message, reason.data)
+            fail_future(self._opened, failure)
+        self._wake_reader()
+        self._wake_sender()

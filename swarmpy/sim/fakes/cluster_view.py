@@ -4,26 +4,26 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from swarmpy.ports import Control, Log
-from swarmpy.sim.fakes.environment import Box, Stage
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.ports import ControlPlane, ReplicatedLog
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.state.snapshot import ClusterState
 
 
 class ClusterView(Protocol):
     """Access to the machines and to the managers that run on them."""
 
     @property
-    def stage(self) -> Stage:
+    def sim(self) -> Simulation:
         """The simulated machines, network and event loop."""
 
-    def control(self, box: Box) -> Control | None:
+    def control(self, machine: SimMachine) -> ControlPlane | None:
         """The machine's control API, or None if it runs no manager."""
 
-    def log_of(self, box: Box) -> Log | None:
+    def log_of(self, machine: SimMachine) -> ReplicatedLog | None:
         """The machine's Raft log, or None if it runs no manager."""
 
-    def world_of(self, box: Box) -> Snapshot | None:
+    def state_of(self, machine: SimMachine) -> ClusterState | None:
         """The cluster state that the machine has applied, or None if it runs no manager."""
 
-    def newest_world(self) -> Snapshot:
+    def latest_state(self) -> ClusterState:
         """The cluster state after the latest entry that any manager has applied."""

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.ports import ContainerSeen
+from swarmpy.ports import ObservedContainer
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,32 +23,32 @@ class Behaviour:
     exit_code: int = 0
     stop_time: tuple[float, float] = (0.01, 0.2)
     stop_code: int = 0
-    probed: bool = False
+    has_healthcheck: bool = False
     healthy: bool = True
     oom: bool = False
     """Whether it ends because it took more memory than it may."""
-    prints: tuple[tuple[float, str, str], ...] = ((0.0, "stdout", "hello from {name}"),)
+    output: tuple[tuple[float, str, str], ...] = ((0.0, "stdout", "hello from {name}"),)
     """Its output: (seconds after its start, stream, line)."""
     reachable: bool = True
     """Whether its registry can be reached."""
     startable: bool = True
-    listens: tuple[float, float] | None = (0.0, 0.0)
+    listen_delay: tuple[float, float] | None = (0.0, 0.0)
     """How long after its start it listens; None is never."""
-    late: Mapping[int, float] = field(default_factory=dict)
+    port_delays: Mapping[int, float] = field(default_factory=dict)
     """Seconds after its start at which it listens on these TCP ports, apart from all others."""
 
     @staticmethod
-    def of(image: str) -> Behaviour:
+    def for_image(image: str) -> Behaviour:
         """By the word before the tag (see BEHAVIOURS); else it serves."""
-        return BEHAVIOURS.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], SERVES)
+        return BEHAVIOURS.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], DEFAULT_BEHAVIOUR)
 
-    def has_health(self, config: Mapping[str, Any]) -> bool:
+    def is_health_checked(self, config: Mapping[str, Any]) -> bool:
         """Whether the Engine probes such a container."""
         test = (config.get("Healthcheck") or {}).get("Test") or []
-        return test[:1] != ["NONE"] if test else self.probed
+        return test[:1] != ["NONE"] if test else self.has_healthcheck
 
 
-SERVES = Behaviour()
+DEFAULT_BEHAVIOUR = Behaviour()
 BEHAVIOURS = {
     "missing": Behaviour(exists=False),
     "crash": Behaviour(runs_for=(0.05, 0.5), exit_code=1),
@@ -56,16 +56,16 @@ BEHAVIOURS = {
     "flaky": Behaviour(runs_for=(2.0, 30.0), exit_code=1),
     "fleeting": Behaviour(runs_for=(0.3, 4.0), exit_code=1),
     "stubborn": Behaviour(stop_time=(3.0, 30.0)),
-    "sick": Behaviour(probed=True, healthy=False),
-    "probed": Behaviour(probed=True),
+    "sick": Behaviour(has_healthcheck=True, healthy=False),
+    "probed": Behaviour(has_healthcheck=True),
     "hungry": Behaviour(runs_for=(0.1, 0.2), exit_code=137, oom=True),
     "talker": Behaviour(
-        prints=((0.0, "stdout", "out 1"), (0.0, "stderr", "err 1"), (0.5, "stdout", "out 2")),
+        output=((0.0, "stdout", "out 1"), (0.0, "stderr", "err 1"), (0.5, "stdout", "out 2")),
     ),
     "unreachable": Behaviour(reachable=False),
     "broken": Behaviour(startable=False),
-    "slow": Behaviour(listens=(0.5, 4.0)),
-    "deaf": Behaviour(listens=None),
+    "slow": Behaviour(listen_delay=(0.5, 4.0)),
+    "deaf": Behaviour(listen_delay=None),
 }
 
 
@@ -79,7 +79,7 @@ class Container:
     image: str
     config: Mapping[str, Any] = field(repr=False)
     state: str = "created"
-    life: int = 0
+    incarnation: int = 0
     pid: int = 0
     exit_code: int = 0
     error: str = ""
@@ -89,20 +89,20 @@ class Container:
     started_at: int = 0
     finished_at: int = 0
     ports: tuple[tuple[str, int, int], ...] = ()
-    places: dict[str, Mapping[str, str]] = field(default_factory=dict)
+    networks: dict[str, Mapping[str, str]] = field(default_factory=dict)
     """Driver options by network."""
     output: list[tuple[int, str, bytes]] = field(default_factory=list, repr=False)
     """What it printed: (time, stream, line)."""
     volumes: int = 0
     """Its anonymous volumes."""
-    began: float = 0.0
+    start_time: float = 0.0
     """Virtual time of its start."""
-    opens: float = math.inf
+    listens_at: float = math.inf
     """Virtual time from which it listens on its TCP ports; `late` has those for which that is another."""
-    late: Mapping[int, float] = field(default_factory=dict)
+    port_listens_at: Mapping[int, float] = field(default_factory=dict)
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
 
-    async def changed(self) -> None:
+    async def wait_changed(self) -> None:
         """Return when it printed something, stopped, or its Engine went."""
         watcher = asyncio.get_running_loop().create_future()
         self.watchers.append(watcher)
@@ -110,74 +110,74 @@ class Container:
 
     def connect(self, network: str, options: Mapping[str, str]) -> None:
         """One more network."""
-        self.places[network] = dict(options)
+        self.networks[network] = dict(options)
 
     @property
     def sandbox(self) -> str:
         """Its network namespace in its present life."""
-        return self.sandbox_of(self.life) if self.state == "running" else ""
+        return self.sandbox_of(self.incarnation) if self.state == "running" else ""
 
-    def sandbox_of(self, life: int) -> str:
+    def sandbox_of(self, incarnation: int) -> str:
         """Its network namespace in that life."""
-        return f"/run/docker/netns/{self.id[:12]}-{life}"
+        return f"/run/docker/netns/{self.id[:12]}-{incarnation}"
 
     def endpoint(self, network: str) -> str:
         """The Engine's endpoint in its present life."""
-        return self.endpoint_of(self.life, network) if self.state == "running" else ""
+        return self.endpoint_of(self.incarnation, network) if self.state == "running" else ""
 
-    def endpoint_of(self, life: int, network: str) -> str:
+    def endpoint_of(self, incarnation: int, network: str) -> str:
         """The Engine's endpoint in that life."""
-        return f"{self.id[:12]}-{life}-{network}"
+        return f"{self.id[:12]}-{incarnation}-{network}"
 
     def print(self, now: int, stream: str, line: str) -> None:
         """A line of its output."""
         self.output.append((now, stream, f"{line.format(name=self.name)}\n".encode()))
-        self.stir()
+        self.notify_watchers()
 
-    def stir(self) -> None:
+    def notify_watchers(self) -> None:
         """Wake those who wait for a change."""
         watchers, self.watchers = self.watchers, []
         for watcher in watchers:
             if not watcher.done():
                 watcher.set_result(None)
 
-    def run(self, now: int, ports: tuple[tuple[str, int, int], ...], pid: int) -> None:
+    def mark_running(self, now: int, ports: tuple[tuple[str, int, int], ...], pid: int) -> None:
         """It starts."""
-        self.state, self.life, self.pid = "running", self.life + 1, pid
+        self.state, self.incarnation, self.pid = "running", self.incarnation + 1, pid
         self.started_at, self.finished_at, self.ports, self.error = now, 0, ports, ""
         self.exit_code, self.oom_killed = 0, False
 
-    def end(self, now: int, code: int, oom: bool) -> None:
+    def mark_exited(self, now: int, code: int, oom: bool) -> None:
         """It ended."""
         self.state, self.pid, self.exit_code, self.oom_killed = "exited", 0, code, oom
         self.finished_at, self.ports, self.health, self.health_log = now, (), "", ""
-        self.stir()
+        self.notify_watchers()
 
-    def listens(self, port: int, now: float) -> bool:
+    def is_listening(self, port: int, now: float) -> bool:
         """Whether it accepts connections to that TCP port at this virtual time."""
-        return self.state == "running" and now >= self.late.get(port, self.opens)
+        return self.state == "running" and now >= self.port_listens_at.get(port, self.listens_at)
 
-    def seen(self) -> ContainerSeen:
+    def inspect(self) -> ObservedContainer:
         """As the Engine reports it."""
-        return ContainerSeen(
+        return ObservedContainer(
             id=self.id, name=self.name, labels=self.labels, state=self.state, pid=self.pid,
             exit_code=self.exit_code, error=self.error, oom_killed=self.oom_killed, health=self.health,
             health_log=self.health_log, started_at=self.started_at, finished_at=self.finished_at,
             ports=self.ports, sandbox=self.sandbox,
             hostname=str(self.config.get("Hostname") or self.id[:12]),
-            options={name: dict(one) for name, one in sorted(self.places.items()) if one},
-            networks=tuple((name, self.endpoint(name)) for name in sorted(self.places)),
+            options={name: dict(one) for name, one in sorted(self.networks.items()) if one},
+            networks=tuple((name, self.endpoint(name)) for name in sorted(self.networks)),
         )  # fmt: skip
 
-    def listed(self) -> ContainerSeen:
+    def summary(self) -> ObservedContainer:
         """As it is told among others."""
-        seen = self.seen()
-        return seen if self.state != "created" else ContainerSeen(
-            id=seen.id, name=seen.name, labels=seen.labels, state=seen.state, networks=seen.networks
+        observed = self.inspect()
+        return observed if self.state != "created" else ObservedContainer(
+            id=observed.id, name=observed.name, labels=observed.labels, state=observed.state, networks=observed.networks
         )  # fmt: skip
 
 
-def published(config: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
+def host_ports(config: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
     """(protocol, target, host port) of a create body's fixed port bindings."""
     bindings = (config.get("HostConfig") or {}).get("PortBindings") or {}
     found = []

@@ -15,174 +15,187 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.node.dependencies import Interface
 from swarmpy.pki import identity as identities
-from swarmpy.pki.authorization import Revoked
+from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.ca import digest
-from swarmpy.pki.encryption import PlainSealer, Sealing
+from swarmpy.pki.encryption import Encryptor, PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError
-from swarmpy.pki.identity import Identity
+from swarmpy.pki.identity import IdentityHolder
 from swarmpy.pki.tokens import parse_token
-from swarmpy.ports import Body, Clock, Log, Machine, Member, Peer, Wire, WireError
-from swarmpy.sim.fakes.environment import Box
+from swarmpy.ports import (
+    Body,
+    Clock,
+    Peer,
+    RaftMember,
+    ReplicatedLog,
+    RpcTransport,
+    StateMachine,
+    TransportError,
+)
+from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
-from swarmpy.sim.fakes.transport import STRANGER, SimWire
+from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.runtime.clock import SimEntropy
 
-MadeLog = Callable[[Box, str, RaftLog, Machine], None]
+LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
 
-MACHINES = "192.168."
+MACHINE_ADDRESS_PREFIX = "192.168."
 """What the addresses of all machines begin with. A second interface leads elsewhere."""
 
 
-class IdentityWire(SimWire):
+class IdentityTransport(SimTransport):
     """A wire that shows what the node's certificate says at the moment."""
 
-    def follow(self, identity: Identity, clock: Clock) -> None:
+    def use_identity(self, identity: IdentityHolder, clock: Clock) -> None:
         """Speak as this identity, whatever it is swapped for, and while its certificate is valid."""
         self._identity, self._clock = identity, clock
 
-    def _depart(self, *args: Any) -> None:
+    def _send_request(self, *args: Any) -> None:
         try:
             self._identity.certificate.check_time(self._clock.now())
         except CertificateError as error:
-            raise WireError(f"this node cannot call others: {error}") from error
-        super()._depart(*args)
+            raise TransportError(f"this node cannot call others: {error}") from error
+        super()._send_request(*args)
 
     @property
-    def me(self) -> Peer:
+    def identity(self) -> Peer:
         """What the certificate says."""
-        identity: Identity | None = getattr(self, "_identity", None)
+        identity: IdentityHolder | None = getattr(self, "_identity", None)
         if identity is None:
-            return self._first
-        known = identity.certificate
-        return Peer(known.node_id, known.role, known.cluster_id, str(known.serial))
+            return self._initial_peer
+        certificate = identity.certificate
+        return Peer(certificate.node_id, certificate.role, certificate.cluster_id, str(certificate.serial))
 
-    @me.setter
-    def me(self, peer: Peer) -> None:
-        self._first = peer
+    @identity.setter
+    def identity(self, peer: Peer) -> None:
+        self._initial_peer = peer
 
 
-class SimTools:
+class SimDependencies:
     """See the file's charter. `made_log` is told of each log before it starts."""
 
-    def __init__(self, box: Box, settings: RaftSettings, made_log: MadeLog) -> None:
-        self._box, self._settings, self._made_log = box, settings, made_log
-        self.clock = box.clock
-        self.entropy = box.make_entropy()
-        self.disk, self._bulk = box.make_disk(), box.make_disk()
-        self.engine = box.make_engine()
-        self.sockets = box.make_sockets()
-        self.fabric = box.make_fabric()
+    def __init__(self, machine: SimMachine, settings: RaftSettings, on_log_created: LogCreatedHook) -> None:
+        self._machine, self._settings, self._on_log_created = machine, settings, on_log_created
+        self.clock = machine.clock
+        self.entropy = machine.make_entropy()
+        self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
+        self.engine = machine.make_engine()
+        self.sockets = machine.make_sockets()
+        self.network = machine.make_network_ports()
 
-    def mounts(self, node_id: str) -> SimMounts:
+    def make_mounts(self, node_id: str) -> SimMounts:
         """In memory; they are lost with the process, which real ones outlive."""
-        mounts = self._box.program_state["mounts"] = SimMounts()
+        mounts = self._machine.program_state["mounts"] = SimMounts()
         return mounts
 
     def interfaces(self) -> Sequence[Interface]:
         """One that counts."""
-        return [Interface("eth0", self._box.host)]
+        return [Interface("eth0", self._machine.host)]
 
     def has_address(self, address: str) -> bool:
         """The usual one, and that of a second interface."""
-        box = self._box
-        return address == box.second or (address == box.host and not box.unplugged)
+        machine = self._machine
+        return address == machine.secondary_address or (address == machine.host and not machine.unplugged)
 
-    def address_towards(self, host: str) -> str:
+    def source_address_for(self, host: str) -> str:
         """The usual one where that is on the way there, else that of the default route."""
-        box = self._box
-        near = host.startswith(MACHINES)
-        return box.host if not box.unplugged and (near or not box.second) else box.second
+        machine = self._machine
+        same_network = host.startswith(MACHINE_ADDRESS_PREFIX)
+        return (
+            machine.host
+            if not machine.unplugged and (same_network or not machine.secondary_address)
+            else machine.secondary_address
+        )
 
-    def room(self) -> int:
+    def free_disk_bytes(self) -> int:
         """What the platter has left."""
-        return self._box.platter.room
+        return self._machine.storage.free_bytes
 
-    async def try_listening(self, listen: str) -> None:
+    async def check_listen(self, listen: str) -> None:
         """On the simulated network."""
-        wire = self._stranger()
+        transport = self._anonymous_transport()
         try:
-            await wire.start(listen)
+            await transport.start(listen)
         except OSError as error:
-            raise WireError(f"cannot listen on {listen}: {error.strerror}") from error
-        await wire.stop()
+            raise TransportError(f"cannot listen on {listen}: {error.strerror}") from error
+        await transport.stop()
 
-    def wire(self, identity: Identity, revoked: Revoked) -> Wire:
+    def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
         """A wire of this life."""
-        box = self._box
-        assert box.process is not None
-        wire = IdentityWire(box.stage.net, box.host, box.process, revoked=revoked)
-        wire.follow(identity, self.clock)
-        box.program_state.setdefault("wires", []).append(wire)
-        return wire
+        machine = self._machine
+        assert machine.process is not None
+        transport = IdentityTransport(machine.sim.net, machine.host, machine.process, revoked=revoked)
+        transport.use_identity(identity, self.clock)
+        machine.program_state.setdefault("wires", []).append(transport)
+        return transport
 
-    def log(
+    def make_log(
         self,
         seat: str,
         address: str,
-        wire: Wire,
-        machine: Machine,
-        sealer: Sealing,
+        transport: RpcTransport,
+        machine: StateMachine,
+        encryptor: Encryptor,
         *,
         bootstrap: bool,
-        begins: Callable[[], None],
-    ) -> Log:
+        on_empty_log: Callable[[], None],
+    ) -> ReplicatedLog:
         """The Raft log under `raft/`."""
         log = RaftLog(
-            seat, address, self.disk, wire, self.clock, self.entropy, machine, sealer,
-            bootstrap_members=(Member(seat, address),) if bootstrap else None, settings=self._settings,
-            bulk=self._bulk, begins=begins,
+            seat, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
+            bootstrap_members=(RaftMember(seat, address),) if bootstrap else None, settings=self._settings,
+            snapshot_disk=self._bulk_disk, on_empty_disk=on_empty_log,
         )  # fmt: skip
-        self._made_log(self._box, seat, log, machine)
+        self._on_log_created(self._machine, seat, log, machine)
         return log
 
-    def sealer(self, *, create: bool) -> Sealing:
+    def make_encryptor(self, *, create: bool) -> Encryptor:
         """No sealing: what is on the simulated disk is not read by strangers."""
-        return PlainSealer()
+        return PlaintextEncryptor()
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
         """The CA bundle pinned by the token."""
         pinned = parse_token(token)
-        reply = await self._stranger().call(address, "ca.bundle", {})
+        reply = await self._anonymous_transport().call(address, "ca.bundle", {})
         bundle = reply.get("bundle")
         if not isinstance(bundle, bytes):
-            raise WireError(f"{address} sent no CA bundle")
+            raise TransportError(f"{address} sent no CA bundle")
         pinned.check_digest(digest(bundle))
         return bundle
 
     async def bootstrap_call(self, address: str, bundle: bytes, method: str, body: Body) -> Body:
         """A call without a certificate."""
-        return await self._stranger().call(address, method, body, timeout=10.0)
+        return await self._anonymous_transport().call(address, method, body, timeout=10.0)
 
-    def _stranger(self) -> SimWire:
-        assert self._box.process is not None
-        return SimWire(self._box.stage.net, self._box.host, self._box.process)
+    def _anonymous_transport(self) -> SimTransport:
+        assert self._machine.process is not None
+        return SimTransport(self._machine.sim.net, self._machine.host, self._machine.process)
 
     def wipe(self) -> None:
         """Forget everything."""
-        self._box.platter.wipe()
-        self._box.me = STRANGER
+        self._machine.storage.wipe()
+        self._machine.identity = ANONYMOUS_PEER
 
 
 @contextmanager
-def repeatable_pki(seed: str) -> Generator[None, None, None]:
+def deterministic_pki(seed: str) -> Generator[None, None, None]:
     """Keys, serial numbers and signatures from the seed, and no TLS contexts, inside the block.
 
     OpenSSL draws its own randomness, which no port can reach; the simulated wire reads certificates but
     performs no handshakes, so contexts (a millisecond each) are not made.
     """
-    chance = SimEntropy(f"{seed} pki").random
+    rng = SimEntropy(f"{seed} pki").random
     sign, sign_request = x509.CertificateBuilder.sign, x509.CertificateSigningRequestBuilder.sign
 
     def key(curve: ec.EllipticCurve, backend: Any = None) -> ec.EllipticCurvePrivateKey:
-        return ec.derive_private_key(chance.getrandbits(250) + 1, curve)
+        return ec.derive_private_key(rng.getrandbits(250) + 1, curve)
 
     replaced: list[tuple[Any, str, Any]] = [
         (ec, "generate_private_key", key),
-        (x509, "random_serial_number", lambda: chance.getrandbits(120) | 1 << 121),
+        (x509, "random_serial_number", lambda: rng.getrandbits(120) | 1 << 121),
         (x509.CertificateBuilder, "sign",
-         lambda *args, **more: sign(*args, **more, ecdsa_deterministic=True)),
+         lambda *args, **kwargs: sign(*args, **kwargs, ecdsa_deterministic=True)),
         (x509.CertificateSigningRequestBuilder, "sign",
-         lambda *args, **more: sign_request(*args, **more, ecdsa_deterministic=True)),
+         lambda *args, **kwargs: sign_request(*args, **kwargs, ecdsa_deterministic=True)),
         (identities, "server_context", lambda identity: None),
         (identities, "client_context", lambda identity: None),
     ]  # fmt: skip

@@ -24,10 +24,10 @@ from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
 
-SECTOR = 512
+SECTOR_SIZE = 512
 """Bytes that a device writes wholly or not at all."""
 
-Hook = Callable[[str, str], None]
+DiskHook = Callable[[str, str], None]
 """Called around each operation with ("before" | "after" and the operation's name, the path)."""
 
 
@@ -36,81 +36,81 @@ class _File:
     """An inode. Durable are the first `safe` bytes, or `base` where the file was rewritten since its sync."""
 
     data: bytearray = field(default_factory=bytearray)
-    safe: int = 0
+    synced: int = 0
     base: bytes | None = None
     lost_from: int | None = None
     """After a failed sync: bytes from here on will never be durable, whatever later syncs say."""
 
-    def rewritten(self) -> None:
+    def mark_rewritten(self) -> None:
         if self.base is None:
-            self.base = bytes(self.data[: self.safe])
+            self.base = bytes(self.data[: self.synced])
 
     def sync(self) -> None:
         if self.lost_from is not None:
             if self.base is None:
-                self.safe = min(len(self.data), self.lost_from)
+                self.synced = min(len(self.data), self.lost_from)
             return
         self.base = None
-        self.safe = len(self.data)
+        self.synced = len(self.data)
 
-    def after_crash(self, chance: random.Random) -> bytes:
-        durable = self.base if self.base is not None else bytes(self.data[: self.safe])
+    def after_crash(self, rng: random.Random) -> bytes:
+        durable = self.base if self.base is not None else bytes(self.data[: self.synced])
         present = bytes(self.data)
         if present == durable:
             return durable
-        fate = chance.random()
-        if fate < 0.4:
+        roll = rng.random()
+        if roll < 0.4:
             return durable
         if self.base is None:
-            return _torn_tail(present, self.safe, chance)
-        if fate < 0.7:
+            return _torn_tail(present, self.synced, rng)
+        if roll < 0.7:
             return present
-        cut = chance.randint(0, len(present))
+        cut = rng.randint(0, len(present))
         return present[:cut] + durable[cut:]
 
 
-def _torn_tail(data: bytes, safe: int, chance: random.Random) -> bytes:
+def _torn_tail(data: bytes, synced: int, rng: random.Random) -> bytes:
     """A prefix of what was appended survives; some of its sectors may never have been written (zeros)."""
-    cut = chance.randint(safe, len(data))
-    kept = bytearray(data[:cut])
-    if chance.random() < 0.5:
-        return bytes(kept)
-    start = safe
+    cut = rng.randint(synced, len(data))
+    surviving = bytearray(data[:cut])
+    if rng.random() < 0.5:
+        return bytes(surviving)
+    start = synced
     while start < cut:
-        end = min(cut, (start // SECTOR + 1) * SECTOR)
-        if chance.random() < 0.4:
-            kept[start:end] = bytes(end - start)
+        end = min(cut, (start // SECTOR_SIZE + 1) * SECTOR_SIZE)
+        if rng.random() < 0.4:
+            surviving[start:end] = bytes(end - start)
         start = end
-    return bytes(kept)
+    return bytes(surviving)
 
 
 @dataclass(frozen=True, slots=True)
-class _NameOp:
+class _DirectoryOp:
     """A change of names that is not durable yet: `path` now is `file` (None: gone), in `folder`."""
 
-    folder: str
+    directory: str
     entries: tuple[tuple[str, _File | None], ...]
 
 
-def _folder(path: str) -> str:
+def _parent(path: str) -> str:
     return path.rpartition("/")[0]
 
 
-class Platter:
+class SimStorage:
     """The magnetic truth of one node. Times in seconds, sizes in bytes."""
 
-    QUICK = (0.0002, 0.001)
+    HEALTHY_LATENCY = (0.0002, 0.001)
     """How long jobs take on a disk in good health, seconds."""
 
     def __init__(self, seed: str) -> None:
-        self.chance = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
         self.live: dict[str, _File] = {}
         self.durable: dict[str, _File] = {}
-        self.folders: set[str] = {""}
-        self.pending: list[_NameOp] = []
+        self.directories: set[str] = {""}
+        self.pending: list[_DirectoryOp] = []
         self.capacity: int | None = None
         """Bytes that fit; None is no limit."""
-        self.latency = self.QUICK
+        self.latency = self.HEALTHY_LATENCY
         """How long a job in `work` takes."""
         self.failing_sync = 0
         """How many of the next syncs fail with EIO."""
@@ -123,39 +123,41 @@ class Platter:
         return sum(len(file.data) for file in self.live.values())
 
     @property
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Bytes that still fit."""
         return 1 << 60 if self.capacity is None else max(0, self.capacity - self.used)
 
     def power_cut(self) -> None:
         """Lose what the device never promised to keep; what remains is durable."""
-        kept = len(self.pending) if self.chance.random() < 0.3 else self.chance.randint(0, len(self.pending))
+        surviving_ops = (
+            len(self.pending) if self.rng.random() < 0.3 else self.rng.randint(0, len(self.pending))
+        )
         names = dict(self.durable)
-        for op in self.pending[:kept]:
-            _enter(names, op)
-        fresh: dict[int, _File] = {}
+        for op in self.pending[:surviving_ops]:
+            _apply_op(names, op)
+        recovered: dict[int, _File] = {}
         for path in sorted(names):
             file = names[path]
-            if id(file) not in fresh:
-                data = bytearray(file.after_crash(self.chance))
-                fresh[id(file)] = _File(data, safe=len(data))
-            names[path] = fresh[id(file)]
+            if id(file) not in recovered:
+                data = bytearray(file.after_crash(self.rng))
+                recovered[id(file)] = _File(data, synced=len(data))
+            names[path] = recovered[id(file)]
         self.live = names
         self.durable = dict(names)
         self.pending = []
 
-    def unlucky(self) -> Platter:
+    def worst_case_copy(self) -> SimStorage:
         """Another disk with what would be left after a power cut now, in the worst case."""
-        other = Platter("unlucky")
-        other.folders = set(self.folders)
+        other = SimStorage("unlucky")
+        other.directories = set(self.directories)
         for path, file in self.durable.items():
-            data = bytearray(file.base if file.base is not None else file.data[: file.safe])
-            other.live[path] = other.durable[path] = _File(data, safe=len(data))
+            data = bytearray(file.base if file.base is not None else file.data[: file.synced])
+            other.live[path] = other.durable[path] = _File(data, synced=len(data))
         return other
 
     def wipe(self) -> None:
         """An empty disk in the same machine."""
-        self.live, self.durable, self.pending, self.folders = {}, {}, [], {""}
+        self.live, self.durable, self.pending, self.directories = {}, {}, [], {""}
         self.generation += 1
 
     def erase(self, path: str) -> None:
@@ -164,31 +166,31 @@ class Platter:
         self.durable.pop(path, None)
         self.pending = [op for op in self.pending if all(name != path for name, _ in op.entries)]
 
-    def rot(self, path: str, offset: int, mask: int = 1) -> None:
+    def flip_bits(self, path: str, offset: int, mask: int = 1) -> None:
         """Flip bits of a durable byte."""
         file = self.live[path]
         file.data[offset] ^= mask
         if file.base is not None:
             file.base = bytes(file.data)
 
-    def rename_op(self, folder: str, *entries: tuple[str, _File | None]) -> None:
+    def change_directory(self, directory: str, *entries: tuple[str, _File | None]) -> None:
         """Change live names; durable only after the folder's sync."""
-        op = _NameOp(folder, entries)
-        _enter(self.live, op)
+        op = _DirectoryOp(directory, entries)
+        _apply_op(self.live, op)
         self.pending.append(op)
 
-    def settle(self, folder: str) -> None:
+    def sync_directory(self, directory: str) -> None:
         """Make the folder's names durable."""
         rest = []
         for op in self.pending:
-            if op.folder == folder:
-                _enter(self.durable, op)
+            if op.directory == directory:
+                _apply_op(self.durable, op)
             else:
                 rest.append(op)
         self.pending = rest
 
 
-def _enter(names: dict[str, _File], op: _NameOp) -> None:
+def _apply_op(names: dict[str, _File], op: _DirectoryOp) -> None:
     for path, file in op.entries:
         if file is None:
             names.pop(path, None)
@@ -199,9 +201,9 @@ def _enter(names: dict[str, _File], op: _NameOp) -> None:
 class SimDisk:
     """ports.Disk over a Platter, for one life of a process."""
 
-    def __init__(self, platter: Platter, process: Process | None = None, *, trace: Trace | None = None,
-                 hook: Hook | None = None) -> None:  # fmt: skip
-        self._platter = platter
+    def __init__(self, storage: SimStorage, process: Process | None = None, *, trace: Trace | None = None,
+                 hook: DiskHook | None = None) -> None:  # fmt: skip
+        self._storage = storage
         self._process = process
         self._trace = trace
         self.hook = hook
@@ -211,171 +213,171 @@ class SimDisk:
 
     def list(self, folder: str) -> list[str]:
         """Names in the folder, sorted."""
-        self._alive()
+        self._check_alive()
         prefix = folder.rstrip("/") + "/" if folder.strip("/") else ""
         names = {path[len(prefix) :].partition("/")[0]
-                 for path in (*self._platter.live, *self._platter.folders)
+                 for path in (*self._storage.live, *self._storage.directories)
                  if path.startswith(prefix) and len(path) > len(prefix)}  # fmt: skip
         return sorted(names)
 
     def exists(self, path: str) -> bool:
         """Whether the file exists."""
-        self._alive()
-        return path in self._platter.live or path in self._platter.folders
+        self._check_alive()
+        return path in self._storage.live or path in self._storage.directories
 
     def read(self, path: str) -> bytes:
         """The whole file. Raises FileNotFoundError."""
-        self._alive()
+        self._check_alive()
         return bytes(self._file(path).data)
 
     # ------------------------------------------------------------ writing
 
     def append(self, path: str, data: bytes) -> None:
         """Add to the end. On a full disk a part may have been written."""
-        self._before("append", path, data)
-        file = self._platter.live.get(path) or self._create(path)
-        room = self._platter.room
-        file.data += data[:room]
-        if room < len(data):
+        self._before_op("append", path, data)
+        file = self._storage.live.get(path) or self._create(path)
+        free_bytes = self._storage.free_bytes
+        file.data += data[:free_bytes]
+        if free_bytes < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
-        self._after("append", path)
+        self._after_op("append", path)
 
     def write(self, path: str, data: bytes) -> None:
         """Replace in place; not atomic."""
-        self._before("write", path, data)
-        file = self._platter.live.get(path) or self._create(path)
-        file.rewritten()
-        room = self._platter.room + len(file.data)
-        file.data[:] = data[:room]
-        if room < len(data):
+        self._before_op("write", path, data)
+        file = self._storage.live.get(path) or self._create(path)
+        file.mark_rewritten()
+        free_bytes = self._storage.free_bytes + len(file.data)
+        file.data[:] = data[:free_bytes]
+        if free_bytes < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
-        self._after("write", path)
+        self._after_op("write", path)
 
     def replace(self, path: str, data: bytes | bytearray) -> None:
         """Temporary file, sync, rename, sync of the folder: may die between any two."""
-        aside = path + ".tmp"
-        if aside in self._platter.live:
-            self.unlink(aside)
+        temporary = path + ".tmp"
+        if temporary in self._storage.live:
+            self.unlink(temporary)
         try:
-            self.append(aside, bytes(data))
-            self.sync(aside)
+            self.append(temporary, bytes(data))
+            self.sync(temporary)
         except OSError:
-            self.unlink(aside)
+            self.unlink(temporary)
             raise
-        self.rename(aside, path)
-        self.sync_dir(_folder(path))
+        self.rename(temporary, path)
+        self.sync_dir(_parent(path))
 
     def sync(self, path: str) -> None:
         """Make the content durable. After one EIO the unsynced pages are lost for good."""
-        self._before("sync", path)
+        self._before_op("sync", path)
         file = self._file(path)
-        if self._platter.failing_sync > 0:
-            self._platter.failing_sync -= 1
-            file.lost_from = min(file.safe, len(file.data)) if file.lost_from is None else file.lost_from
+        if self._storage.failing_sync > 0:
+            self._storage.failing_sync -= 1
+            file.lost_from = min(file.synced, len(file.data)) if file.lost_from is None else file.lost_from
             raise OSError(errno.EIO, os.strerror(errno.EIO), path)
         file.sync()
-        self._after("sync", path)
+        self._after_op("sync", path)
 
-    def sync_dir(self, folder: str) -> None:
+    def sync_dir(self, directory: str) -> None:
         """Make the folder's names durable."""
-        self._before("sync_dir", folder)
-        self._platter.settle(folder.strip("/"))
-        self._after("sync_dir", folder)
+        self._before_op("sync_dir", directory)
+        self._storage.sync_directory(directory.strip("/"))
+        self._after_op("sync_dir", directory)
 
-    def release(self) -> None:
+    def close_files(self) -> None:
         """Nothing is held: room is not simulated by the file."""
 
     def rename(self, old: str, new: str) -> None:
         """Rename, replacing `new`."""
-        self._before("rename", old)
+        self._before_op("rename", old)
         file = self._file(old)
-        if _folder(old) == _folder(new):
-            self._platter.rename_op(_folder(new), (old, None), (new, file))
+        if _parent(old) == _parent(new):
+            self._storage.change_directory(_parent(new), (old, None), (new, file))
         else:
-            self._platter.rename_op(_folder(new), (new, file))
-            self._platter.rename_op(_folder(old), (old, None))
-        self._after("rename", new)
+            self._storage.change_directory(_parent(new), (new, file))
+            self._storage.change_directory(_parent(old), (old, None))
+        self._after_op("rename", new)
 
     def unlink(self, path: str) -> None:
         """Remove a file; missing is fine."""
-        self._before("unlink", path)
-        if path in self._platter.live:
-            self._platter.rename_op(_folder(path), (path, None))
-        self._after("unlink", path)
+        self._before_op("unlink", path)
+        if path in self._storage.live:
+            self._storage.change_directory(_parent(path), (path, None))
+        self._after_op("unlink", path)
 
-    def mkdir(self, folder: str) -> None:
+    def mkdir(self, directory: str) -> None:
         """Create the folder and its parents."""
-        self._before("mkdir", folder)
-        parts = folder.strip("/").split("/")
-        self._platter.folders |= {"/".join(parts[: end + 1]) for end in range(len(parts))}
+        self._before_op("mkdir", directory)
+        parts = directory.strip("/").split("/")
+        self._storage.directories |= {"/".join(parts[: end + 1]) for end in range(len(parts))}
 
-    async def work(self, job: Callable[[], T]) -> T:
+    async def run_blocking(self, job: Callable[[], T]) -> T:
         """Run the job after a while, in order of submission; its result comes a while later. A job that
         has begun goes on when its caller is cancelled, as it would in a thread."""
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._jobs.append((job, done))
         if len(self._jobs) == 1:
-            self._later(self._next)
+            self._schedule(self._run_next_job)
         return await done
 
-    def _next(self) -> None:
+    def _run_next_job(self) -> None:
         job, done = self._jobs[0]
         if done.cancelled():
-            self._leave()
+            self._advance_queue()
             return
         try:
             result = job()
         except Exception as error:
-            self._later(self._settle, done, None, error)
+            self._schedule(self._complete_job, done, None, error)
         else:
-            self._later(self._settle, done, result, None)
+            self._schedule(self._complete_job, done, result, None)
 
-    def _settle(self, done: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
+    def _complete_job(self, done: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
         if not done.done():
             if error is None:
                 done.set_result(result)
             else:
                 done.set_exception(error)
-        self._leave()
+        self._advance_queue()
 
-    def _leave(self) -> None:
+    def _advance_queue(self) -> None:
         self._jobs.popleft()
         if self._jobs:
-            self._later(self._next)
+            self._schedule(self._run_next_job)
 
-    def _later(self, step: Callable[..., None], *args: Any) -> None:
-        delay = self._platter.chance.uniform(*self._platter.latency) / 2
+    def _schedule(self, step: Callable[..., None], *args: Any) -> None:
+        delay = self._storage.rng.uniform(*self._storage.latency) / 2
         asyncio.get_running_loop().call_later(delay, step, *args)
 
     # ------------------------------------------------------------ inside
 
-    def _alive(self) -> None:
+    def _check_alive(self) -> None:
         if self._process is not None and not self._process.alive:
             raise OSError(errno.EIO, "the process that opened this disk is dead")
 
-    def _before(self, name: str, path: str, data: bytes = b"") -> None:
-        self._alive()
+    def _before_op(self, name: str, path: str, data: bytes = b"") -> None:
+        self._check_alive()
         if self._trace is not None:
             self._trace.mark(f"{name} {path} {len(data)}".encode())
         if self.hook is not None:
             self.hook(f"before {name}", path)
 
-    def _after(self, name: str, path: str) -> None:
+    def _after_op(self, name: str, path: str) -> None:
         if self.hook is not None:
             self.hook(f"after {name}", path)
 
     def _file(self, path: str) -> _File:
-        file = self._platter.live.get(path)
+        file = self._storage.live.get(path)
         if file is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         return file
 
     def _create(self, path: str) -> _File:
-        folder = _folder(path)
-        if folder not in self._platter.folders:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), folder)
-        if self._platter.room <= 0:
+        directory = _parent(path)
+        if directory not in self._storage.directories:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), directory)
+        if self._storage.free_bytes <= 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
         file = _File()
-        self._platter.rename_op(folder, (path, file))
+        self._storage.change_directory(directory, (path, file))
         return file

@@ -15,10 +15,10 @@ import random
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Protocol, TypeVar
 
-from swarmpy.ports import EngineError, EngineEvent, EngineGoneError, NameTakenError
-from swarmpy.sim.fakes.containers import Behaviour, Container, published
+from swarmpy.ports import EngineError, EngineEvent, EngineUnavailableError, NameConflictError
+from swarmpy.sim.fakes.containers import Behaviour, Container, host_ports
 from swarmpy.sim.runtime.clock import SimClock
-from swarmpy.sim.runtime.loop import NEUTRAL, SimLoop
+from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
@@ -27,16 +27,18 @@ T = TypeVar("T")
 class ContainerNetworking(Protocol):
     """The part of the Engine that connects containers to networks."""
 
-    def work(self, container: Container, run: Callable[[], None]) -> Coroutine[Any, Any, None] | None:
+    def prepare_start(
+        self, container: Container, run: Callable[[], None]
+    ) -> Coroutine[Any, Any, None] | None:
         """A coroutine that connects the container and then calls `run`, or None if it has no networks."""
 
-    def busy(self, network: str) -> bool:
+    def is_in_use(self, network: str) -> bool:
         """Whether a starting container uses the network."""
 
-    def ended(self, container: Container) -> None:
+    def on_container_exit(self, container: Container) -> None:
         """Release the endpoints of a container that has exited."""
 
-    def revive(self) -> None:
+    def restart(self) -> None:
         """Finish pending cleanup after an Engine restart."""
 
     def power_cut(self) -> None:
@@ -49,18 +51,18 @@ class Dockerd:
     def __init__(self, loop: SimLoop, name: str, seed: str, clock: SimClock, trace: Trace) -> None:
         self.loop = loop
         self.name = name
-        self.chance = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
         self.clock = clock
         self.trace = trace
         self.up = True
         self.hanging = False
-        self.deaf = 0.0
+        self.event_loss_rate = 0.0
         """Chance that an event is lost."""
         self.live_restore = True
         self.latency = (0.001, 0.01)
         self.start_time = (0.05, 0.3)
         self.pull_time = (0.1, 1.0)
-        self.refuse_start = 0.0
+        self.start_failure_rate = 0.0
         """Chance that starting a container fails."""
         self.images: set[str] = set()
         self.behaviours: dict[str, Behaviour] = {}
@@ -71,7 +73,7 @@ class Dockerd:
         """Every start of a container: (virtual time, container id, labels)."""
         self.on_start: Callable[[Container], None] | None = None
         """Told of every container that starts."""
-        self.plumbing: ContainerNetworking | None = None
+        self.networking: ContainerNetworking | None = None
         """How containers get their networks; without it they only know their names."""
         self.on_signal: Callable[[Container], None] | None = None
         """Told of every container that is asked to stop, before it is."""
@@ -79,69 +81,71 @@ class Dockerd:
         """Told of every container that ends with its machine."""
         self.cpus, self.memory = 4, 8 << 30
         self._listeners: dict[int, asyncio.Queue[EngineEvent | None]] = {}
-        self._numbers = 0
-        self._stuck: list[Callable[[], None]] = []
-        self.life = 0
+        self._last_id = 0
+        self._blocked_calls: list[Callable[[], None]] = []
+        self.incarnation = 0
         """How often the daemon died: what a dead daemon was asked is never done."""
-        self._unanswered: dict[int, asyncio.Future[Any]] = {}
+        self._pending_requests: dict[int, asyncio.Future[Any]] = {}
 
     # ------------------------------------------------------------ requests
 
-    async def ask(self, action: Callable[[], T], low: float = 0.0, high: float = 0.0) -> T:
+    async def request(self, action: Callable[[], T], low: float = 0.0, high: float = 0.0) -> T:
         """Have the daemon do something that takes between `low` and `high` seconds more than an answer."""
-        answer: asyncio.Future[T] = self.loop.create_future()
-        work = self.chance.uniform(low, high) if high else 0.0
-        self._numbers += 1
-        number = self._numbers
+        future: asyncio.Future[T] = self.loop.create_future()
+        duration = self.rng.uniform(low, high) if high else 0.0
+        self._last_id += 1
+        number = self._last_id
         if self.up:
-            self._unanswered[number] = answer
-        self.later(self._half(), self._begin, action, answer, work, self.life)
+            self._pending_requests[number] = future
+        self.schedule(self._one_way_delay(), self._start, action, future, duration, self.incarnation)
         try:
-            return await answer
+            return await future
         finally:
-            self._unanswered.pop(number, None)
+            self._pending_requests.pop(number, None)
 
-    def _half(self) -> float:
-        return self.chance.uniform(*self.latency) / 2
+    def _one_way_delay(self) -> float:
+        return self.rng.uniform(*self.latency) / 2
 
-    def later(self, delay: float, action: Callable[..., None], *args: Any) -> None:
+    def schedule(self, delay: float, action: Callable[..., None], *args: Any) -> None:
         """Do something in the daemon, outside every simulated process."""
-        self.loop.call_at(self.loop.instant + delay, action, *args, context=NEUTRAL)
+        self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
-    def _begin(self, action: Callable[[], T], answer: asyncio.Future[T], work: float, life: int) -> None:
-        if life != self.life:
+    def _start(
+        self, action: Callable[[], T], future: asyncio.Future[T], duration: float, incarnation: int
+    ) -> None:
+        if incarnation != self.incarnation:
             return
-        if work:
-            self.later(work, self._begin, action, answer, 0.0, life)
+        if duration:
+            self.schedule(duration, self._start, action, future, 0.0, incarnation)
             return
         if self.hanging:
-            self._stuck.append(lambda: self._begin(action, answer, 0.0, life))
+            self._blocked_calls.append(lambda: self._start(action, future, 0.0, incarnation))
             return
         result: Any = None
         error: Exception | None = None
         try:
             if not self.up:
-                raise self.absent()
+                raise self.unavailable_error()
             result = action()
-        except EngineError as refused:
-            error = refused
+        except EngineError as raised:
+            error = raised
         if asyncio.iscoroutine(result):
-            self.loop.spawn(None, self._finish(result, answer))
+            self.loop.spawn(None, self._exit_container(result, future))
             return
-        self.later(self._half(), _settle, answer, result, error)
+        self.schedule(self._one_way_delay(), _resolve, future, result, error)
 
-    async def _finish(self, work: Coroutine[Any, Any, Any], answer: asyncio.Future[Any]) -> None:
+    async def _exit_container(self, work: Coroutine[Any, Any, Any], future: asyncio.Future[Any]) -> None:
         result: Any = None
         error: Exception | None = None
         try:
             result = await work
-        except EngineError as refused:
-            error = refused
-        self.later(self._half(), _settle, answer, result, error)
+        except EngineError as raised:
+            error = raised
+        self.schedule(self._one_way_delay(), _resolve, future, result, error)
 
-    def absent(self) -> EngineGoneError:
+    def unavailable_error(self) -> EngineUnavailableError:
         """What a client is told that cannot reach the daemon."""
-        return EngineGoneError(f"the container engine of {self.name} does not answer")
+        return EngineUnavailableError(f"the container engine of {self.name} does not answer")
 
     # ------------------------------------------------------------ what befalls it
 
@@ -152,189 +156,208 @@ class Dockerd:
     def unhang(self) -> None:
         """Answer again, first what waited."""
         self.hanging = False
-        stuck, self._stuck = self._stuck, []
-        for begin in stuck:
-            begin()
+        blocked_calls, self._blocked_calls = self._blocked_calls, []
+        for call in blocked_calls:
+            call()
 
-    def die(self) -> None:
+    def crash(self) -> None:
         """The daemon is killed, and every connection to it breaks. With live-restore its containers run on;
         else they are killed too."""
         self.up = False
-        self.life += 1
-        unanswered, self._unanswered = self._unanswered, {}
-        for number in sorted(unanswered):
-            _settle(unanswered[number], None, self.absent())
+        self.incarnation += 1
+        pending, self._pending_requests = self._pending_requests, {}
+        for number in sorted(pending):
+            _resolve(pending[number], None, self.unavailable_error())
         self.trace.emit(self.name, "engine dies")
         if not self.live_restore:
-            for container in self._sorted():
+            for container in self._sorted_containers():
                 if container.state == "running":
-                    self.finish(container, 137, quiet=True)
+                    self.exit_container(container, 137, quiet=True)
         listeners, self._listeners = self._listeners, {}
         for queue in listeners.values():
             queue.put_nowait(None)
-        for container in self._sorted():
-            container.stir()
+        for container in self._sorted_containers():
+            container.notify_watchers()
 
-    def revive(self) -> None:
+    def restart(self) -> None:
         """The daemon is started again."""
         self.up = True
         self.trace.emit(self.name, "engine is back")
-        if self.plumbing is not None:
-            self.plumbing.revive()
+        if self.networking is not None:
+            self.networking.restart()
 
     def power_cut(self) -> None:
         """The machine goes down: containers stop, what was asked is not done; nobody sees events."""
-        self.life += 1
-        self._unanswered = {}
-        for container in self._sorted():
+        self.incarnation += 1
+        self._pending_requests = {}
+        for container in self._sorted_containers():
             if container.state == "running":
-                self.finish(container, 255, quiet=True)
+                self.exit_container(container, 255, quiet=True)
         self._listeners = {}
-        self._stuck = []
+        self._blocked_calls = []
         self.hanging = False
-        if self.plumbing is not None:
-            self.plumbing.power_cut()
+        if self.networking is not None:
+            self.networking.power_cut()
 
     def heal(self) -> None:
         """Behave well from now on."""
-        self.deaf = self.refuse_start = 0.0
+        self.event_loss_rate = self.start_failure_rate = 0.0
         self.pull_time = (0.1, 1.0)
         if self.hanging:
             self.unhang()
         if not self.up:
-            self.revive()
+            self.restart()
 
     @property
-    def listed(self) -> list[Container]:
+    def all_containers(self) -> list[Container]:
         """All containers, by id."""
-        return self._sorted()
+        return self._sorted_containers()
 
-    def _sorted(self) -> list[Container]:
+    def _sorted_containers(self) -> list[Container]:
         return [self.containers[key] for key in sorted(self.containers)]
 
     # ------------------------------------------------------------ containers
 
     def behaviour(self, image: str) -> Behaviour:
         """How containers of that image behave."""
-        return self.behaviours.get(image) or Behaviour.of(image)
+        return self.behaviours.get(image) or Behaviour.for_image(image)
 
     def create(self, name: str, config: Mapping[str, Any]) -> str:
         """POST /containers/create."""
         if any(other.name == name for other in self.containers.values()):
-            raise NameTakenError(f'Conflict. The container name "/{name}" is already in use')
+            raise NameConflictError(f'Conflict. The container name "/{name}" is already in use')
         image = str(config.get("Image", ""))
         if image not in self.images:
             raise EngineError(f"No such image: {image}", missing=True)
-        self._numbers += 1
-        key = f"{self.chance.getrandbits(48):012x}{self._numbers:052x}"
+        self._last_id += 1
+        key = f"{self.rng.getrandbits(48):012x}{self._last_id:052x}"
         labels = {str(k): str(v) for k, v in (config.get("Labels") or {}).items()}
         endpoints = (config.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
         for network in endpoints:
             if network not in self.networks:
                 raise EngineError(f"network {network} not found", missing=True)
-        made = self.containers[key] = Container(key, name, labels, image, dict(config))
-        made.volumes = len(config.get("Volumes") or {})
+        container = self.containers[key] = Container(key, name, labels, image, dict(config))
+        container.volumes = len(config.get("Volumes") or {})
         for network, endpoint in endpoints.items():
-            made.connect(network, endpoint.get("DriverOpts") or {})
-        self.event("create", self.containers[key])
+            container.connect(network, endpoint.get("DriverOpts") or {})
+        self.emit_event("create", self.containers[key])
         return key
 
-    def drop_network(self, name: str) -> None:
+    def remove_network(self, name: str) -> None:
         """DELETE /networks/{name}."""
-        alive = [one for one in self.containers.values() if one.state == "running" and name in one.places]
-        if alive or (self.plumbing is not None and self.plumbing.busy(name)):
+        alive = [
+            container
+            for container in self.containers.values()
+            if container.state == "running" and name in container.networks
+        ]
+        if alive or (self.networking is not None and self.networking.is_in_use(name)):
             raise EngineError(f"network {name} has active endpoints")
         self.networks.pop(name, None)
 
-    def begin(self, key: str) -> Coroutine[Any, Any, None] | None:
+    def start(self, key: str) -> Coroutine[Any, Any, None] | None:
         """POST /containers/{id}/start; returns what is still to be awaited."""
         container = self.find(key)
         if container.state == "running":
             return None
-        ports = self._startable(container)
-        work = self.plumbing.work(container, lambda: self._run(container, ports)) if self.plumbing else None
+        ports = self._check_startable(container)
+        work = (
+            self.networking.prepare_start(container, lambda: self._run(container, ports))
+            if self.networking
+            else None
+        )
         if work is None:
             self._run(container, ports)
         return work
 
-    def _startable(self, container: Container) -> tuple[tuple[str, int, int], ...]:
+    def _check_startable(self, container: Container) -> tuple[tuple[str, int, int], ...]:
         """Its host ports. Raises EngineError where it cannot be started."""
         behaviour = self.behaviour(container.image)
-        taken = {(p[0], p[2]) for other in self._sorted() if other.state == "running" for p in other.ports}
-        ports = published(container.config)
-        clash = [port for port in ports if (port[0], port[2]) in taken]
+        taken = {
+            (p[0], p[2])
+            for other in self._sorted_containers()
+            if other.state == "running"
+            for p in other.ports
+        }
+        ports = host_ports(container.config)
+        conflicts = [port for port in ports if (port[0], port[2]) in taken]
         if (
-            clash
+            conflicts
             or not behaviour.startable
-            or (self.refuse_start and self.chance.random() < self.refuse_start)
+            or (self.start_failure_rate and self.rng.random() < self.start_failure_rate)
         ):
-            why = f"port {clash[0][2]} is already allocated" if clash else "OCI runtime create failed"
-            container.error, container.exit_code = why, 128 if clash else 127
-            raise EngineError(f"cannot start container {container.name}: {why}")
+            reason = (
+                f"port {conflicts[0][2]} is already allocated" if conflicts else "OCI runtime create failed"
+            )
+            container.error, container.exit_code = reason, 128 if conflicts else 127
+            raise EngineError(f"cannot start container {container.name}: {reason}")
         return ports
 
     def _run(self, container: Container, ports: tuple[tuple[str, int, int], ...]) -> None:
         behaviour = self.behaviour(container.image)
-        container.run(self.clock.now(), ports, self._new_pid())
-        self._open(container, behaviour)
-        container.health = "starting" if behaviour.has_health(container.config) else ""
-        self.starts.append((self.loop.instant, container.id, container.labels))
+        container.mark_running(self.clock.now(), ports, self._new_pid())
+        self._schedule_listening(container, behaviour)
+        container.health = "starting" if behaviour.is_health_checked(container.config) else ""
+        self.starts.append((self.loop.now, container.id, container.labels))
         self.trace.emit(self.name, f"container {container.name} starts")
         if self.on_start is not None:
             self.on_start(container)
-        self.event("start", container)
-        life = container.life
-        for delay, stream, line in behaviour.prints:
+        self.emit_event("start", container)
+        incarnation = container.incarnation
+        for delay, stream, line in behaviour.output:
             if delay:
-                self.later(delay, self._print, container, life, stream, line)
+                self.schedule(delay, self._print, container, incarnation, stream, line)
             else:
                 container.print(self.clock.now(), stream, line)
         if behaviour.runs_for is not None:
-            self.later(self.chance.uniform(*behaviour.runs_for), self._by_itself, container, life)
+            self.schedule(
+                self.rng.uniform(*behaviour.runs_for), self._exit_on_schedule, container, incarnation
+            )
         if container.health:
-            self.later(self.chance.uniform(0.1, 0.5), self._probe, container, life)
+            self.schedule(self.rng.uniform(0.1, 0.5), self._run_healthcheck, container, incarnation)
 
     def _new_pid(self) -> int:
         taken = {other.pid for other in self.containers.values()}
-        while (pid := self.chance.randint(1000, 60_000)) in taken:
+        while (pid := self.rng.randint(1000, 60_000)) in taken:
             pass
         return pid
 
-    def _open(self, container: Container, behaviour: Behaviour) -> None:
+    def _schedule_listening(self, container: Container, behaviour: Behaviour) -> None:
         """When its program will listen. Its own dice: what else happens does not depend on it."""
-        now = container.began = self.loop.instant
-        dice = random.Random(f"{container.id} {container.life} listens")  # noqa: S311  repeatable
-        wait = math.inf if behaviour.listens is None else dice.uniform(*behaviour.listens)
-        container.opens = now + wait
-        container.late = {port: now + seconds for port, seconds in behaviour.late.items()}
+        now = container.start_time = self.loop.now
+        rng = random.Random(f"{container.id} {container.incarnation} listens")  # noqa: S311  repeatable
+        wait = math.inf if behaviour.listen_delay is None else rng.uniform(*behaviour.listen_delay)
+        container.listens_at = now + wait
+        container.port_listens_at = {port: now + seconds for port, seconds in behaviour.port_delays.items()}
 
-    def _by_itself(self, container: Container, life: int) -> None:
-        if container.life == life and container.state == "running":
+    def _exit_on_schedule(self, container: Container, incarnation: int) -> None:
+        if container.incarnation == incarnation and container.state == "running":
             behaviour = self.behaviour(container.image)
-            self.finish(container, behaviour.exit_code, oom=behaviour.oom)
+            self.exit_container(container, behaviour.exit_code, oom=behaviour.oom)
 
-    def _print(self, container: Container, life: int, stream: str, line: str) -> None:
-        if container.life == life and container.state == "running":
+    def _print(self, container: Container, incarnation: int, stream: str, line: str) -> None:
+        if container.incarnation == incarnation and container.state == "running":
             container.print(self.clock.now(), stream, line)
 
-    def _probe(self, container: Container, life: int) -> None:
-        if container.life != life or container.state != "running":
+    def _run_healthcheck(self, container: Container, incarnation: int) -> None:
+        if container.incarnation != incarnation or container.state != "running":
             return
         healthy = self.behaviour(container.image).healthy
         container.health = "healthy" if healthy else "unhealthy"
         container.health_log = "fine" if healthy else "not well"
-        self.event("health_status", container)
+        self.emit_event("health_status", container)
 
-    def finish(self, container: Container, code: int, *, quiet: bool = False, oom: bool = False) -> None:
+    def exit_container(
+        self, container: Container, code: int, *, quiet: bool = False, oom: bool = False
+    ) -> None:
         """The container's process ended. `quiet`: with its machine, so nobody is told."""
         if quiet and self.on_loss is not None:
             self.on_loss(container)
-        container.end(self.clock.now(), code, oom)
-        if self.plumbing is not None:
-            self.plumbing.ended(container)
+        container.mark_exited(self.clock.now(), code, oom)
+        if self.networking is not None:
+            self.networking.on_container_exit(container)
         self.trace.emit(self.name, f"container {container.name} exits with {code}")
         if not quiet:
-            self.event("die", container)
+            self.emit_event("die", container)
 
     def delete(self, key: str) -> None:
         """DELETE /containers/{id}?force=1."""
@@ -342,57 +365,57 @@ class Dockerd:
         if container is None:
             return
         if container.state == "running":
-            self.finish(container, 137)
+            self.exit_container(container, 137)
         self.containers.pop(key, None)
-        self.event("destroy", container)
+        self.emit_event("destroy", container)
 
     def find(self, key: str) -> Container:
         """The container of that id or name. Raises EngineError(missing)."""
-        named = (one for one in self.containers.values() if one.name == key)
+        named = (container for container in self.containers.values() if container.name == key)
         container = self.containers.get(key) or next(named, None)
         if container is None:
             raise EngineError(f"No such container: {key}", missing=True)
         return container
 
-    def fetch(self, image: str) -> None:
+    def complete_pull(self, image: str) -> None:
         """The end of a pull."""
         registry = image.partition("/")[0]
         if not self.behaviour(image).reachable:
-            why = f'Get "https://{registry}/v2/": dial tcp: connect: connection refused'
-            raise EngineError(f"{image} cannot be pulled: {why}")
+            reason = f'Get "https://{registry}/v2/": dial tcp: connect: connection refused'
+            raise EngineError(f"{image} cannot be pulled: {reason}")
         if not self.behaviour(image).exists:
             raise EngineError(f"pull access denied for {image}: repository does not exist", missing=True)
         self.images.add(image)
 
     # ------------------------------------------------------------ events
 
-    def event(self, action: str, container: Container) -> None:
+    def emit_event(self, action: str, container: Container) -> None:
         """Tell the listeners, unless the event is lost."""
-        if self.deaf and self.chance.random() < self.deaf:
+        if self.event_loss_rate and self.rng.random() < self.event_loss_rate:
             return
-        told = EngineEvent(action, container.id, container.labels)
+        event = EngineEvent(action, container.id, container.labels)
         for number in sorted(self._listeners):
-            self._listeners[number].put_nowait(told)
+            self._listeners[number].put_nowait(event)
 
-    def listen(self) -> tuple[int, asyncio.Queue[EngineEvent | None]]:
+    def subscribe(self) -> tuple[int, asyncio.Queue[EngineEvent | None]]:
         """A new listener. Raises EngineGoneError."""
         if not self.up:
-            raise self.absent()
-        self._numbers += 1
+            raise self.unavailable_error()
+        self._last_id += 1
         queue: asyncio.Queue[EngineEvent | None] = asyncio.Queue()
-        self._listeners[self._numbers] = queue
-        return self._numbers, queue
+        self._listeners[self._last_id] = queue
+        return self._last_id, queue
 
-    def unlisten(self, number: int) -> None:
+    def unsubscribe(self, number: int) -> None:
         """Forget a listener."""
         self._listeners.pop(number, None)
 
 
-def _settle(answer: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if answer.done():
+def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
+    if future.done():
         return
     if error is None:
-        answer.set_result(result)
+        future.set_result(result)
     else:
-        answer.set_exception(error)
-        answer.exception()  # seen, even when the client has gone
+        future.set_exception(error)
+        future.exception()  # seen, even when the client has gone

@@ -13,27 +13,27 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.adapters.overlay.errors import doing
-from swarmpy.adapters.overlay.naming import room_name
-from swarmpy.model.dataplane import Answer, Question
-from swarmpy.ports import FabricError, FabricPorts, Plumber
-from swarmpy.ports.network import Resolve
-from swarmpy.sim.fakes.firewall import SimCipher, SimGuard
+from swarmpy.adapters.overlay.errors import wrap_errors
+from swarmpy.adapters.overlay.naming import namespace_name
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
+from swarmpy.ports.network import ResolveFunc
+from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
-from swarmpy.sim.fakes.netstack import Netstack, Room
+from swarmpy.sim.fakes.netstack import Namespace, Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
-from swarmpy.sim.fakes.prober import NoTrials, SimProber, Underlay
-from swarmpy.sim.runtime.loop import NEUTRAL, Killed, Process, SimLoop
+from swarmpy.sim.fakes.prober import NullPathProber, SimProber, Underlay
+from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
 
 MTU = 1500
-DIAL = (0.0002, 0.002)
+DRIVER_LATENCY = (0.0002, 0.002)
 """Seconds between a call of the Engine and the driver, each way."""
 
 
-class DriverAway(Exception):
+class DriverUnavailable(Exception):
     """Nobody serves the driver's socket, or who did died during the call."""
 
 
@@ -42,148 +42,154 @@ class Kernel:
 
     def __init__(
         self, loop: SimLoop, name: str, seed: str, trace: Trace, host: str,
-        unexpected: Callable[[str, BaseException], None],
+        report_crash: Callable[[str, BaseException], None],
     ) -> None:  # fmt: skip
         self.loop, self.name, self.trace = loop, name, trace
-        self._unexpected = unexpected
+        self._report_crash = report_crash
         self.stack = Netstack(loop, name, f"{seed} links", trace, {host: MTU})
-        self.filter = Netfilter(loop, name, f"{seed} rules", trace, self.exists)
+        self.netfilter = Netfilter(loop, name, f"{seed} rules", trace, self.has_namespace)
         self.namespaces: dict[str, None] = {}
         """Containers' namespaces, by path."""
-        self.served: dict[str, tuple[Room | None, tuple[str, ...]]] = {}
+        self.dns_servers: dict[str, tuple[Namespace | None, tuple[str, ...]]] = {}
         """Where names are answered: the network's room as it was then, and the addresses."""
-        self.resolve: Resolve | None = None
-        self.disturbed = 0.0
+        self.resolve: ResolveFunc | None = None
+        self.disturbed_at = 0.0
         """When something last befell it."""
-        self.flushed = 0.0
+        self.flushed_at = 0.0
         """When somebody last took rules away."""
-        self.die_after: int | None = None
+        self.crash_after: int | None = None
         """The agent's process dies before so many more changes of links."""
-        self.on_death: Callable[[], None] | None = None
+        self.on_crash: Callable[[], None] | None = None
         """Called when that comes true."""
         self._driver: tuple[Process, SimDriver] | None = None
-        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._waiters: dict[int, asyncio.Future[None]] = {}
         self._calls: dict[int, asyncio.Future[Any]] = {}
-        self._number = 0
+        self._last_id = 0
 
     # ------------------------------------------------------------ what the agent gets
 
-    def ports(self, process: Process) -> FabricPorts:
+    def ports(self, process: Process) -> NetworkPorts:
         """The ports of one life of the agent."""
-        return FabricPorts(
-            overlay=SimOverlay(self.stack, self._step), sandboxes=SimSandboxes(self),
-            balancer=SimBalancer(self.filter), mesh=SimMesh(self.filter),
-            guard=SimGuard(self.filter), cipher=SimCipher(self.filter),
-            names=SimNames(self), driver=SimDriver(self, process),
-            prober=SimProber(Underlay(lambda _source, _target: False)), trials=NoTrials(),
+        return NetworkPorts(
+            overlay=SimOverlay(self.stack, self._before_step), sandboxes=SimSandboxes(self),
+            balancer=SimBalancer(self.netfilter), mesh=SimMesh(self.netfilter),
+            firewall=SimFirewall(self.netfilter), ipsec=SimIpsec(self.netfilter),
+            dns=SimDnsServers(self), driver=SimDriver(self, process),
+            prober=SimProber(Underlay(lambda _source, _target: False)), path_prober=NullPathProber(),
         )  # fmt: skip
 
-    def _step(self, name: str) -> None:
-        if self.die_after is None or self.on_death is None:
+    def _before_step(self, name: str) -> None:
+        if self.crash_after is None or self.on_crash is None:
             return
-        self.die_after -= 1
-        if self.die_after > 0:
+        self.crash_after -= 1
+        if self.crash_after > 0:
             return
-        self.die_after = None
+        self.crash_after = None
         self.trace.emit(self.name, f"dies before the step {name}")
-        self.on_death()
+        self.on_crash()
         raise Killed
 
     # ------------------------------------------------------------ namespaces
 
-    def exists(self, path: str) -> bool:
+    def has_namespace(self, path: str) -> bool:
         """Whether there is such a namespace."""
         return path in self.namespaces
 
-    def open(self, path: str) -> None:
+    def add_namespace(self, path: str) -> None:
         """A container's namespace appears."""
         self.namespaces[path] = None
-        waiting, self._waiting = self._waiting, {}
+        waiting, self._waiters = self._waiters, {}
         for number in sorted(waiting):
             if not waiting[number].done():
                 waiting[number].set_result(None)
 
-    def close(self, path: str) -> None:
+    def remove_namespace(self, path: str) -> None:
         """It ends, with all that is in it."""
         self.namespaces.pop(path, None)
-        self.stack.end_sandbox(path)
-        self.filter.sandboxes.pop(path, None)
+        self.stack.remove_sandbox(path)
+        self.netfilter.sandboxes.pop(path, None)
 
-    async def changed(self) -> None:
+    async def wait_for_namespace(self) -> None:
         """Return when a namespace appears."""
-        self._number += 1
-        waiter = self._waiting[self._number] = self.loop.create_future()
+        self._last_id += 1
+        waiter = self._waiters[self._last_id] = self.loop.create_future()
         await waiter
 
     # ------------------------------------------------------------ the driver
 
-    def serve(self, process: Process, driver: SimDriver) -> None:
+    def register_driver(self, process: Process, driver: SimDriver) -> None:
         """From now on the Engine finds this driver."""
         self._driver = (process, driver)
 
-    def withdraw(self, driver: SimDriver) -> None:
+    def unregister_driver(self, driver: SimDriver) -> None:
         """It serves no longer."""
         if self._driver is not None and self._driver[1] is driver:
             self._driver = None
 
-    async def call(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    async def call_driver(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         """The Engine's call to the driver. Raises DriverAway."""
-        await asyncio.sleep(self.stack.chance.uniform(*DIAL))
+        await asyncio.sleep(self.stack.rng.uniform(*DRIVER_LATENCY))
         if self._driver is None:
-            raise DriverAway
+            raise DriverUnavailable
         process, driver = self._driver
-        self._number += 1
-        number = self._number
-        answer: asyncio.Future[dict[str, Any]] = self.loop.create_future()
-        self._calls[number] = answer
-        task = self.loop.spawn(process, driver.answer(path, json.dumps(body).encode()))
-        task.add_done_callback(lambda done: self._answered(number, done), context=NEUTRAL)
-        reply = await answer
-        await asyncio.sleep(self.stack.chance.uniform(*DIAL))
+        self._last_id += 1
+        number = self._last_id
+        future: asyncio.Future[dict[str, Any]] = self.loop.create_future()
+        self._calls[number] = future
+        task = self.loop.spawn(process, driver.dispatch(path, json.dumps(body).encode()))
+        task.add_done_callback(lambda done: self._on_driver_reply(number, done), context=SIMULATOR_CONTEXT)
+        reply = await future
+        await asyncio.sleep(self.stack.rng.uniform(*DRIVER_LATENCY))
         return reply
 
-    def _answered(self, number: int, done: asyncio.Future[Any]) -> None:
-        answer = self._calls.pop(number, None)
-        if answer is None or answer.done():
+    def _on_driver_reply(self, number: int, done: asyncio.Future[Any]) -> None:
+        future = self._calls.pop(number, None)
+        if future is None or future.done():
             return
         error = None if done.cancelled() else done.exception()
         if done.cancelled() or isinstance(error, Killed):
-            answer.set_exception(DriverAway())
+            future.set_exception(DriverUnavailable())
         elif error is not None:
-            self._unexpected(self.name, error)
-            answer.set_exception(DriverAway())
+            self._report_crash(self.name, error)
+            future.set_exception(DriverUnavailable())
         else:
-            answer.set_result(done.result())
+            future.set_result(done.result())
 
     # ------------------------------------------------------------ what befalls it
 
-    def process_gone(self) -> None:
+    def on_process_exit(self) -> None:
         """The agent's process died: what it served is away."""
-        self._driver, self.resolve, self.served = None, None, {}
-        self.die_after = None
+        self._driver, self.resolve, self.dns_servers = None, None, {}
+        self.crash_after = None
         calls, self._calls = self._calls, {}
         for number in sorted(calls):
             if not calls[number].done():
-                calls[number].set_exception(DriverAway())
+                calls[number].set_exception(DriverUnavailable())
 
     def power_cut(self) -> None:
         """The machine goes down."""
         self.namespaces = {}
         self.stack.reboot()
-        self.filter.power_cut()
-        self.disturbed = self.loop.instant
+        self.netfilter.power_cut()
+        self.disturbed_at = self.loop.now
 
     def heal(self) -> None:
         """Behave well from now on."""
         self.stack.heal()
-        self.filter.heal()
-        self.die_after = None
+        self.netfilter.heal()
+        self.crash_after = None
 
     @property
-    def well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether nothing is the matter with it right now."""
-        stack, rules = self.stack, self.filter
-        return not (stack.hanging or rules.hanging or stack.refuse or rules.refuse or rules.unsealed)
+        stack, rules = self.stack, self.netfilter
+        return not (
+            stack.hanging
+            or rules.hanging
+            or stack.failure_rate
+            or rules.failure_rate
+            or rules.partial_failure_rate
+        )
 
 
 class SimSandboxes:
@@ -192,53 +198,55 @@ class SimSandboxes:
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
 
-    async def appeared(self, path: str, *, patience: float) -> bool:
+    async def wait_for(self, path: str, *, timeout: float) -> bool:
         """Return True once it exists."""
         try:
-            async with asyncio.timeout(patience):
-                while not self._kernel.exists(path):
-                    await self._kernel.changed()
+            async with asyncio.timeout(timeout):
+                while not self._kernel.has_namespace(path):
+                    await self._kernel.wait_for_namespace()
         except TimeoutError:
             return False
         return True
 
 
-class SimNames:
+class SimDnsServers:
     """ports.Names: records who answers, and where."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
 
-    def begin(self, resolve: Resolve) -> None:
+    def set_resolver(self, resolve: ResolveFunc) -> None:
         """Answer with this."""
         self._kernel.resolve = resolve
 
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None:
         """Serve there. Raises FabricError where the namespace is not there."""
-        with doing("serve names", network_id):
-            room = await self._kernel.stack.call(lambda: self._kernel.stack.rooms.get(room_name(network_id)))
-        if room is None:
-            raise FabricError(f"names cannot be served in {namespace}: No such file or directory")
-        self._kernel.served[network_id] = (room, tuple(addresses))
+        with wrap_errors("serve names", network_id):
+            netns = await self._kernel.stack.syscall(
+                lambda: self._kernel.stack.namespaces.get(namespace_name(network_id))
+            )
+        if netns is None:
+            raise NetworkError(f"names cannot be served in {namespace}: No such file or directory")
+        self._kernel.dns_servers[network_id] = (netns, tuple(addresses))
 
     async def withdraw(self, network_id: str) -> None:
         """Serve it no longer."""
-        self._kernel.served.pop(network_id, None)
+        self._kernel.dns_servers.pop(network_id, None)
 
-    def changed(self) -> None:
+    def invalidate_cache(self) -> None:
         """Nothing is remembered here."""
 
     async def stop(self) -> None:
         """Serve nothing."""
-        self._kernel.served = {}
+        self._kernel.dns_servers = {}
 
     async def wipe(self) -> None:
         """Serve nothing; nobody stands in here."""
-        self._kernel.served = {}
+        self._kernel.dns_servers = {}
 
-    def ask(self, question: Question) -> Answer | None:
+    def ask(self, query: DnsQuery) -> DnsAnswer | None:
         """The answer a container would get."""
-        return self._kernel.resolve(question) if self._kernel.resolve else None
+        return self._kernel.resolve(query) if self._kernel.resolve else None
 
 
 class SimDriver(NetworkDriver):
@@ -248,13 +256,13 @@ class SimDriver(NetworkDriver):
         super().__init__(f"/run/{kernel.name}.sock")
         self._kernel, self._process = kernel, process
 
-    async def start(self, plumber: Plumber) -> None:
+    async def start(self, handler: EndpointHandler) -> None:
         """Serve."""
-        self._plumber = plumber
-        self._kernel.serve(self._process, self)
+        self._handler = handler
+        self._kernel.register_driver(self._process, self)
 
     async def stop(self) -> None:
         """Serve no longer."""
-        self._kernel.withdraw(self)
-        for task in sorted(self._running, key=lambda one: one.get_name()):
+        self._kernel.unregister_driver(self)
+        for task in sorted(self._tasks, key=lambda item: item.get_name()):
             task.cancel()

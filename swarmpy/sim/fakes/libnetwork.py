@@ -15,11 +15,11 @@ from typing import Any
 from swarmpy.ports import EngineError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
-from swarmpy.sim.fakes.kernel import DriverAway, Kernel
+from swarmpy.sim.fakes.kernel import DriverUnavailable, Kernel
 
-PAUSES = (0.0, 1.0, 2.0, 4.0, 8.0)
+RETRY_DELAYS = (0.0, 1.0, 2.0, 4.0, 8.0)
 """Seconds before each attempt to reach the driver."""
-HOOK = (0.02, 0.25)
+SETUP_DELAY = (0.02, 0.25)
 """Seconds between the last Join and the namespace, and between that and the process."""
 
 
@@ -35,40 +35,40 @@ class Libnetwork:
         self._attached: dict[str, list[tuple[str, str]]] = {}
         """(endpoint, link) by namespace: what has to be given back."""
         self._starting: dict[str, asyncio.Future[None]] = {}
-        self._owed: list[str] = []
+        self._pending_cleanup: list[str] = []
         """Namespaces of containers that ended while the Engine was dead."""
-        daemon.plumbing = self
+        daemon.networking = self
 
     # ------------------------------------------------------------ a start
 
-    def busy(self, network: str) -> bool:
+    def is_in_use(self, network: str) -> bool:
         """Whether a container that is being started is on the network."""
         found = (self._daemon.containers.get(key) for key in self._starting)
-        return any(one is not None and network in one.places for one in found)
+        return any(item is not None and network in item.networks for item in found)
 
     async def start(self, container: Container, run: Callable[[], None]) -> None:
         """Connect it, then `run` it. Raises EngineError."""
-        under_way = self._starting.get(container.id)
-        if under_way is not None:
-            await asyncio.wait({under_way})
+        pending = self._starting.get(container.id)
+        if pending is not None:
+            await asyncio.wait({pending})
             if container.state != "running":
                 raise EngineError(f"cannot start container {container.name}: {container.error}")
             return
         done = self._starting[container.id] = self._daemon.loop.create_future()
-        life, path = self._daemon.life, container.sandbox_of(container.life + 1)
+        incarnation, path = self._daemon.incarnation, container.sandbox_of(container.incarnation + 1)
         try:
-            await self._connect(container, path, life)
-            await self._pause(life, HOOK)
-            self._kernel.open(path)
+            await self._connect(container, path, incarnation)
+            await self._sleep(incarnation, SETUP_DELAY)
+            self._kernel.add_namespace(path)
             for _, link in self._attached.get(path, ()):
-                self._take(link, path)
-            await self._pause(life, HOOK)
+                self._move_link(link, path)
+            await self._sleep(incarnation, SETUP_DELAY)
             if self._daemon.containers.get(container.id) is not container:
                 raise EngineError(f"No such container: {container.id}", missing=True)
             run()
         except _Interrupted:
-            self._owe(path)
-            raise self._daemon.absent() from None
+            self._schedule_cleanup(path)
+            raise self._daemon.unavailable_error() from None
         except EngineError as error:
             container.error, container.exit_code = str(error), 128
             self._daemon.loop.spawn(None, self._release(path))
@@ -78,37 +78,39 @@ class Libnetwork:
             if not done.done():
                 done.set_result(None)
 
-    async def _connect(self, container: Container, path: str, life: int) -> None:
+    async def _connect(self, container: Container, path: str, incarnation: int) -> None:
         attached = self._attached[path] = []
-        for network in sorted(container.places):
+        for network in sorted(container.networks):
             if network not in self._daemon.networks:
                 raise EngineError(f"network {network} not found", missing=True)
-            endpoint = container.endpoint_of(container.life + 1, network)
-            options = dict(container.places[network])
+            endpoint = container.endpoint_of(container.incarnation + 1, network)
+            options = dict(container.networks[network])
             attached.append((endpoint, ""))
-            await self._ask(life, "CreateEndpoint", {"EndpointID": endpoint, "Options": options})
-            reply = await self._ask(life, "Join", {"EndpointID": endpoint, "SandboxKey": path})
+            await self._call_driver(
+                incarnation, "CreateEndpoint", {"EndpointID": endpoint, "Options": options}
+            )
+            reply = await self._call_driver(incarnation, "Join", {"EndpointID": endpoint, "SandboxKey": path})
             attached[-1] = (endpoint, str(reply["InterfaceName"]["SrcName"]))
 
-    def _take(self, link: str, path: str) -> None:
+    def _move_link(self, link: str, path: str) -> None:
         try:
-            self._kernel.stack.take(link, path)
+            self._kernel.stack.move_to_sandbox(link, path)
         except OSError as error:
             raise EngineError(f"failed to create task for container: error moving {link}: {error}") from None
 
-    async def _pause(self, life: int, spread: tuple[float, float]) -> None:
-        await asyncio.sleep(self._daemon.chance.uniform(*spread))
-        if self._daemon.life != life or not self._daemon.up:
+    async def _sleep(self, incarnation: int, delay_range: tuple[float, float]) -> None:
+        await asyncio.sleep(self._daemon.rng.uniform(*delay_range))
+        if self._daemon.incarnation != incarnation or not self._daemon.up:
             raise _Interrupted
 
-    async def _ask(self, life: int, method: str, body: dict[str, Any]) -> dict[str, Any]:
-        for pause in PAUSES:
-            await self._pause(life, (pause, pause))
+    async def _call_driver(self, incarnation: int, method: str, body: dict[str, Any]) -> dict[str, Any]:
+        for delay in RETRY_DELAYS:
+            await self._sleep(incarnation, (delay, delay))
             try:
-                reply = await self._kernel.call(f"/NetworkDriver.{method}", body)
-            except DriverAway:
+                reply = await self._kernel.call_driver(f"/NetworkDriver.{method}", body)
+            except DriverUnavailable:
                 continue
-            if self._daemon.life != life:
+            if self._daemon.incarnation != incarnation:
                 raise _Interrupted
             if reply.get("Err"):
                 raise EngineError(f"NetworkDriver.{method}: {reply['Err']}")
@@ -117,45 +119,47 @@ class Libnetwork:
 
     # ------------------------------------------------------------ an end
 
-    def ended(self, container: Container) -> None:
+    def on_container_exit(self, container: Container) -> None:
         """The container's process ended."""
-        self._owe(container.sandbox_of(container.life))
+        self._schedule_cleanup(container.sandbox_of(container.incarnation))
 
-    def _owe(self, path: str) -> None:
+    def _schedule_cleanup(self, path: str) -> None:
         """Clean up once the Engine is back, which it may be by now."""
         if path not in self._attached:
             return
         if self._daemon.up:
             self._daemon.loop.spawn(None, self._release(path))
         else:
-            self._owed.append(path)
+            self._pending_cleanup.append(path)
 
     async def _release(self, path: str) -> None:
         """Give everything back; what the driver does not take is left in the machine's own namespace."""
-        life = self._daemon.life
+        incarnation = self._daemon.incarnation
         for endpoint, link in self._attached.get(path, []):
             for method in ("Leave", "DeleteEndpoint"):
                 try:
-                    await self._ask(life, method, {"EndpointID": endpoint})
+                    await self._call_driver(incarnation, method, {"EndpointID": endpoint})
                 except _Interrupted:
-                    self._owe(path)
+                    self._schedule_cleanup(path)
                     return
                 except EngineError:
                     if link:
-                        self._kernel.stack.give_back(link, path)
+                        self._kernel.stack.move_to_host(link, path)
         self._attached.pop(path, None)
-        self._kernel.close(path)
+        self._kernel.remove_namespace(path)
 
-    def revive(self) -> None:
+    def restart(self) -> None:
         """The Engine is back: it cleans up."""
-        owed, self._owed = self._owed, []
-        for path in owed:
+        pending, self._pending_cleanup = self._pending_cleanup, []
+        for path in pending:
             self._daemon.loop.spawn(None, self._release(path))
 
     def power_cut(self) -> None:
         """The machine goes down: nothing is left to give back."""
-        self._attached, self._owed = {}, []
+        self._attached, self._pending_cleanup = {}, []
 
-    def work(self, container: Container, run: Callable[[], None]) -> Coroutine[Any, Any, None] | None:
+    def prepare_start(
+        self, container: Container, run: Callable[[], None]
+    ) -> Coroutine[Any, Any, None] | None:
         """What starting the container takes; None where it has no networks of ours."""
-        return self.start(container, run) if container.places else None
+        return self.start(container, run) if container.networks else None

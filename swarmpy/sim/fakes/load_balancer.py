@@ -18,19 +18,19 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from swarmpy.model import codec
-from swarmpy.ports import FabricError, MeshTable, SandboxTable
-from swarmpy.sim.runtime.loop import NEUTRAL, SimLoop
+from swarmpy.ports import MeshTable, NetworkError, SandboxTable
+from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class Held:
+class InstalledTable:
     """A table in the kernel. `label` is "" where it is not as it was left."""
 
     table: Any
-    label: str
+    fingerprint: str
 
 
 class Netfilter:
@@ -40,68 +40,77 @@ class Netfilter:
                  exists: Callable[[str], bool] = lambda sandbox: True) -> None:  # fmt: skip
         self.loop = loop
         self.name = name
-        self.chance = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
         self.trace = trace
         self.exists = exists
         self.latency = (0.001, 0.02)
-        self.refuse = 0.0
+        self.failure_rate = 0.0
         """Chance that a change is refused, with nothing done."""
-        self.unsealed = 0.0
+        self.partial_failure_rate = 0.0
         """Chance that a change is done, but ends with an error before it is sealed."""
         self.hanging = False
-        self.sandboxes: dict[str, Held] = {}
-        self.mesh: Held | None = None
-        self.guard: Held | None = None
-        self.cipher: Held | None = None
+        self.sandboxes: dict[str, InstalledTable] = {}
+        self.mesh: InstalledTable | None = None
+        self.firewall: InstalledTable | None = None
+        self.ipsec: InstalledTable | None = None
         self.changes = 0
         """Changes that were carried out."""
-        self._turns: dict[tuple[str, object], int] = {}
-        self._stuck: list[Callable[[], None]] = []
+        self._round_robin: dict[tuple[str, object], int] = {}
+        self._blocked_calls: list[Callable[[], None]] = []
 
     # ------------------------------------------------------------ what connections meet
 
-    def pick(self, sandbox: str, vip: str) -> str | None:
+    def pick_backend(self, sandbox: str, vip: str) -> str | None:
         """Who gets the next connection from the sandbox to the virtual address: a backend, "" where it is
         refused at once, None where it is sent into the void."""
-        held = self.sandboxes.get(sandbox)
-        if held is None or not self.exists(sandbox):
+        entry = self.sandboxes.get(sandbox)
+        if entry is None or not self.exists(sandbox):
             return None
-        for service in held.table.services:
+        for service in entry.table.services:
             if service.vip == vip:
-                return self._next(sandbox, vip, service.backends)
+                return self._next_backend(sandbox, vip, service.backends)
         return None
 
-    def enter(self, protocol: str, port: int, address: str = "", *, six: bool = False) -> str | None:
+    def pick_ingress_backend(
+        self, protocol: str, port: int, address: str = "", *, ipv6: bool = False
+    ) -> str | None:
         """Who gets the next connection from outside to this port (of that address; `six`: of an IPv6 one) of
         the node, as `pick`; None where the port is not published."""
-        six = six or ":" in address
-        if self.mesh is None or not any((":" in own) == six for own in self.mesh.table.addresses):
+        ipv6 = ipv6 or ":" in address
+        if self.mesh is None or not any((":" in own) == ipv6 for own in self.mesh.table.addresses):
             return None
         if not {(protocol, port, ""), (protocol, port, address)} & set(self.mesh.table.hosts):
             return None
-        for one in self.mesh.table.ports:
-            if (one.protocol, one.published) == (protocol, port):
-                backends = tuple(backend for backend in one.backends if (":" in backend) == six)
-                return self._next("", (protocol, port, six), backends)
+        for item in self.mesh.table.ports:
+            if (item.protocol, item.published) == (protocol, port):
+                backends = tuple(backend for backend in item.backends if (":" in backend) == ipv6)
+                return self._next_backend("", (protocol, port, ipv6), backends)
         return ""
 
-    def target(self, protocol: str, port: int, backend: str) -> int:
+    def target_port(self, protocol: str, port: int, backend: str) -> int:
         """The port at which the mesh reaches a backend that it picked for a published port."""
         ports = self.mesh.table.ports if self.mesh is not None else ()
         return next(
-            (one.places()[backend] for one in ports if (one.protocol, one.published) == (protocol, port)), 0
+            (
+                item.backend_ports()[backend]
+                for item in ports
+                if (item.protocol, item.published) == (protocol, port)
+            ),
+            0,
         )
 
-    def returned(self, sandbox: str) -> frozenset[str]:
+    def return_addresses(self, sandbox: str) -> frozenset[str]:
         """Addresses of the nodes through which the sandbox can answer clients of the routing mesh."""
-        held = self.sandboxes.get(sandbox)
-        ways = held.table.returns if held else ()
-        return frozenset(address for one in ways for address in (one.address, one.address6) if address)
+        entry = self.sandboxes.get(sandbox)
+        routes = entry.table.returns if entry else ()
+        return frozenset(
+            address for route in routes for address in (route.address, route.address6) if address
+        )
 
-    def _next(self, sandbox: str, what: object, backends: tuple[str, ...]) -> str:
-        turn = self._turns.get((sandbox, what), 0)
-        self._turns[sandbox, what] = turn + 1
-        return backends[turn % len(backends)] if backends else ""
+    def _next_backend(self, sandbox: str, key: object, backends: tuple[str, ...]) -> str:
+        position = self._round_robin.get((sandbox, key), 0)
+        self._round_robin[sandbox, key] = position + 1
+        return backends[position % len(backends)] if backends else ""
 
     # ------------------------------------------------------------ what befalls it
 
@@ -115,14 +124,14 @@ class Netfilter:
         self.mesh = None
         self.trace.emit(self.name, "rules of the routing mesh are flushed")
 
-    def flush_guard(self) -> None:
+    def flush_firewall(self) -> None:
         """Somebody flushes the firewall of the VXLAN ports."""
-        self.guard = None
+        self.firewall = None
         self.trace.emit(self.name, "rules of the guard are flushed")
 
-    def flush_cipher(self) -> None:
+    def flush_ipsec(self) -> None:
         """Somebody flushes what IPsec has."""
-        self.cipher = None
+        self.ipsec = None
         self.trace.emit(self.name, "IPsec is flushed")
 
     def hang(self) -> None:
@@ -132,79 +141,79 @@ class Netfilter:
     def unhang(self) -> None:
         """Go on, first with what waited."""
         self.hanging = False
-        stuck, self._stuck = self._stuck, []
-        for begin in stuck:
-            begin()
+        blocked_calls, self._blocked_calls = self._blocked_calls, []
+        for call in blocked_calls:
+            call()
 
     def power_cut(self) -> None:
         """The machine goes down; nothing of this is on a disk."""
-        self.sandboxes, self.mesh, self._turns, self._stuck = {}, None, {}, []
-        self.guard = self.cipher = None
+        self.sandboxes, self.mesh, self._round_robin, self._blocked_calls = {}, None, {}, []
+        self.firewall = self.ipsec = None
         self.hanging = False
 
     def heal(self) -> None:
         """Behave well from now on."""
-        self.refuse = self.unsealed = 0.0
+        self.failure_rate = self.partial_failure_rate = 0.0
         self.latency = (0.001, 0.02)
         self.unhang()
 
     # ------------------------------------------------------------ requests
 
-    async def ask(self, action: Callable[[], T]) -> T:
+    async def request(self, action: Callable[[], T]) -> T:
         """Have the kernel do something."""
-        answer: asyncio.Future[T] = self.loop.create_future()
-        self._later(self._begin, action, answer)
-        return await answer
+        future: asyncio.Future[T] = self.loop.create_future()
+        self._schedule(self._execute, action, future)
+        return await future
 
-    def _later(self, action: Callable[..., None], *arguments: Any) -> None:
-        delay = self.chance.uniform(*self.latency) / 2
-        self.loop.call_at(self.loop.instant + delay, action, *arguments, context=NEUTRAL)
+    def _schedule(self, action: Callable[..., None], *arguments: Any) -> None:
+        delay = self.rng.uniform(*self.latency) / 2
+        self.loop.call_at(self.loop.now + delay, action, *arguments, context=SIMULATOR_CONTEXT)
 
-    def _begin(self, action: Callable[[], T], answer: asyncio.Future[T]) -> None:
+    def _execute(self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
         if self.hanging:
-            self._stuck.append(lambda: self._begin(action, answer))
+            self._blocked_calls.append(lambda: self._execute(action, future))
             return
         result: Any = None
-        error: FabricError | None = None
+        error: NetworkError | None = None
         try:
             result = action()
-        except FabricError as refused:
-            error = refused
-        self._later(_settle, answer, result, error)
+        except NetworkError as raised:
+            error = raised
+        self._schedule(_resolve, future, result, error)
 
-    def change(self, hold: Callable[[Held], None], table: object) -> str:
+    def apply_table(self, install: Callable[[InstalledTable], None], table: object) -> str:
         """Carry out a change: it may be refused, or end before it is sealed."""
-        if self.refuse and self.chance.random() < self.refuse:
-            raise FabricError("nftables refused: Cannot allocate memory")
-        label = hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
+        if self.failure_rate and self.rng.random() < self.failure_rate:
+            raise NetworkError("nftables refused: Cannot allocate memory")
+        fingerprint = hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
         self.changes += 1
-        if self.unsealed and self.chance.random() < self.unsealed:
-            hold(Held(table, ""))
-            raise FabricError("the kernel does not answer about its network tables")
-        hold(Held(table, label))
-        return label
+        if self.partial_failure_rate and self.rng.random() < self.partial_failure_rate:
+            install(InstalledTable(table, ""))
+            raise NetworkError("the kernel does not answer about its network tables")
+        install(InstalledTable(table, fingerprint))
+        return fingerprint
 
-    def seen(self, sandbox: str) -> str:
+    def fingerprint_of(self, sandbox: str) -> str:
         """Fingerprint of a sandbox. Raises FabricError."""
-        self.present(sandbox)
-        held = self.sandboxes.get(sandbox)
-        return held.label if held else ""
+        self.require_sandbox(sandbox)
+        entry = self.sandboxes.get(sandbox)
+        return entry.fingerprint if entry else ""
 
-    def present(self, sandbox: str) -> None:
+    def require_sandbox(self, sandbox: str) -> None:
         """Raises FabricError where there is no such sandbox; its table goes with it."""
         if not self.exists(sandbox):
             self.sandboxes.pop(sandbox, None)
-            raise FabricError(f"the network namespace {sandbox} cannot be opened: No such file or directory")
+            raise NetworkError(f"the network namespace {sandbox} cannot be opened: No such file or directory")
 
 
-def _settle(answer: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if answer.done():
+def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
+    if future.done():
         return
     if error is None:
-        answer.set_result(result)
+        future.set_result(result)
     else:
-        answer.set_exception(error)
-        answer.exception()  # seen, even when the client has gone
+        future.set_exception(error)
+        future.exception()  # seen, even when the client has gone
 
 
 class SimBalancer:
@@ -221,20 +230,22 @@ class SimBalancer:
 
     async def observe(self, sandbox: str) -> str:
         """Fingerprint of what the kernel has."""
-        return await self.kernel.ask(lambda: self.kernel.seen(sandbox))
+        return await self.kernel.request(lambda: self.kernel.fingerprint_of(sandbox))
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         """Make the sandbox as the table says."""
 
-        def carry_out() -> str:
-            self.kernel.present(sandbox)
-            return self.kernel.change(lambda held: self.kernel.sandboxes.update({sandbox: held}), table)
+        def apply_now() -> str:
+            self.kernel.require_sandbox(sandbox)
+            return self.kernel.apply_table(
+                lambda entry: self.kernel.sandboxes.update({sandbox: entry}), table
+            )
 
-        return await self.kernel.ask(carry_out)
+        return await self.kernel.request(apply_now)
 
     async def clear(self, sandbox: str) -> None:
         """Remove everything of ours from the sandbox."""
-        await self.kernel.ask(lambda: self.kernel.sandboxes.pop(sandbox, None))
+        await self.kernel.request(lambda: self.kernel.sandboxes.pop(sandbox, None))
 
 
 class SimMesh:
@@ -245,20 +256,20 @@ class SimMesh:
 
     async def observe(self) -> str:
         """Fingerprint of what the kernel has."""
-        return await self.kernel.ask(lambda: self.kernel.mesh.label if self.kernel.mesh else "")
+        return await self.kernel.request(lambda: self.kernel.mesh.fingerprint if self.kernel.mesh else "")
 
     async def apply(self, table: MeshTable, before: MeshTable | None) -> str:
         """Make host and ingress namespace as the table says."""
 
-        def hold(held: Held) -> None:
-            self.kernel.mesh = held
+        def install(entry: InstalledTable) -> None:
+            self.kernel.mesh = entry
 
-        return await self.kernel.ask(lambda: self.kernel.change(hold, table))
+        return await self.kernel.request(lambda: self.kernel.apply_table(install, table))
 
     async def clear(self) -> None:
         """Remove everything of ours."""
 
-        def forget() -> None:
+        def remove() -> None:
             self.kernel.mesh = None
 
-        await self.kernel.ask(forget)
+        await self.kernel.request(remove)

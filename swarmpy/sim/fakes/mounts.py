@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from swarmpy.plan.agent.tasks.mounts import Mounts, Sources
+from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 
 
 class SimMounts:
@@ -16,11 +16,11 @@ class SimMounts:
     async def restore(self) -> None:
         """There are no sockets to serve."""
 
-    async def prepare(self, task_id: str, mounts: Mounts) -> Sources:
+    async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
         """Keep the mounts."""
         self.tasks[task_id] = mounts
         files = tuple(f"/run/tasks/{task_id}/{number}" for number in range(len(mounts.files)))
-        return Sources(files, f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else "")
+        return MountSources(files, f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else "")
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Drop those of other tasks."""

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from swarmpy.adapters.overlay.naming import Identity
-from swarmpy.ports import Plug
-from swarmpy.sim.runtime.loop import NEUTRAL, SimLoop
+from swarmpy.adapters.overlay.naming import NamespaceIdentity
+from swarmpy.ports import VethPort
+from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class Bridge:
 
 
 @dataclass
-class Tunnel:
+class VxlanDevice:
     """A VXLAN device: `forwards` by MAC, `answers` by address."""
 
     vni: int
@@ -46,34 +46,34 @@ class Tunnel:
     up: bool = True
     enslaved: bool = True
     proxy: bool = True
-    forwards: dict[str, list[str]] = field(default_factory=dict)
-    answers: dict[str, str] = field(default_factory=dict)
+    fdb: dict[str, list[str]] = field(default_factory=dict)
+    neighbours: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
-class Port:
+class BridgePort:
     """A pair of links, one end in the bridge. `plug` is None where it does not say whose it is; `place` is
     the sandbox of the free end, "" at home."""
 
-    plug: Plug | None
+    plug: VethPort | None
     mac: str
     mtu: int
-    free: str
+    peer_name: str
     up: bool = True
     enslaved: bool = True
-    place: str = ""
+    sandbox: str = ""
 
 
 @dataclass
-class Room:
+class Namespace:
     """A namespace with a name. `identity` is None for one that is not ours."""
 
-    identity: Identity | None
+    identity: NamespaceIdentity | None
     looped: bool = True
     tuned: bool = False
     bridge: Bridge | None = None
-    tunnel: Tunnel | None = None
-    ports: dict[str, Port] = field(default_factory=dict)
+    tunnel: VxlanDevice | None = None
+    ports: dict[str, BridgePort] = field(default_factory=dict)
 
     def drop_bridge(self) -> None:
         """Its ports stay, in no bridge."""
@@ -90,97 +90,101 @@ class Netstack:
     def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace, underlay: dict[str, int]) -> None:
         self.loop = loop
         self.name = name
-        self.chance = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
         self.trace = trace
         self.underlay = underlay
         """MTU by address."""
         self.latency = (0.0002, 0.002)
-        self.refuse = 0.0
+        self.failure_rate = 0.0
         """Chance that a step is refused."""
-        self.lacks: set[str] = set()
+        self.missing_features: set[str] = set()
         """Of: overlay, ipv6."""
         self.taken_ports: set[int] = set()
         """UDP ports of other programs."""
         self.hanging = False
-        self.rooms: dict[str, Room] = {}
-        self.severed: set[str] = set()
+        self.namespaces: dict[str, Namespace] = {}
+        self.disconnected: set[str] = set()
         """Sandboxes that somebody took a pair from: only a new container gets one."""
-        self._stuck: list[Callable[[], None]] = []
+        self._blocked_calls: list[Callable[[], None]] = []
 
     # ------------------------------------------------------------ system calls
 
-    async def call(self, action: Callable[[], T]) -> T:
+    async def syscall(self, action: Callable[[], T]) -> T:
         """A system call: carried out even when the caller dies meanwhile. Raises OSError."""
-        answer: asyncio.Future[T] = self.loop.create_future()
-        self._later(self._begin, action, answer)
-        return await answer
+        future: asyncio.Future[T] = self.loop.create_future()
+        self._schedule(self._execute, action, future)
+        return await future
 
-    def _later(self, action: Callable[..., None], *args: Any) -> None:
-        delay = self.chance.uniform(*self.latency) / 2
-        self.loop.call_at(self.loop.instant + delay, action, *args, context=NEUTRAL)
+    def _schedule(self, action: Callable[..., None], *args: Any) -> None:
+        delay = self.rng.uniform(*self.latency) / 2
+        self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
-    def _begin(self, action: Callable[[], T], answer: asyncio.Future[T]) -> None:
+    def _execute(self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
         if self.hanging:
-            self._stuck.append(lambda: self._begin(action, answer))
+            self._blocked_calls.append(lambda: self._execute(action, future))
             return
         result: Any = None
         error: OSError | None = None
         try:
-            if self.refuse and self.chance.random() < self.refuse:
-                fail(errno.ENOBUFS)
+            if self.failure_rate and self.rng.random() < self.failure_rate:
+                raise_errno(errno.ENOBUFS)
             result = action()
-        except OSError as refused:
-            error = refused
-        self._later(_settle, answer, result, error)
+        except OSError as raised:
+            error = raised
+        self._schedule(_resolve, future, result, error)
 
-    def add_tunnel(self, room: Room, tunnel: Tunnel) -> None:
+    def add_tunnel(self, namespace: Namespace, tunnel: VxlanDevice) -> None:
         """What the kernel checks when a VXLAN device is made and brought up."""
-        if "overlay" in self.lacks:
-            fail(errno.EOPNOTSUPP)
-        others = (one.tunnel for one in self.rooms.values() if one.tunnel is not None)
-        if any((one.vni, one.port) == (tunnel.vni, tunnel.port) for one in others):
-            fail(errno.EEXIST)
+        if "overlay" in self.missing_features:
+            raise_errno(errno.EOPNOTSUPP)
+        others = (namespace.tunnel for namespace in self.namespaces.values() if namespace.tunnel is not None)
+        if any((other.vni, other.port) == (tunnel.vni, tunnel.port) for other in others):
+            raise_errno(errno.EEXIST)
         if tunnel.port in self.taken_ports:
-            fail(errno.EADDRINUSE)
-        room.tunnel = tunnel
+            raise_errno(errno.EADDRINUSE)
+        namespace.tunnel = tunnel
 
     def add_address(self, bridge: Bridge, cidr: str) -> None:
         """Give the bridge an address."""
-        if ":" in cidr and "ipv6" in self.lacks:
-            fail(errno.EOPNOTSUPP)
+        if ":" in cidr and "ipv6" in self.missing_features:
+            raise_errno(errno.EOPNOTSUPP)
         if cidr not in bridge.addresses:
             bridge.addresses.append(cidr)
 
     # ------------------------------------------------------------ the machine's own doings
 
-    def take(self, free: str, sandbox: str) -> None:
+    def move_to_sandbox(self, peer_name: str, sandbox: str) -> None:
         """The Engine moves the free end of a pair into a sandbox. Raises OSError where there is none."""
         for port in self._ports():
-            if port.free == free and not port.place:
-                port.place = sandbox
+            if port.peer_name == peer_name and not port.sandbox:
+                port.sandbox = sandbox
                 if port.plug is None:
-                    self.severed.add(sandbox)  # somebody meddled with it before: nobody knows whose it is
+                    self.disconnected.add(
+                        sandbox
+                    )  # somebody meddled with it before: nobody knows whose it is
                 return
-        fail(errno.ENODEV)
+        raise_errno(errno.ENODEV)
 
-    def give_back(self, free: str, sandbox: str) -> None:
+    def move_to_host(self, peer_name: str, sandbox: str) -> None:
         """The Engine moves the free end back home; one that is not there is fine."""
         for port in self._ports():
-            if port.free == free and port.place == sandbox:
-                port.place = ""
+            if port.peer_name == peer_name and port.sandbox == sandbox:
+                port.sandbox = ""
 
-    def end_sandbox(self, sandbox: str) -> None:
+    def remove_sandbox(self, sandbox: str) -> None:
         """A container's namespace ends, and the pairs that have an end in it."""
-        for room in self.rooms.values():
-            room.ports = {name: port for name, port in room.ports.items() if port.place != sandbox}
+        for namespace in self.namespaces.values():
+            namespace.ports = {
+                name: port for name, port in namespace.ports.items() if port.sandbox != sandbox
+            }
 
-    def _ports(self) -> Iterable[Port]:
-        return (port for name in sorted(self.rooms) for port in self.rooms[name].ports.values())
+    def _ports(self) -> Iterable[BridgePort]:
+        return (port for name in sorted(self.namespaces) for port in self.namespaces[name].ports.values())
 
     def reboot(self) -> None:
         """The machine goes down: nothing of it all is left."""
-        self.rooms = {}
-        self._stuck = []
+        self.namespaces = {}
+        self._blocked_calls = []
         self.hanging = False
 
     def hang(self) -> None:
@@ -189,173 +193,175 @@ class Netstack:
 
     def heal(self) -> None:
         """Behave well from now on; what waited is carried out."""
-        self.hanging, self.refuse = False, 0.0
-        stuck, self._stuck = self._stuck, []
-        for begin in stuck:
-            begin()
+        self.hanging, self.failure_rate = False, 0.0
+        blocked_calls, self._blocked_calls = self._blocked_calls, []
+        for call in blocked_calls:
+            call()
 
     # ------------------------------------------------------------ what others break
 
-    def drift(self, room_name: str, what: str) -> bool:
+    def inject_drift(self, namespace_name: str, drift_name: str) -> bool:
         """Somebody does `what` (a name of DRIFTS) to the namespace; False where that cannot be done."""
-        room = self.rooms.get(room_name)
-        if room is None:
+        namespace = self.namespaces.get(namespace_name)
+        if namespace is None:
             return False
-        before = {port.place for port in room.ports.values() if port.plug is not None}
-        done = DRIFTS[what](room)
+        before = {port.sandbox for port in namespace.ports.values() if port.plug is not None}
+        done = DRIFTS[drift_name](namespace)
         if done:
-            self.trace.emit(self.name, f"drift in {room_name}: {what}")
-        self.severed |= before - {port.place for port in room.ports.values() if port.plug is not None}
+            self.trace.emit(self.name, f"drift in {namespace_name}: {drift_name}")
+        self.disconnected |= before - {
+            port.sandbox for port in namespace.ports.values() if port.plug is not None
+        }
         return done
 
     # ------------------------------------------------------------ frames
 
-    def route(self, room_name: str, address: str) -> tuple[str, str, int, int] | None:
+    def route(self, namespace_name: str, address: str) -> tuple[str, str, int, int] | None:
         """Where a frame for that address of another node leaves for: (MAC, VTEP, VNI, UDP port)."""
-        room = self.rooms.get(room_name)
-        tunnel = room.tunnel if room is not None else None
-        if room is None or tunnel is None or room.bridge is None or not room.bridge.up:
+        namespace = self.namespaces.get(namespace_name)
+        tunnel = namespace.tunnel if namespace is not None else None
+        if namespace is None or tunnel is None or namespace.bridge is None or not namespace.bridge.up:
             return None
-        mac = tunnel.answers.get(address, "") if tunnel.up and tunnel.enslaved and tunnel.proxy else ""
-        vteps = tunnel.forwards.get(mac, [])
+        mac = tunnel.neighbours.get(address, "") if tunnel.up and tunnel.enslaved and tunnel.proxy else ""
+        vteps = tunnel.fdb.get(mac, [])
         return (mac, vteps[0], tunnel.vni, tunnel.port) if mac and vteps else None
 
-    def arrives(self, vni: int, port: int, mac: str) -> str:
+    def receiving_endpoint(self, vni: int, port: int, mac: str) -> str:
         """The endpoint that gets a frame which comes in for that MAC, "" where it is lost."""
-        for name in sorted(self.rooms):
-            room = self.rooms[name]
-            tunnel, bridge = room.tunnel, room.bridge
+        for name in sorted(self.namespaces):
+            namespace = self.namespaces[name]
+            tunnel, bridge = namespace.tunnel, namespace.bridge
             if (
                 tunnel is None
                 or (tunnel.vni, tunnel.port) != (vni, port)
                 or not (tunnel.up and tunnel.enslaved)
             ):
                 continue
-            for one in room.ports.values():
+            for item in namespace.ports.values():
                 if (
                     bridge
                     and bridge.up
-                    and one.mac == mac
-                    and one.up
-                    and one.enslaved
-                    and one.place
-                    and one.plug
+                    and item.mac == mac
+                    and item.up
+                    and item.enslaved
+                    and item.sandbox
+                    and item.plug
                 ):
-                    return one.plug.endpoint_id
+                    return item.plug.endpoint_id
         return ""
 
 
-def fail(code: int) -> None:
+def raise_errno(code: int) -> None:
     """Refuse as the kernel does."""
     raise OSError(code, os.strerror(code))
 
 
-def _settle(answer: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if answer.done():
+def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
+    if future.done():
         return
     if error is None:
-        answer.set_result(result)
+        future.set_result(result)
     else:
-        answer.set_exception(error)
-        answer.exception()  # seen, even when the caller has gone
+        future.set_exception(error)
+        future.exception()  # seen, even when the caller has gone
 
 
 # ---------------------------------------------------------------- drift
 
 
-def _set(part: str, word: str, value: object) -> Callable[[Room], bool]:
-    def change(room: Room) -> bool:
-        owner = room if not part else getattr(room, part)
-        if owner is None or getattr(owner, word) == value:
+def _set_attribute(device: str, attribute: str, value: object) -> Callable[[Namespace], bool]:
+    def change(namespace: Namespace) -> bool:
+        owner = namespace if not device else getattr(namespace, device)
+        if owner is None or getattr(owner, attribute) == value:
             return False
-        setattr(owner, word, value)
+        setattr(owner, attribute, value)
         return True
 
     return change
 
 
-def _bridge_gone(room: Room) -> bool:
-    present = room.bridge is not None
-    room.drop_bridge()
+def _delete_bridge(namespace: Namespace) -> bool:
+    present = namespace.bridge is not None
+    namespace.drop_bridge()
     return present
 
 
-def _bridge_down(room: Room) -> bool:
+def _bridge_down(namespace: Namespace) -> bool:
     """The kernel forgets the IPv6 addresses of a link that goes down."""
-    if room.bridge is None or not room.bridge.up:
+    if namespace.bridge is None or not namespace.bridge.up:
         return False
-    room.bridge.up = False
-    room.bridge.addresses = [cidr for cidr in room.bridge.addresses if ":" not in cidr]
+    namespace.bridge.up = False
+    namespace.bridge.addresses = [cidr for cidr in namespace.bridge.addresses if ":" not in cidr]
     return True
 
 
-def _tunnel_down(room: Room) -> bool:
+def _tunnel_down(namespace: Namespace) -> bool:
     """The kernel forgets the neighbours of a link that goes down, not where frames are forwarded."""
-    if room.tunnel is None or not room.tunnel.up:
+    if namespace.tunnel is None or not namespace.tunnel.up:
         return False
-    room.tunnel.up = False
-    room.tunnel.answers = {}
+    namespace.tunnel.up = False
+    namespace.tunnel.neighbours = {}
     return True
 
 
-def _gateway_gone(room: Room) -> bool:
-    if room.bridge is None or not room.bridge.addresses:
+def _delete_gateway(namespace: Namespace) -> bool:
+    if namespace.bridge is None or not namespace.bridge.addresses:
         return False
-    room.bridge.addresses.pop(0)
+    namespace.bridge.addresses.pop(0)
     return True
 
 
-def _gateway_surplus(room: Room) -> bool:
-    if room.bridge is None or OTHER_ADDRESS in room.bridge.addresses:
+def _add_extra_gateway(namespace: Namespace) -> bool:
+    if namespace.bridge is None or OTHER_ADDRESS in namespace.bridge.addresses:
         return False
-    room.bridge.addresses.append(OTHER_ADDRESS)
+    namespace.bridge.addresses.append(OTHER_ADDRESS)
     return True
 
 
-def _another_tunnel(room: Room) -> bool:
-    if room.tunnel is None:
+def _replace_tunnel(namespace: Namespace) -> bool:
+    if namespace.tunnel is None:
         return False
-    room.tunnel = Tunnel(room.tunnel.vni ^ 0x10000, room.tunnel.local, room.tunnel.port, room.tunnel.mtu,
+    namespace.tunnel = VxlanDevice(namespace.tunnel.vni ^ 0x10000, namespace.tunnel.local, namespace.tunnel.port, namespace.tunnel.mtu,
                          proxy=False)  # fmt: skip
     return True
 
 
-def _port(word: str, value: object) -> Callable[[Room], bool]:
-    def change(room: Room) -> bool:
-        for port in room.ports.values():
-            if getattr(port, word) != value:
-                setattr(port, word, value)
+def _set_port_attribute(attribute: str, value: object) -> Callable[[Namespace], bool]:
+    def change(namespace: Namespace) -> bool:
+        for port in namespace.ports.values():
+            if getattr(port, attribute) != value:
+                setattr(port, attribute, value)
                 return True
         return False
 
     return change
 
 
-def _port_gone(room: Room) -> bool:
-    present = min(room.ports, default=None)
+def _delete_port(namespace: Namespace) -> bool:
+    present = min(namespace.ports, default=None)
     if present is not None:
-        del room.ports[present]
+        del namespace.ports[present]
     return present is not None
 
 
-DRIFTS: dict[str, Callable[[Room], bool]] = {
-    "tunnel gone": _set("", "tunnel", None),
+DRIFTS: dict[str, Callable[[Namespace], bool]] = {
+    "tunnel gone": _set_attribute("", "tunnel", None),
     "tunnel down": _tunnel_down,
-    "tunnel mtu": _set("tunnel", "mtu", 1300),
-    "tunnel loose": _set("tunnel", "enslaved", False),
-    "another tunnel": _another_tunnel,
-    "bridge gone": _bridge_gone,
+    "tunnel mtu": _set_attribute("tunnel", "mtu", 1300),
+    "tunnel loose": _set_attribute("tunnel", "enslaved", False),
+    "another tunnel": _replace_tunnel,
+    "bridge gone": _delete_bridge,
     "bridge down": _bridge_down,
-    "bridge mtu": _set("bridge", "mtu", 1300),
-    "bridge mac": _set("bridge", "mac", OTHER_MAC),
-    "gateway gone": _gateway_gone,
-    "gateway surplus": _gateway_surplus,
-    "loopback down": _set("", "looped", False),
-    "knob": _set("", "tuned", False),
-    "port down": _port("up", False),
-    "port loose": _port("enslaved", False),
-    "port mtu": _port("mtu", 1300),
-    "port nameless": _port("plug", None),
-    "port gone": _port_gone,
+    "bridge mtu": _set_attribute("bridge", "mtu", 1300),
+    "bridge mac": _set_attribute("bridge", "mac", OTHER_MAC),
+    "gateway gone": _delete_gateway,
+    "gateway surplus": _add_extra_gateway,
+    "loopback down": _set_attribute("", "looped", False),
+    "knob": _set_attribute("", "tuned", False),
+    "port down": _set_port_attribute("up", False),
+    "port loose": _set_port_attribute("enslaved", False),
+    "port mtu": _set_port_attribute("mtu", 1300),
+    "port nameless": _set_port_attribute("plug", None),
+    "port gone": _delete_port,
 }
 """What others do to a namespace of ours, by name."""

@@ -10,14 +10,13 @@ import asyncio
 import errno
 from collections.abc import Callable, Mapping, Sequence
 
-from swarmpy.adapters.linux.netns import FOLDER
-from swarmpy.adapters.overlay import errors as sentences
-from swarmpy.adapters.overlay import naming
-from swarmpy.adapters.overlay.errors import doing
-from swarmpy.adapters.overlay.naming import Identity, free_name, port_name, room_name
-from swarmpy.model.network_tables import mac_of
-from swarmpy.ports import Link, LinkSeen, Neighbour, Plug
-from swarmpy.sim.fakes.netstack import Bridge, Netstack, Port, Room, Tunnel, fail
+from swarmpy.adapters.linux.netns import NETNS_DIR
+from swarmpy.adapters.overlay import errors, naming
+from swarmpy.adapters.overlay.errors import wrap_errors
+from swarmpy.adapters.overlay.naming import NamespaceIdentity, free_name, namespace_name, port_name
+from swarmpy.model.network_tables import derive_mac
+from swarmpy.ports import Link, Neighbor, ObservedLink, VethPort
+from swarmpy.sim.fakes.netstack import Bridge, BridgePort, Namespace, Netstack, VxlanDevice, raise_errno
 
 
 def _no_step(name: str) -> None:
@@ -30,220 +29,241 @@ class SimOverlay:
     def __init__(self, stack: Netstack, step: Callable[[str], None] = _no_step) -> None:
         self.stack = stack
         self._step = step
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     # ------------------------------------------------------------ the port
 
     async def probe(self) -> frozenset[str]:
         """What the kernel can do."""
-        with doing("find out what the kernel can do", ""):
-            return await self.stack.call(lambda: frozenset({"overlay", "ipv6"}) - self.stack.lacks)
+        with wrap_errors("find out what the kernel can do", ""):
+            return await self.stack.syscall(
+                lambda: frozenset({"overlay", "ipv6"}) - self.stack.missing_features
+            )
 
     def underlay_mtu(self, address: str) -> int:
         """MTU of the interface that has this address; 0 where none has."""
         return self.stack.underlay.get(address, 0)
 
-    async def observe(self) -> Mapping[str, LinkSeen]:
+    async def observe(self) -> Mapping[str, ObservedLink]:
         """All networks of ours in the kernel, by network id."""
-        async with self._turn:
-            with doing("look at the links", ""):
-                return await self.stack.call(self._look)
+        async with self._lock:
+            with wrap_errors("look at the links", ""):
+                return await self.stack.syscall(self._inspect_all)
 
     async def ensure(self, link: Link) -> None:
         """Make the network's links, or mend them."""
-        async with self._turn:
+        async with self._lock:
             await self._ensure(link)
 
     async def remove(self, network_id: str) -> None:
         """Remove the network's links with all plugs; missing is fine."""
-        async with self._turn:
-            room = self.stack.rooms.get(room_name(network_id))
-            if room is not None:
-                _refuse_foreign(room, network_id)
-                await self._demolish(room_name(network_id), room)
+        async with self._lock:
+            namespace = self.stack.namespaces.get(namespace_name(network_id))
+            if namespace is not None:
+                _check_ownership(namespace, network_id)
+                await self._destroy(namespace_name(network_id), namespace)
 
-    async def forward(self, network_id: str, add: Sequence[Neighbour], remove: Sequence[Neighbour]) -> None:
+    async def update_neighbors(
+        self, network_id: str, add: Sequence[Neighbor], remove: Sequence[Neighbor]
+    ) -> None:
         """Set forwarding and neighbour entries in bulk."""
-        what = "set the forwarding entries"
-        async with self._turn:
-            room = self._opened(what, network_id)
-            if room.tunnel is None:
-                raise sentences.unmade(what, network_id, "VXLAN device")
-            with doing(what, network_id):
-                await self._do("forward", _program, room, add, remove)
+        operation = "set the forwarding entries"
+        async with self._lock:
+            namespace = self._require_namespace(operation, network_id)
+            if namespace.tunnel is None:
+                raise errors.missing_error(operation, network_id, "VXLAN device")
+            with wrap_errors(operation, network_id):
+                await self._run_step("forward", _program_neighbours, namespace, add, remove)
 
-    async def plug(self, plug: Plug) -> str:
+    async def add_veth(self, veth: VethPort) -> str:
         """Make the pair of links; returns the name of the free end."""
-        what = f"plug in endpoint {plug.endpoint_id}"
-        naming.write_plug(plug)  # refuses what the real one could not write down
-        port, free = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
-        async with self._turn:
-            room = self._opened(what, plug.network_id)
-            if room.bridge is None:
-                raise sentences.unmade(what, plug.network_id, "bridge")
-            with doing(what, plug.network_id):
-                for other in self.stack.rooms.values():
-                    if port in other.ports and (other is room or not other.ports[port].place):
-                        await self._do("plug-old", other.ports.pop, port, None)
-                made = Port(plug, plug.mac, plug.mtu, free)
-                await self._do("plug", room.ports.update, {port: made})
-        return free
+        operation = f"plug in endpoint {veth.endpoint_id}"
+        naming.format_endpoint_alias(veth)  # refuses what the real one could not write down
+        port, peer_name = port_name(veth.endpoint_id), free_name(veth.endpoint_id)
+        async with self._lock:
+            namespace = self._require_namespace(operation, veth.network_id)
+            if namespace.bridge is None:
+                raise errors.missing_error(operation, veth.network_id, "bridge")
+            with wrap_errors(operation, veth.network_id):
+                for other in self.stack.namespaces.values():
+                    if port in other.ports and (other is namespace or not other.ports[port].sandbox):
+                        await self._run_step("plug-old", other.ports.pop, port, None)
+                created = BridgePort(veth, veth.mac, veth.mtu, peer_name)
+                await self._run_step("plug", namespace.ports.update, {port: created})
+        return peer_name
 
-    async def unplug(self, network_id: str, endpoint_id: str) -> None:
+    async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
         """Remove the pair of links, wherever its free end is; missing is fine."""
-        async with self._turn:
-            if room_name(network_id) in self.stack.rooms:
-                what = f"unplug endpoint {endpoint_id}"
-                room = self._opened(what, network_id)
-                with doing(what, network_id):
-                    await self._do("unplug", room.ports.pop, port_name(endpoint_id), None)
+        async with self._lock:
+            if namespace_name(network_id) in self.stack.namespaces:
+                operation = f"unplug endpoint {endpoint_id}"
+                namespace = self._require_namespace(operation, network_id)
+                with wrap_errors(operation, network_id):
+                    await self._run_step("unplug", namespace.ports.pop, port_name(endpoint_id), None)
 
     def namespace(self, network_id: str) -> str:
         """Path of the network's namespace."""
-        return f"{FOLDER}/{room_name(network_id)}"
+        return f"{NETNS_DIR}/{namespace_name(network_id)}"
 
     async def clear(self) -> None:
         """Remove everything of ours from the kernel."""
-        async with self._turn:
-            for name, room in sorted(self.stack.rooms.items()):
-                if room.identity is not None:
-                    await self._demolish(name, room)
+        async with self._lock:
+            for name, namespace in sorted(self.stack.namespaces.items()):
+                if namespace.identity is not None:
+                    await self._destroy(name, namespace)
 
     # ------------------------------------------------------------ the steps
 
-    async def _do(self, name: str, action: Callable[..., object], *args: object, **words: object) -> None:
+    async def _run_step(
+        self, name: str, action: Callable[..., object], *args: object, **attributes: object
+    ) -> None:
         self._step(name)
-        await self.stack.call(lambda: action(*args, **words))
+        await self.stack.syscall(lambda: action(*args, **attributes))
 
-    def _opened(self, what: str, network_id: str) -> Room:
-        room = self.stack.rooms.get(room_name(network_id))
-        if room is None:
-            raise sentences.unmade(what, network_id, "namespace")
-        _refuse_foreign(room, network_id)
-        return room
+    def _require_namespace(self, operation: str, network_id: str) -> Namespace:
+        namespace = self.stack.namespaces.get(namespace_name(network_id))
+        if namespace is None:
+            raise errors.missing_error(operation, network_id, "namespace")
+        _check_ownership(namespace, network_id)
+        return namespace
 
-    def _look(self) -> dict[str, LinkSeen]:
-        return {room.identity.network_id: _seen(room, room.identity)
-                for _, room in sorted(self.stack.rooms.items()) if room.identity is not None}  # fmt: skip
+    def _inspect_all(self) -> dict[str, ObservedLink]:
+        return {namespace.identity.network_id: _inspect(namespace, namespace.identity)
+                for _, namespace in sorted(self.stack.namespaces.items()) if namespace.identity is not None}  # fmt: skip
 
     async def _ensure(self, link: Link) -> None:
-        name, network = room_name(link.network_id), link.network_id
-        with doing("read the addresses", network):
-            link = naming.normal(link)
-        wanted = Identity.of(network, link.bridge_mac, link.gateways)
-        if name not in self.stack.rooms:
-            with doing("make the namespace", network):
-                await self._do("mount", self.stack.rooms.setdefault, name, Room(wanted))
-        room = self.stack.rooms[name]
-        _refuse_foreign(room, network)
-        with doing("set up the namespace", network):
-            if not room.looped or room.identity != wanted:
-                await self._do("loopback", _set, room, looped=True, identity=wanted)
-            if not room.tuned:
-                await self._do("knobs", _set, room, tuned=True)
-        await self._bridge(room, link)
-        await self._tunnel(room, link)
-        with doing("mend the ports", network):
-            for port_id, port in sorted(room.ports.items()):
+        name, network = namespace_name(link.network_id), link.network_id
+        with wrap_errors("read the addresses", network):
+            link = naming.normalize_link(link)
+        wanted = NamespaceIdentity.of(network, link.bridge_mac, link.gateways)
+        if name not in self.stack.namespaces:
+            with wrap_errors("make the namespace", network):
+                await self._run_step("mount", self.stack.namespaces.setdefault, name, Namespace(wanted))
+        namespace = self.stack.namespaces[name]
+        _check_ownership(namespace, network)
+        with wrap_errors("set up the namespace", network):
+            if not namespace.looped or namespace.identity != wanted:
+                await self._run_step("loopback", _set_attributes, namespace, looped=True, identity=wanted)
+            if not namespace.tuned:
+                await self._run_step("knobs", _set_attributes, namespace, tuned=True)
+        await self._ensure_bridge(namespace, link)
+        await self._ensure_tunnel(namespace, link)
+        with wrap_errors("mend the ports", network):
+            for port_id, port in sorted(namespace.ports.items()):
                 plug = port.plug
                 if plug is None:
-                    await self._do("port-nameless", room.ports.pop, port_id, None)
+                    await self._run_step("port-nameless", namespace.ports.pop, port_id, None)
                 elif (port.mtu, port.up, port.enslaved) != (plug.mtu, True, True):
-                    await self._do("tune-port", _set, port, mtu=plug.mtu, up=True, enslaved=True)
+                    await self._run_step(
+                        "tune-port", _set_attributes, port, mtu=plug.mtu, up=True, enslaved=True
+                    )
 
-    async def _bridge(self, room: Room, link: Link) -> None:
-        with doing("make the bridge", link.network_id):
-            if room.bridge is None:
-                mac = link.bridge_mac or mac_of("bridge", link.network_id, link.local)
-                await self._do("bridge", _set, room, bridge=Bridge(mac, link.mtu))
-            bridge = room.bridge
+    async def _ensure_bridge(self, namespace: Namespace, link: Link) -> None:
+        with wrap_errors("make the bridge", link.network_id):
+            if namespace.bridge is None:
+                mac = link.bridge_mac or derive_mac("bridge", link.network_id, link.local)
+                await self._run_step("bridge", _set_attributes, namespace, bridge=Bridge(mac, link.mtu))
+            bridge = namespace.bridge
             assert bridge is not None
             mac = link.bridge_mac or bridge.mac
             if (bridge.mtu, bridge.up, bridge.mac) != (link.mtu, True, mac):
-                await self._do("tune-bridge", _set, bridge, mtu=link.mtu, up=True, mac=mac)
-        with doing("set the bridge's addresses", link.network_id, sentences.ADDRESS):
-            for cidr in naming.canonical(set(bridge.addresses) - set(link.gateways)):
-                await self._do("address-surplus", bridge.addresses.remove, cidr)
+                await self._run_step("tune-bridge", _set_attributes, bridge, mtu=link.mtu, up=True, mac=mac)
+        with wrap_errors("set the bridge's addresses", link.network_id, errors.ADDRESS_HINTS):
+            for cidr in naming.sort_addresses(set(bridge.addresses) - set(link.gateways)):
+                await self._run_step("address-surplus", bridge.addresses.remove, cidr)
             for cidr in link.gateways:
                 if cidr not in bridge.addresses:
-                    await self._do("address", self.stack.add_address, bridge, cidr)
+                    await self._run_step("address", self.stack.add_address, bridge, cidr)
 
-    async def _tunnel(self, room: Room, link: Link) -> None:
-        old = room.tunnel
-        with doing(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
-                   sentences.of_tunnel(link)):  # fmt: skip
-            right = (link.vni, link.local, link.port, True)
-            kept: list[Neighbour] = []
-            if old is not None and (old.vni, old.local, old.port, old.proxy) != right:
-                kept = [one for one in _known(old).values() if one.vtep and "," not in one.vtep]
-                await self._do("tunnel-wrong", _set, room, tunnel=None)
+    async def _ensure_tunnel(self, namespace: Namespace, link: Link) -> None:
+        old = namespace.tunnel
+        with wrap_errors(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
+                   errors.vxlan_hints(link)):  # fmt: skip
+            expected = (link.vni, link.local, link.port, True)
+            neighbours: list[Neighbor] = []
+            if old is not None and (old.vni, old.local, old.port, old.proxy) != expected:
+                neighbours = [
+                    neighbour
+                    for neighbour in _neighbours(old).values()
+                    if neighbour.vtep and "," not in neighbour.vtep
+                ]
+                await self._run_step("tunnel-wrong", _set_attributes, namespace, tunnel=None)
                 old = None
             if old is None:
-                made = Tunnel(link.vni, link.local, link.port, link.mtu)
-                await self._do("tunnel", self.stack.add_tunnel, room, made)
-                if kept:
-                    await self._do("entries", _program, room, kept, ())
+                created = VxlanDevice(link.vni, link.local, link.port, link.mtu)
+                await self._run_step("tunnel", self.stack.add_tunnel, namespace, created)
+                if neighbours:
+                    await self._run_step("entries", _program_neighbours, namespace, neighbours, ())
             elif (old.mtu, old.up, old.enslaved) != (link.mtu, True, True):
-                await self._do("tune-tunnel", _set, old, mtu=link.mtu, up=True, enslaved=True)
+                await self._run_step(
+                    "tune-tunnel", _set_attributes, old, mtu=link.mtu, up=True, enslaved=True
+                )
 
-    async def _demolish(self, name: str, room: Room) -> None:
-        with doing("remove the links", name):
-            await self._do("remove-links", _set, room, tunnel=None, bridge=None, ports={})
-            await self._do("remove-name", self.stack.rooms.pop, name, None)
-
-
-def _set(thing: object, **words: object) -> None:
-    for word, value in words.items():
-        setattr(thing, word, value)
-
-
-def _refuse_foreign(room: Room, network_id: str) -> None:
-    alias = room.identity.alias if room.identity else ""
-    sentences.refuse_foreign(alias, network_id, f"{FOLDER}/{room_name(network_id)}")
+    async def _destroy(self, name: str, namespace: Namespace) -> None:
+        with wrap_errors("remove the links", name):
+            await self._run_step(
+                "remove-links", _set_attributes, namespace, tunnel=None, bridge=None, ports={}
+            )
+            await self._run_step("remove-name", self.stack.namespaces.pop, name, None)
 
 
-def _program(room: Room, add: Sequence[Neighbour], remove: Sequence[Neighbour]) -> None:
-    tunnel = room.tunnel
+def _set_attributes(target: object, **attributes: object) -> None:
+    for attribute, value in attributes.items():
+        setattr(target, attribute, value)
+
+
+def _check_ownership(namespace: Namespace, network_id: str) -> None:
+    alias = namespace.identity.alias if namespace.identity else ""
+    errors.check_owner(alias, network_id, f"{NETNS_DIR}/{namespace_name(network_id)}")
+
+
+def _program_neighbours(namespace: Namespace, add: Sequence[Neighbor], remove: Sequence[Neighbor]) -> None:
+    tunnel = namespace.tunnel
     if tunnel is None:
-        fail(errno.ENODEV)
+        raise_errno(errno.ENODEV)
         return
-    for one in remove:
-        tunnel.forwards.pop(one.mac, None)
-        for address in one.addresses:
-            tunnel.answers.pop(address, None)
-    for one in add:
+    for item in remove:
+        tunnel.fdb.pop(item.mac, None)
+        for address in item.addresses:
+            tunnel.neighbours.pop(address, None)
+    for item in add:
         # The kernel replaces the first of several, and is content where the new one is among them.
-        vteps = tunnel.forwards.setdefault(one.mac, [one.vtep])
-        if one.vtep not in vteps:
-            vteps[0] = one.vtep
-        tunnel.answers.update(dict.fromkeys(one.addresses, one.mac))
+        vteps = tunnel.fdb.setdefault(item.mac, [item.vtep])
+        if item.vtep not in vteps:
+            vteps[0] = item.vtep
+        tunnel.neighbours.update(dict.fromkeys(item.addresses, item.mac))
 
 
-def _known(tunnel: Tunnel) -> dict[str, Neighbour]:
-    answers: dict[str, list[str]] = {}
-    for address, mac in tunnel.answers.items():
-        answers.setdefault(mac, []).append(address)
-    return {mac: Neighbour(mac, ",".join(sorted(tunnel.forwards.get(mac, ()))),
-                           tuple(naming.canonical(answers.get(mac, ()))))
-            for mac in sorted({*tunnel.forwards, *answers})}  # fmt: skip
+def _neighbours(tunnel: VxlanDevice) -> dict[str, Neighbor]:
+    addresses_by_mac: dict[str, list[str]] = {}
+    for address, mac in tunnel.neighbours.items():
+        addresses_by_mac.setdefault(mac, []).append(address)
+    return {mac: Neighbor(mac, ",".join(sorted(tunnel.fdb.get(mac, ()))),
+                           tuple(naming.sort_addresses(addresses_by_mac.get(mac, ()))))
+            for mac in sorted({*tunnel.fdb, *addresses_by_mac})}  # fmt: skip
 
 
-def _seen(room: Room, own: Identity) -> LinkSeen:
-    plugs = {port.plug.endpoint_id: port.plug for _, port in sorted(room.ports.items())
+def _inspect(namespace: Namespace, identity: NamespaceIdentity) -> ObservedLink:
+    plugs = {port.plug.endpoint_id: port.plug for _, port in sorted(namespace.ports.items())
              if port.plug is not None and port.enslaved}  # fmt: skip
-    return LinkSeen(own.network_id, _whole(room, own), _known(room.tunnel) if room.tunnel else {}, plugs)
+    return ObservedLink(
+        identity.network_id,
+        _intact_link(namespace, identity),
+        _neighbours(namespace.tunnel) if namespace.tunnel else {},
+        plugs,
+    )
 
 
-def _whole(room: Room, own: Identity) -> Link | None:
-    bridge, tunnel = room.bridge, room.tunnel
-    if bridge is None or tunnel is None or not (room.looped and room.tuned):
+def _intact_link(namespace: Namespace, identity: NamespaceIdentity) -> Link | None:
+    bridge, tunnel = namespace.bridge, namespace.tunnel
+    if bridge is None or tunnel is None or not (namespace.looped and namespace.tuned):
         return None
     ports = all(port.plug is not None and port.up and port.enslaved and port.mtu == port.plug.mtu
-                for port in room.ports.values())  # fmt: skip
-    whole = (
+                for port in namespace.ports.values())  # fmt: skip
+    intact = (
         bridge.up and tunnel.up and tunnel.enslaved and tunnel.proxy and bridge.mtu == tunnel.mtu and ports
     )
-    if not whole:
+    if not intact:
         return None
-    return Link(own.network_id, tunnel.vni, tunnel.mtu, tunnel.local, tunnel.port,
-                own.gateways(bridge.addresses), bridge.mac if own.own_mac else "")  # fmt: skip
+    return Link(identity.network_id, tunnel.vni, tunnel.mtu, tunnel.local, tunnel.port,
+                identity.gateways(bridge.addresses), bridge.mac if identity.explicit_mac else "")  # fmt: skip

@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
 
-from swarmpy.ports import FabricError, Heard, Station
+from swarmpy.ports import L2Endpoint, NetworkError, ReplyCallback
 
-SMALL = 64
-HEADS = 28
+MIN_PROBE_SIZE = 64
+HEADER_BYTES = 28
 """Bytes of IP and UDP around a datagram."""
-GREETS = 1.0
+KEEPALIVE_WINDOW = 1.0
 """Seconds for which a peer that asked or greeted is thought to greet again."""
 
 
@@ -25,7 +25,7 @@ class Underlay:
 
     def __init__(self, passes: Callable[[str, str], bool] = lambda _source, _target: True) -> None:
         self.passes, self.delay, self.mtu = passes, 0.0005, 1500
-        self.served: dict[tuple[str, int], SimProber] = {}
+        self.listeners: dict[tuple[str, int], SimProber] = {}
         self.sent = 0
 
 
@@ -34,93 +34,100 @@ class SimProber:
 
     def __init__(self, underlay: Underlay) -> None:
         self._underlay = underlay
-        self._heard: Heard | None = None
-        self._serves: tuple[str, int, bytes] | None = None
-        self._last: dict[str, tuple[int, float]] = {}
-        self._greetings: list[tuple[str, int, float]] = []
+        self._on_reply: ReplyCallback | None = None
+        self._binding: tuple[str, int, bytes] | None = None
+        self._last_received: dict[str, tuple[int, float]] = {}
+        self._piggybacked_replies: list[tuple[str, int, float]] = []
 
-    def begin(self, heard: Heard) -> None:
+    def set_reply_callback(self, on_reply: ReplyCallback) -> None:
         """Tell of answers from now on."""
-        self._heard = heard
+        self._on_reply = on_reply
 
     async def serve(self, local: str, port: int, key: bytes) -> None:
         """Ask and answer at this address; whatever was served before ends."""
         await self.stop()
-        if self._underlay.served.setdefault((local, port), self) is not self:
-            raise FabricError(f"questions of other nodes cannot be answered at {local}, UDP port {port}")
-        self._serves = (local, port, key)
+        if self._underlay.listeners.setdefault((local, port), self) is not self:
+            raise NetworkError(f"questions of other nodes cannot be answered at {local}, UDP port {port}")
+        self._binding = (local, port, key)
 
-    def ask(self, peer: str, number: int, size: int = 0) -> None:
+    def send_probe(self, peer: str, number: int, size: int = 0) -> None:
         """Send one question."""
-        if self._serves is None:
+        if self._binding is None:
             return
-        local, port, key = self._serves
-        wide = max(size, SMALL)
-        self._carry(local, peer, wide, lambda: self._asked(peer, port, local, key, number, wide))
+        local, port, key = self._binding
+        packet_size = max(size, MIN_PROBE_SIZE)
+        self._transmit(
+            local, peer, packet_size, lambda: self._receive_probe(peer, port, local, key, number, packet_size)
+        )
 
-    def greet(self, peer: str, number: int) -> None:
+    def send_keepalive(self, peer: str, number: int) -> None:
         """Ask, but be content with an answer that comes with the peer's next greeting."""
-        echo, when = self._last.get(peer, (0, -inf))
-        if self._serves is None or asyncio.get_running_loop().time() - when > GREETS:
-            self.ask(peer, number)
+        echo, when = self._last_received.get(peer, (0, -inf))
+        if self._binding is None or asyncio.get_running_loop().time() - when > KEEPALIVE_WINDOW:
+            self.send_probe(peer, number)
             return
-        local, port, key = self._serves
+        local, port, key = self._binding
 
         def arrive() -> None:
-            other = self._underlay.served.get((peer, port))
-            if other is not None and other._serves == (peer, port, key):
+            other = self._underlay.listeners.get((peer, port))
+            if other is not None and other._binding == (peer, port, key):
                 now = asyncio.get_running_loop().time()
-                other._last[local] = number, now
-                other._greetings.append((local, echo, now))
+                other._last_received[local] = number, now
+                other._piggybacked_replies.append((local, echo, now))
 
-        self._carry(local, peer, SMALL, arrive)
+        self._transmit(local, peer, MIN_PROBE_SIZE, arrive)
 
-    def greeted(self) -> Sequence[tuple[str, int, float]]:
+    def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """(peer, number, seconds ago) of the answers that came with greetings since the last call."""
-        found, self._greetings = self._greetings, []
+        found, self._piggybacked_replies = self._piggybacked_replies, []
         now = asyncio.get_running_loop().time()
         return [(peer, number, now - when) for peer, number, when in found]
 
-    def _carry(self, source: str, target: str, size: int, arrive: Callable[[], None]) -> None:
-        wire = self._underlay
-        wire.sent += 1
-        if size + HEADS <= wire.mtu and wire.passes(source, target):
-            asyncio.get_running_loop().call_later(wire.delay, arrive)
+    def _transmit(self, source: str, target: str, size: int, arrive: Callable[[], None]) -> None:
+        underlay = self._underlay
+        underlay.sent += 1
+        if size + HEADER_BYTES <= underlay.mtu and underlay.passes(source, target):
+            asyncio.get_running_loop().call_later(underlay.delay, arrive)
 
-    def _asked(self, peer: str, port: int, asker: str, key: bytes, number: int, size: int) -> None:
-        other = self._underlay.served.get((peer, port))
-        if other is not None and other._serves == (peer, port, key):
-            other._last[asker] = number, asyncio.get_running_loop().time()
-            self._carry(peer, asker, SMALL, lambda: self._answered((asker, port, key), peer, number, size))
+    def _receive_probe(self, peer: str, port: int, sender: str, key: bytes, number: int, size: int) -> None:
+        other = self._underlay.listeners.get((peer, port))
+        if other is not None and other._binding == (peer, port, key):
+            other._last_received[sender] = number, asyncio.get_running_loop().time()
+            self._transmit(
+                peer,
+                sender,
+                MIN_PROBE_SIZE,
+                lambda: self._receive_reply((sender, port, key), peer, number, size),
+            )
 
-    def _answered(self, by: tuple[str, int, bytes], peer: str, number: int, size: int) -> None:
-        if self._serves == by and self._heard is not None:
-            self._heard(peer, number, size)
+    def _receive_reply(self, binding: tuple[str, int, bytes], peer: str, number: int, size: int) -> None:
+        if self._binding == binding and self._on_reply is not None:
+            self._on_reply(peer, number, size)
 
     async def stop(self) -> None:
         """Neither ask nor answer any more."""
-        if self._serves is not None:
-            self._underlay.served.pop(self._serves[:2], None)
-            self._serves = None
-            self._last, self._greetings = {}, []
+        if self._binding is not None:
+            self._underlay.listeners.pop(self._binding[:2], None)
+            self._binding = None
+            self._last_received, self._piggybacked_replies = {}, []
 
 
-class NoTrials:
+class NullPathProber:
     """ports.Trials where nothing can be tried: the whole-cluster simulator carries no packets of networks."""
 
-    async def across(
-        self, namespace: str, here: Station, there: Sequence[Station], size: int, patience: float
-    ) -> frozenset[Station]:
+    async def probe_overlay(
+        self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
+    ) -> frozenset[L2Endpoint]:
         """Cannot be tried."""
-        raise FabricError(f"nothing can be sent in {namespace}: its packets are not simulated")
+        raise NetworkError(f"nothing can be sent in {namespace}: its packets are not simulated")
 
-    async def answers(
-        self, namespace: str, addresses: Sequence[str], name: str, patience: float
+    async def probe_dns(
+        self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
         """Cannot be tried."""
-        raise FabricError(f"nobody can be asked in {namespace}: its packets are not simulated")
+        raise NetworkError(f"nobody can be asked in {namespace}: its packets are not simulated")
 
-    async def engine_rules(self) -> bool | None:
+    async def has_engine_rules(self) -> bool | None:
         """There are none."""
         return False
 

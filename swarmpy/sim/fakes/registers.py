@@ -12,13 +12,13 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.ports import Image
+from swarmpy.ports import SnapshotData
 
-Seen = Callable[[int, bytes, bytes], None]
+AppliedHook = Callable[[int, bytes, bytes], None]
 """Told of each applied entry: (index, entry, digest of everything so far)."""
 
 
-def entry(request: str, kind: str, key: str, value: Any, expected: Any = None) -> bytes:
+def encode_entry(request: str, kind: str, key: str, value: Any, expected: Any = None) -> bytes:
     """A proposal."""
     packed: bytes = msgpack.packb([request, kind, key, value, expected])
     return packed
@@ -27,32 +27,32 @@ def entry(request: str, kind: str, key: str, value: Any, expected: Any = None) -
 class Registers:
     """ports.Machine over keys and values; every request id takes effect once."""
 
-    def __init__(self, applied: Seen, loaded: Callable[[int, bytes], None]) -> None:
+    def __init__(self, on_applied: AppliedHook, on_loaded: Callable[[int, bytes], None]) -> None:
         self.values: dict[str, Any] = {}
-        self.answers: dict[str, list[Any]] = {}
+        self.results: dict[str, list[Any]] = {}
         """Request id to [index at which it took effect, whether it matched]."""
         self.index = 0
         self.digest = b""
-        self._applied = applied
-        self._loaded = loaded
+        self._on_applied = on_applied
+        self._on_loaded = on_loaded
 
     def apply(self, index: int, data: bytes) -> list[Any]:
         """Apply one entry; answers [index at which the request took effect, whether it matched]."""
         request, kind, key, value, expected = msgpack.unpackb(data)
         self.index = index
         self.digest = hashlib.blake2b(self.digest + b"%d" % index + data, digest_size=12).digest()
-        answer = self.answers.get(request)
-        if answer is None:
-            took = kind == "write" or self.values.get(key) == expected
-            if took:
+        result = self.results.get(request)
+        if result is None:
+            matched = kind == "write" or self.values.get(key) == expected
+            if matched:
                 self.values[key] = value
-            answer = self.answers[request] = [index, took]
-        self._applied(index, data, self.digest)
-        return answer
+            result = self.results[request] = [index, matched]
+        self._on_applied(index, data, self.digest)
+        return result
 
     def save(self) -> Callable[[], bytes]:
         """Capture now, encode later."""
-        state = [self.index, self.digest, dict(self.values), dict(self.answers)]
+        state = [self.index, self.digest, dict(self.values), dict(self.results)]
 
         def encode() -> bytes:
             packed: bytes = msgpack.packb(state)
@@ -60,15 +60,15 @@ class Registers:
 
         return encode
 
-    def load(self, image: Image) -> Callable[[], None]:
+    def load(self, snapshot: SnapshotData) -> Callable[[], None]:
         """Decode now, replace the state later."""
         try:
-            index, digest, values, answers = msgpack.unpackb(image)
+            index, digest, values, results = msgpack.unpackb(snapshot)
         except (ValueError, TypeError) as error:
             raise ValueError("not an image of registers") from error
 
-        def take() -> None:
-            self.index, self.digest, self.values, self.answers = index, digest, values, answers
-            self._loaded(index, digest)
+        def install() -> None:
+            self.index, self.digest, self.values, self.results = index, digest, values, results
+            self._on_loaded(index, digest)
 
-        return take
+        return install

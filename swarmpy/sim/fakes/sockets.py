@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from swarmpy.sim.fakes.dockerd import Dockerd
 
-LOOK = (0.0001, 0.002)
+POLL_LATENCY = (0.0001, 0.002)
 """Seconds that a look takes."""
 
 
@@ -21,18 +21,22 @@ class SimSockets:
 
     def __init__(self, daemon: Dockerd) -> None:
         self.daemon = daemon
-        self.looks = 0
-        self._dice = random.Random(f"{daemon.name} looks")  # noqa: S311  a simulation must be repeatable
+        self.poll_count = 0
+        self._rng = random.Random(f"{daemon.name} looks")  # noqa: S311  a simulation must be repeatable
 
-    async def listening(self, asked: Mapping[int, frozenset[int]]) -> Mapping[int, frozenset[int]]:
+    async def listening_ports(
+        self, ports_by_pid: Mapping[int, frozenset[int]]
+    ) -> Mapping[int, frozenset[int]]:
         """Which of the ports have a listener, by process id."""
         daemon = self.daemon
-        self.looks += any(asked.values())
-        await asyncio.sleep(self._dice.uniform(*LOOK))
+        self.poll_count += any(ports_by_pid.values())
+        await asyncio.sleep(self._rng.uniform(*POLL_LATENCY))
         return {
-            one.pid: frozenset(port for port in asked[one.pid] if one.listens(port, daemon.loop.instant))
-            for one in daemon.listed
-            if one.state == "running" and one.pid in asked
+            container.pid: frozenset(
+                port for port in ports_by_pid[container.pid] if container.is_listening(port, daemon.loop.now)
+            )
+            for container in daemon.all_containers
+            if container.state == "running" and container.pid in ports_by_pid
         }
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.model.errors import Refusal
+from swarmpy.model.errors import ClusterError
 from swarmpy.pki import authorization
 from swarmpy.ports import (
     AmbiguousError,
@@ -22,46 +22,46 @@ from swarmpy.ports import (
     NoQuorumError,
     NotLeaderError,
     Peer,
-    RefusedError,
-    WireError,
+    RemoteError,
+    TransportError,
 )
-from swarmpy.sim.fakes.channel import ACCEPT, REFUSE, SimChannel, pack, raise_in, unpack
+from swarmpy.sim.fakes.channel import ACCEPT, REFUSE, SimChannel, fail_future, pack, unpack
 from swarmpy.sim.runtime.loop import Process
 from swarmpy.sim.runtime.network import SimNet
 
-STRANGER = Peer("", authorization.NONE, "", "")
+ANONYMOUS_PEER = Peer("", authorization.NO_ROLE, "", "")
 
 
-def refusal_of(error: BaseException) -> RefusedError | None:
+def to_remote_error(error: BaseException) -> RemoteError | None:
     """What a handler's exception says to the other side, as the real wire says it; None for a defect."""
-    if isinstance(error, RefusedError):
+    if isinstance(error, RemoteError):
         return error
-    if isinstance(error, Refusal):
-        return RefusedError(type(error).__name__, error.message)
+    if isinstance(error, ClusterError):
+        return RemoteError(type(error).__name__, error.message)
     if isinstance(error, NotLeaderError):
-        return RefusedError("Unavailable", str(error), {"reason": "not_leader", "leader": error.leader})
+        return RemoteError("Unavailable", str(error), {"reason": "not_leader", "leader": error.leader})
     if isinstance(error, AmbiguousError):
-        return RefusedError("Ambiguous", str(error), {"reason": "ambiguous"})
+        return RemoteError("Ambiguous", str(error), {"reason": "ambiguous"})
     if isinstance(error, NoQuorumError):
-        return RefusedError("Unavailable", str(error), {"reason": "no_quorum"})
+        return RemoteError("Unavailable", str(error), {"reason": "no_quorum"})
     return None
 
 
-class SimWire:
+class SimTransport:
     """One process's wire. `me` is what its certificate says; replace it when the certificate changes."""
 
-    def __init__(self, net: SimNet, host: str, process: Process, me: Peer = STRANGER, *,
-                 revoked: authorization.Revoked | None = None) -> None:  # fmt: skip
+    def __init__(self, net: SimNet, host: str, process: Process, identity: Peer = ANONYMOUS_PEER, *,
+                 revoked: authorization.RevocationList | None = None) -> None:  # fmt: skip
         self.net = net
         self.host = host
         self.process = process
-        self.me = me
-        self.revoked = revoked or authorization.Revoked()
+        self.identity = identity
+        self.revoked = revoked or authorization.RevocationList()
         self.address = ""
         self._calls: dict[str, CallHandler] = {}
         self._channels: dict[str, ChannelHandler] = {}
         self._serving: dict[int, tuple[str, asyncio.Future[Any]]] = {}
-        self.revoked.listen(self._cut_revoked)
+        self.revoked.subscribe(self._close_revoked)
 
     # ------------------------------------------------------------ the port
 
@@ -76,23 +76,23 @@ class SimWire:
     async def start(self, listen: str) -> None:
         """Listen on HOST:PORT (any HOST: there is one address a machine)."""
         address = f"{self.host}:{listen.rpartition(':')[2]}"
-        if address in self.net.listening:
+        if address in self.net.listeners:
             raise OSError(98, f"address {address} is in use")
         self.address = address
-        self.net.listening[address] = self
+        self.net.listeners[address] = self
 
     async def stop(self) -> None:
         """Stop listening and break all channels."""
-        self.gone("the other side stopped")
+        self.shut_down("the other side stopped")
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
         """Call a method. Raises WireError or RefusedError."""
         data = pack(body)
-        answer: asyncio.Future[Any] = self.net.loop.create_future()
-        self._depart(address, method, data, answer, self._arrive_call)
-        timer = self.net.loop.call_later(timeout, _fail, answer, f"no answer from {address} in {timeout} s")
+        future: asyncio.Future[Any] = self.net.loop.create_future()
+        self._send_request(address, method, data, future, self._deliver_call)
+        timer = self.net.loop.call_later(timeout, _fail, future, f"no answer from {address} in {timeout} s")
         try:
-            outcome = await answer
+            outcome = await future
         finally:
             timer.cancel()
         return unpack(outcome)
@@ -100,189 +100,203 @@ class SimWire:
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> SimChannel:
         """Open a channel. Raises WireError or RefusedError."""
         data = pack(hello)
-        answer: asyncio.Future[Any] = self.net.loop.create_future()
-        ours = SimChannel(self.net, self, STRANGER, answer)
-        self._depart(address, method, data, answer,
-                     lambda *args: self._arrive_open(ours, *args))  # fmt: skip
-        timer = self.net.loop.call_later(timeout, _fail, answer, f"no answer from {address} in {timeout} s")
+        future: asyncio.Future[Any] = self.net.loop.create_future()
+        client_end = SimChannel(self.net, self, ANONYMOUS_PEER, future)
+        self._send_request(address, method, data, future,
+                     lambda *args: self._deliver_open(client_end, *args))  # fmt: skip
+        timer = self.net.loop.call_later(timeout, _fail, future, f"no answer from {address} in {timeout} s")
         try:
-            await answer
+            await future
         except BaseException:
-            ours.cut("given up by the side that dialled")
+            client_end.abort("given up by the side that dialled")
             raise
         finally:
             timer.cancel()
-        return ours
+        return client_end
 
-    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         """Whether packets get to a machine with power, and back, in time."""
         net = self.net
         net.trace.mark(f"knock {self.host} {host}:{port}".encode())
-        took = net.delay(self.host, host) + net.delay(host, self.host)
-        answers = took < timeout and not (net.blocked(self.host, host) or net.blocked(host, self.host))
-        await asyncio.sleep(took if answers else timeout)
-        return answers
+        round_trip = net.delay(self.host, host) + net.delay(host, self.host)
+        reachable = round_trip < timeout and not (
+            net.is_blocked(self.host, host) or net.is_blocked(host, self.host)
+        )
+        await asyncio.sleep(round_trip if reachable else timeout)
+        return reachable
 
     # ------------------------------------------------------------ departure and arrival
 
-    def _depart(self, address: str, method: str, data: bytes, answer: asyncio.Future[Any],
-                arrive: Callable[..., None]) -> None:  # fmt: skip
+    def _send_request(self, address: str, method: str, data: bytes, future: asyncio.Future[Any],
+                deliver: Callable[..., None]) -> None:  # fmt: skip
         address = address.replace("127.0.0.1", self.host)
         net, target = self.net, address.rpartition(":")[0]
         if not self.process.alive:
             return
         link = net.link(self.host, target)
         delay = net.delay(self.host, target)
-        if link.reset and net.chance.random() < link.reset:
-            net.later(delay, _fail, answer, f"the connection to {address} broke")
-            if net.chance.random() < 0.5:
+        if link.reset and net.rng.random() < link.reset:
+            net.schedule(delay, _fail, future, f"the connection to {address} broke")
+            if net.rng.random() < 0.5:
                 return
-        net.later(delay, arrive, address, method, data, answer)
-        if link.duplicate and arrive == self._arrive_call and net.chance.random() < link.duplicate:
-            net.later(delay + net.delay(self.host, target), arrive, address, method, data, answer)
+        net.schedule(delay, deliver, address, method, data, future)
+        if link.duplicate and deliver == self._deliver_call and net.rng.random() < link.duplicate:
+            net.schedule(delay + net.delay(self.host, target), deliver, address, method, data, future)
 
-    def _listener(self, address: str, answer: asyncio.Future[Any]) -> SimWire | None:
+    def _find_server(self, address: str, future: asyncio.Future[Any]) -> SimTransport | None:
         net, target = self.net, address.rpartition(":")[0]
-        if net.blocked(self.host, target):
+        if net.is_blocked(self.host, target):
             return None
-        server = net.listening.get(address)
+        server = net.listeners.get(address)
         if server is None:
-            if not net.blocked(target, self.host):
-                net.later(net.delay(target, self.host), _fail, answer, f"{address} refuses connections")
+            if not net.is_blocked(target, self.host):
+                net.schedule(net.delay(target, self.host), _fail, future, f"{address} refuses connections")
             return None
-        assert isinstance(server, SimWire)
+        assert isinstance(server, SimTransport)
         return server
 
-    def _arrive_call(self, address: str, method: str, data: bytes, answer: asyncio.Future[Any]) -> None:
-        server = self._listener(address, answer)
+    def _deliver_call(self, address: str, method: str, data: bytes, future: asyncio.Future[Any]) -> None:
+        server = self._find_server(address, future)
         if server is None:
             return
         net = self.net
         net.delivered += 1
         net.trace.mark(f"call {self.host} {address} {method} {len(data)}".encode())
-        number = net.number()
-        server._serving[number] = (self.host, answer)
+        number = net.next_id()
+        server._serving[number] = (self.host, future)
         caller = self._as_peer()
 
-        def reply(outcome: bytes | RefusedError) -> None:
+        def reply(outcome: bytes | RemoteError) -> None:
             server._serving.pop(number, None)
             link = net.link(server.host, self.host)
             delay = net.delay(server.host, self.host)
-            if link.reset and net.chance.random() < link.reset:
-                net.later(delay, _fail, answer, f"the connection to {address} broke")
+            if link.reset and net.rng.random() < link.reset:
+                net.schedule(delay, _fail, future, f"the connection to {address} broke")
             else:
-                net.later(delay, self._arrive_reply, server.host, answer, outcome)
+                net.schedule(delay, self._deliver_reply, server.host, future, outcome)
 
         net.loop.spawn(server.process, server._serve_call(caller, method, data, reply))
 
-    def _arrive_reply(self, source: str, answer: asyncio.Future[Any], outcome: bytes | RefusedError) -> None:
-        if answer.done() or self.net.blocked(source, self.host):
+    def _deliver_reply(self, source: str, future: asyncio.Future[Any], outcome: bytes | RemoteError) -> None:
+        if future.done() or self.net.is_blocked(source, self.host):
             return
         self.net.trace.mark(f"reply {source} {self.host}".encode())
-        if isinstance(outcome, RefusedError):
-            raise_in(answer, outcome)
+        if isinstance(outcome, RemoteError):
+            fail_future(future, outcome)
         else:
-            answer.set_result(outcome)
+            future.set_result(outcome)
 
-    def _arrive_open(self, ours: SimChannel, address: str, method: str, data: bytes,
-                     answer: asyncio.Future[Any]) -> None:  # fmt: skip
-        server = self._listener(address, answer)
-        if server is None or answer.done():
+    def _deliver_open(self, client_end: SimChannel, address: str, method: str, data: bytes,
+                     future: asyncio.Future[Any]) -> None:  # fmt: skip
+        server = self._find_server(address, future)
+        if server is None or future.done():
             return
         self.net.trace.mark(f"open {self.host} {address} {method}".encode())
-        theirs = SimChannel(self.net, server, self._as_peer(), None)
-        ours.peer = Peer(server.me.node_id, server.me.role, server.me.cluster_id, server.me.serial, address)
-        ours.join(theirs)
-        self.net.loop.spawn(server.process, server._serve_channel(theirs, method, unpack(data)))
+        server_end = SimChannel(self.net, server, self._as_peer(), None)
+        client_end.peer = Peer(
+            server.identity.node_id,
+            server.identity.role,
+            server.identity.cluster_id,
+            server.identity.serial,
+            address,
+        )
+        client_end.connect(server_end)
+        self.net.loop.spawn(server.process, server._serve_channel(server_end, method, unpack(data)))
 
     def _as_peer(self) -> Peer:
-        me = self.me
-        return Peer(me.node_id, me.role, me.cluster_id, me.serial, self.host)
+        identity = self.identity
+        return Peer(identity.node_id, identity.role, identity.cluster_id, identity.serial, self.host)
 
     # ------------------------------------------------------------ serving
 
-    def _admit(self, kind: authorization.Kind, method: str, peer: Peer, body: Body, size: int) -> None:
-        refusal = self.revoked.refuse(peer.node_id, peer.serial) or authorization.authorize(
+    def _authorize(
+        self, kind: authorization.MethodKind, method: str, peer: Peer, body: Body, size: int
+    ) -> None:
+        denial = self.revoked.check(peer.node_id, peer.serial) or authorization.authorize(
             method, kind, peer.role
         )
-        if refusal is None and peer.role != authorization.NONE and peer.cluster_id != self.me.cluster_id:
-            refusal = authorization.Refusal(
+        if (
+            denial is None
+            and peer.role != authorization.NO_ROLE
+            and peer.cluster_id != self.identity.cluster_id
+        ):
+            denial = authorization.Denial(
                 authorization.FORBIDDEN, f"node {peer.node_id} belongs to another cluster"
             )
-        if refusal is None:
-            refusal = authorization.authorize_body(method, peer.node_id, body)
+        if denial is None:
+            denial = authorization.authorize_body(method, peer.node_id, body)
         rule = authorization.find_rule(method, kind)
-        if refusal is None and rule is not None and size > rule.max_body:
-            refusal = authorization.Refusal(
+        if denial is None and rule is not None and size > rule.max_body:
+            denial = authorization.Denial(
                 authorization.TOO_LARGE, f"{method} takes at most {rule.max_body} bytes"
             )
-        if refusal is None and method not in (self._calls if kind == "call" else self._channels):
-            refusal = authorization.Refusal(
+        if denial is None and method not in (self._calls if kind == "call" else self._channels):
+            denial = authorization.Denial(
                 authorization.NOT_SERVED, f"this node does not serve {method} at the moment"
             )
-        if refusal is not None:
-            raise RefusedError(refusal.code, refusal.message, {"reason": refusal.reason})
+        if denial is not None:
+            raise RemoteError(denial.code, denial.message, {"reason": denial.reason})
 
     async def _serve_call(self, peer: Peer, method: str, data: bytes,
-                          reply: Callable[[bytes | RefusedError], None]) -> None:  # fmt: skip
+                          reply: Callable[[bytes | RemoteError], None]) -> None:  # fmt: skip
         body = unpack(data)
         try:
-            self._admit("call", method, peer, body, len(data))
-            served = self.net.serving(self, peer, method) if self.net.serving is not None else None
-            outcome: bytes | RefusedError = pack(await self._calls[method](peer, body))
+            self._authorize("call", method, peer, body, len(data))
+            served = self.net.on_request(self, peer, method) if self.net.on_request is not None else None
+            outcome: bytes | RemoteError = pack(await self._calls[method](peer, body))
             if served is not None:
                 served()
         except Exception as error:
-            outcome = self._refusal(method, error)
+            outcome = self._handler_error(method, error)
         reply(outcome)
 
     async def _serve_channel(self, channel: SimChannel, method: str, hello: Body) -> None:
         try:
-            self._admit("channel", method, channel.peer, hello, 0)
+            self._authorize("channel", method, channel.peer, hello, 0)
             channel.method = method
-            channel.before_use = lambda: channel.post(ACCEPT, b"")
+            channel.before_use = lambda: channel.send_frame(ACCEPT, b"")
             await self._channels[method](channel, hello)
-        except WireError as error:
-            channel.cut(str(error))
+        except TransportError as error:
+            channel.abort(str(error))
         except Exception as error:
-            refusal = self._refusal(method, error)
-            channel.post(REFUSE, msgpack.packb([refusal.code, refusal.message, refusal.data]))
+            denial = self._handler_error(method, error)
+            channel.send_frame(REFUSE, msgpack.packb([denial.code, denial.message, denial.data]))
         await channel.close()
 
-    def _refusal(self, method: str, error: Exception) -> RefusedError:
-        refusal = refusal_of(error)
-        if refusal is not None:
-            return refusal
-        self.net.problems.append(f"{self.process.name}: the handler of {method} failed: {error!r}")
+    def _handler_error(self, method: str, error: Exception) -> RemoteError:
+        denial = to_remote_error(error)
+        if denial is not None:
+            return denial
+        self.net.handler_errors.append(f"{self.process.name}: the handler of {method} failed: {error!r}")
         self.net.last_error = error
-        return RefusedError(
+        return RemoteError(
             "Internal", f"{method} failed on the other node", {"reason": authorization.INTERNAL}
         )
 
     # ------------------------------------------------------------ ends
 
-    def gone(self, reason: str) -> None:
+    def shut_down(self, reason: str) -> None:
         """The process ended: its port is closed, its connections break."""
         net = self.net
-        if net.listening.get(self.address) is self:
-            del net.listening[self.address]
+        if net.listeners.get(self.address) is self:
+            del net.listeners[self.address]
         serving, self._serving = self._serving, {}
-        for _, (host, answer) in sorted(serving.items()):
-            if not net.blocked(self.host, host):
-                net.later(net.delay(self.host, host), _fail, answer, f"the connection broke: {reason}")
+        for _, (host, future) in sorted(serving.items()):
+            if not net.is_blocked(self.host, host):
+                net.schedule(net.delay(self.host, host), _fail, future, f"the connection broke: {reason}")
         for number in sorted(net.channels):
             end = net.channels.get(number)
-            if end is not None and end.wire is self:
-                end.cut(reason)
+            if end is not None and end.transport is self:
+                end.abort(reason)
 
-    def _cut_revoked(self) -> None:
+    def _close_revoked(self) -> None:
         for number in sorted(self.net.channels):
             end = self.net.channels.get(number)
-            if end is not None and end.wire is self:
-                refusal = self.revoked.refuse(end.peer.node_id, end.peer.serial)
-                if refusal is not None:
-                    end.cut(refusal.message)
+            if end is not None and end.transport is self:
+                denial = self.revoked.check(end.peer.node_id, end.peer.serial)
+                if denial is not None:
+                    end.abort(denial.message)
 
 
-def _fail(answer: asyncio.Future[Any], reason: str) -> None:
-    raise_in(answer, WireError(reason))
+def _fail(future: asyncio.Future[Any], reason: str) -> None:
+    fail_future(future, TransportError(reason))

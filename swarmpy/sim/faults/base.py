@@ -12,22 +12,22 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from swarmpy.sim.fakes.environment import Box, Stage
-from swarmpy.sim.runtime.network import Conditions
-from swarmpy.sim.workloads.operator import Keeper
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.sim.runtime.network import LinkConditions
+from swarmpy.sim.workloads.operator import Operator
 
 Undo = Callable[[], None]
-Inject = Callable[[Stage, random.Random], Undo | None]
+Inject = Callable[[Simulation, random.Random], Undo | None]
 """Injects a fault and returns the function that reverts it, or None if the fault does not apply now."""
-InjectWithOperator = Callable[[Stage, Keeper | None, random.Random], Undo | None]
+InjectWithOperator = Callable[[Simulation, Operator | None, random.Random], Undo | None]
 """Like `Inject`, with the cluster's operator. The consensus scenario has none."""
 
 
-def nothing() -> None:
+def no_undo() -> None:
     """For faults that need no undoing."""
 
 
-def _each(undos: list[Undo]) -> Undo:
+def _combine(undos: list[Undo]) -> Undo:
     def undo_all() -> None:
         for undo in undos:
             undo()
@@ -42,8 +42,8 @@ class Fault:
 
     name: str
     group: str
-    what: str
-    begin: InjectWithOperator
+    description: str
+    inject: InjectWithOperator
 
 
 REGISTRY: dict[str, Fault] = {}
@@ -52,154 +52,154 @@ REGISTRY: dict[str, Fault] = {}
 def fault(name: str, group: str) -> Callable[[Inject], Fault]:
     """Register the decorated fault; its docstring is what people read."""
 
-    def register(begin: Inject) -> Fault:
-        return _register(name, group, begin.__doc__, lambda stage, _keeper, chance: begin(stage, chance))
+    def register(inject: Inject) -> Fault:
+        return _register(name, group, inject.__doc__, lambda sim, _operator, rng: inject(sim, rng))
 
     return register
 
 
 def operator_fault(name: str, group: str) -> Callable[[InjectWithOperator], Fault]:
     """Like `fault`, for a function that also takes the cluster's operator."""
-    return lambda begin: _register(name, group, begin.__doc__, begin)
+    return lambda inject: _register(name, group, inject.__doc__, inject)
 
 
-def _register(name: str, group: str, doc: str | None, begin: InjectWithOperator) -> Fault:
-    REGISTRY[name] = Fault(name, group, (doc or name).strip().rstrip("."), begin)
+def _register(name: str, group: str, doc: str | None, inject: InjectWithOperator) -> Fault:
+    REGISTRY[name] = Fault(name, group, (doc or name).strip().rstrip("."), inject)
     return REGISTRY[name]
 
 
-def _any(stage: Stage, chance: random.Random, *, kind: str = "") -> Box | None:
+def _random_running_machine(sim: Simulation, rng: random.Random, *, role: str = "") -> SimMachine | None:
     """A running box."""
-    boxes = [box for box in stage.up if box.kind == (kind or box.kind)]
-    return chance.choice(boxes) if boxes else None
+    machines = [machine for machine in sim.running if machine.role == (role or machine.role)]
+    return rng.choice(machines) if machines else None
 
 
-def _leader(stage: Stage) -> Box | None:
-    return next((box for box in stage.up if box.leads()), None)
+def _find_leader(sim: Simulation) -> SimMachine | None:
+    return next((machine for machine in sim.running if machine.is_leader()), None)
 
 
 # ---------------------------------------------------------------- network
 
 
 @fault("partition", "network")
-def _partition(stage: Stage, chance: random.Random) -> Undo | None:
+def _partition(sim: Simulation, rng: random.Random) -> Undo | None:
     """The machines fall into two groups that cannot reach each other."""
-    hosts = [box.host for box in stage.boxes.values()]
-    chance.shuffle(hosts)
-    cut = chance.randint(1, max(1, len(hosts) - 1))
-    return stage.net.wall(hosts[:cut], hosts[cut:])
+    hosts = [machine.host for machine in sim.machines.values()]
+    rng.shuffle(hosts)
+    split = rng.randint(1, max(1, len(hosts) - 1))
+    return sim.net.partition(hosts[:split], hosts[split:])
 
 
 @fault("one-way", "network")
-def _one_way(stage: Stage, chance: random.Random) -> Undo | None:
+def _one_way(sim: Simulation, rng: random.Random) -> Undo | None:
     """One machine can send but not receive, or receive but not send."""
-    box = chance.choice(list(stage.boxes.values()))
-    others = [other.host for other in stage.boxes.values() if other is not box]
-    if chance.random() < 0.5:
-        return stage.net.wall([box.host], others, both=False)
-    return stage.net.wall(others, [box.host], both=False)
+    machine = rng.choice(list(sim.machines.values()))
+    others = [other.host for other in sim.machines.values() if other is not machine]
+    if rng.random() < 0.5:
+        return sim.net.partition([machine.host], others, symmetric=False)
+    return sim.net.partition(others, [machine.host], symmetric=False)
 
 
 @fault("bridge", "network")
-def _bridge(stage: Stage, chance: random.Random) -> Undo | None:
+def _bridge(sim: Simulation, rng: random.Random) -> Undo | None:
     """Two halves cannot reach each other, but one manager reaches both."""
-    hosts = [box.host for box in stage.of_kind("manager")]
-    chance.shuffle(hosts)
+    hosts = [machine.host for machine in sim.with_role("manager")]
+    rng.shuffle(hosts)
     rest = hosts[1:]
-    return stage.net.wall(rest[: len(rest) // 2], rest[len(rest) // 2 :])
+    return sim.net.partition(rest[: len(rest) // 2], rest[len(rest) // 2 :])
 
 
 @fault("cut-pair", "network")
-def _cut_pair(stage: Stage, chance: random.Random) -> Undo | None:
+def _cut_pair(sim: Simulation, rng: random.Random) -> Undo | None:
     """Two machines cannot reach each other; everybody else can reach both."""
-    if len(stage.boxes) < 2:
+    if len(sim.machines) < 2:
         return None
-    one, other = chance.sample(list(stage.boxes.values()), 2)
-    return stage.net.wall([one.host], [other.host])
+    one, other = rng.sample(list(sim.machines.values()), 2)
+    return sim.net.partition([one.host], [other.host])
 
 
 @fault("isolate-leader", "network")
-def _isolate_leader(stage: Stage, chance: random.Random) -> Undo | None:
+def _isolate_leader(sim: Simulation, rng: random.Random) -> Undo | None:
     """The leader is cut off from everybody."""
-    box = _leader(stage)
-    if box is None:
+    machine = _find_leader(sim)
+    if machine is None:
         return None
-    return stage.net.wall([box.host], [other.host for other in stage.boxes.values()])
+    return sim.net.partition([machine.host], [other.host for other in sim.machines.values()])
 
 
 @fault("swizzle", "network")
-def _swizzle(stage: Stage, chance: random.Random) -> Undo | None:
+def _swizzle(sim: Simulation, rng: random.Random) -> Undo | None:
     """Machines are cut off one after the other and come back in another order."""
-    boxes = list(stage.boxes.values())
-    chance.shuffle(boxes)
+    machines = list(sim.machines.values())
+    rng.shuffle(machines)
     undos: list[Undo] = []
-    order = list(range(len(boxes)))
-    chance.shuffle(order)
-    everybody = [box.host for box in boxes]
+    order = list(range(len(machines)))
+    rng.shuffle(order)
+    all_hosts = [machine.host for machine in machines]
 
-    def cut(place: int) -> None:
-        undo = stage.net.wall([boxes[place].host], everybody)
+    def isolate(index: int) -> None:
+        undo = sim.net.partition([machines[index].host], all_hosts)
         undos.append(undo)
-        stage.net.later(0.2 + 0.3 * order[place], undo)
+        sim.net.schedule(0.2 + 0.3 * order[index], undo)
 
-    for place in range(len(boxes)):
-        stage.net.later(0.15 * place, cut, place)
-    return _each(undos)
+    for position in range(len(machines)):
+        sim.net.schedule(0.15 * position, isolate, position)
+    return _combine(undos)
 
 
 @fault("slow-net", "network")
-def _slow_net(stage: Stage, chance: random.Random) -> Undo | None:
+def _slow_net(sim: Simulation, rng: random.Random) -> Undo | None:
     """Messages take up to half a second."""
-    return _usual(stage, Conditions(latency=(0.001, chance.uniform(0.05, 0.5))))
+    return _set_default_conditions(sim, LinkConditions(latency=(0.001, rng.uniform(0.05, 0.5))))
 
 
 @fault("slow-link", "network")
-def _slow_link(stage: Stage, chance: random.Random) -> Undo | None:
+def _slow_link(sim: Simulation, rng: random.Random) -> Undo | None:
     """Messages between two machines take up to a second, in one direction."""
-    if len(stage.boxes) < 2:
+    if len(sim.machines) < 2:
         return None
-    one, other = chance.sample(list(stage.boxes.values()), 2)
-    stage.net.links[one.host, other.host] = Conditions(latency=(0.05, chance.uniform(0.1, 1.0)))
+    one, other = rng.sample(list(sim.machines.values()), 2)
+    sim.net.links[one.host, other.host] = LinkConditions(latency=(0.05, rng.uniform(0.1, 1.0)))
 
     def undo() -> None:
-        stage.net.links.pop((one.host, other.host), None)
+        sim.net.links.pop((one.host, other.host), None)
 
     return undo
 
 
 @fault("loss", "network")
-def _loss(stage: Stage, chance: random.Random) -> Undo | None:
+def _loss(sim: Simulation, rng: random.Random) -> Undo | None:
     """Packets are lost and have to be sent again."""
-    return _usual(stage, Conditions(loss=chance.uniform(0.01, 0.3)))
+    return _set_default_conditions(sim, LinkConditions(loss=rng.uniform(0.01, 0.3)))
 
 
 @fault("resets", "network")
-def _resets(stage: Stage, chance: random.Random) -> Undo | None:
+def _resets(sim: Simulation, rng: random.Random) -> Undo | None:
     """Connections break under messages."""
-    return _usual(stage, Conditions(reset=chance.uniform(0.005, 0.05)))
+    return _set_default_conditions(sim, LinkConditions(reset=rng.uniform(0.005, 0.05)))
 
 
 @fault("reset-all", "network")
-def _reset_all(stage: Stage, chance: random.Random) -> Undo | None:
+def _reset_all(sim: Simulation, rng: random.Random) -> Undo | None:
     """All connections of a machine break at once."""
-    box = chance.choice(list(stage.boxes.values()))
-    for other in stage.boxes.values():
-        stage.net.reset(box.host, other.host)
-    return nothing
+    machine = rng.choice(list(sim.machines.values()))
+    for other in sim.machines.values():
+        sim.net.reset(machine.host, other.host)
+    return no_undo
 
 
 @fault("duplicates", "network")
-def _duplicates(stage: Stage, chance: random.Random) -> Undo | None:
+def _duplicates(sim: Simulation, rng: random.Random) -> Undo | None:
     """Requests arrive twice."""
-    return _usual(stage, Conditions(duplicate=chance.uniform(0.1, 0.5)))
+    return _set_default_conditions(sim, LinkConditions(duplicate=rng.uniform(0.1, 0.5)))
 
 
-def _usual(stage: Stage, conditions: Conditions) -> Undo:
-    stage.net.usual = conditions
+def _set_default_conditions(sim: Simulation, conditions: LinkConditions) -> Undo:
+    sim.net.default_conditions = conditions
 
     def undo() -> None:
-        if stage.net.usual is conditions:
-            stage.net.usual = Conditions()
+        if sim.net.default_conditions is conditions:
+            sim.net.default_conditions = LinkConditions()
 
     return undo
 
@@ -208,158 +208,160 @@ def _usual(stage: Stage, conditions: Conditions) -> Undo:
 
 
 @fault("kill", "process")
-def _kill(stage: Stage, chance: random.Random) -> Undo | None:
+def _kill(sim: Simulation, rng: random.Random) -> Undo | None:
     """A program is killed without a goodbye."""
-    return down(_any(stage, chance), power=False)
+    return take_down(_random_running_machine(sim, rng), power=False)
 
 
 @fault("kill-leader", "process")
-def _kill_leader(stage: Stage, chance: random.Random) -> Undo | None:
+def _kill_leader(sim: Simulation, rng: random.Random) -> Undo | None:
     """The leader is killed."""
-    return down(_leader(stage), power=False)
+    return take_down(_find_leader(sim), power=False)
 
 
 @fault("power-cut", "process")
-def _power_cut(stage: Stage, chance: random.Random) -> Undo | None:
+def _power_cut(sim: Simulation, rng: random.Random) -> Undo | None:
     """A machine loses power and with it all that was not synced."""
-    return down(_any(stage, chance), power=True)
+    return take_down(_random_running_machine(sim, rng), power=True)
 
 
 @fault("blackout", "process")
-def _blackout(stage: Stage, chance: random.Random) -> Undo | None:
+def _blackout(sim: Simulation, rng: random.Random) -> Undo | None:
     """Every manager loses power at once."""
-    undos = [down(box, power=True) for box in stage.of_kind("manager") if box.running]
-    return _each([undo for undo in undos if undo is not None])
+    undos = [take_down(machine, power=True) for machine in sim.with_role("manager") if machine.running]
+    return _combine([undo for undo in undos if undo is not None])
 
 
-def down(box: Box | None, *, power: bool) -> Undo | None:
+def take_down(machine: SimMachine | None, *, power: bool) -> Undo | None:
     """Kill the machine's program, or cut its power; it stays down until that is undone."""
-    if box is None:
+    if machine is None:
         return None
-    box.wanted = False
-    box.kill(power=power)
-    return box.start
+    machine.auto_restart = False
+    machine.kill(power=power)
+    return machine.start
 
 
 @fault("pause", "process")
-def _pause(stage: Stage, chance: random.Random) -> Undo | None:
+def _pause(sim: Simulation, rng: random.Random) -> Undo | None:
     """A program stands still for a while, its connections open."""
-    box = _any(stage, chance)
-    if box is None or box.process is None or box.process.paused:
+    machine = _random_running_machine(sim, rng)
+    if machine is None or machine.process is None or machine.process.paused:
         return None
-    process = box.process
-    stage.loop.pause(process)
-    return lambda: stage.loop.resume(process)
+    process = machine.process
+    sim.loop.pause(process)
+    return lambda: sim.loop.resume(process)
 
 
 @fault("pause-leader", "process")
-def _pause_leader(stage: Stage, chance: random.Random) -> Undo | None:
+def _pause_leader(sim: Simulation, rng: random.Random) -> Undo | None:
     """The leader stands still for a while, and then goes on as if nothing had happened."""
-    box = _leader(stage)
-    if box is None or box.process is None or box.process.paused:
+    machine = _find_leader(sim)
+    if machine is None or machine.process is None or machine.process.paused:
         return None
-    process = box.process
-    stage.loop.pause(process)
-    return lambda: stage.loop.resume(process)
+    process = machine.process
+    sim.loop.pause(process)
+    return lambda: sim.loop.resume(process)
 
 
 # ---------------------------------------------------------------- disks
 
 
 @fault("crash-point", "disk")
-def _crash_point(stage: Stage, chance: random.Random) -> Undo | None:
+def _crash_point(sim: Simulation, rng: random.Random) -> Undo | None:
     """Power is cut before or after one of the next disk operations."""
-    box = _any(stage, chance)
-    if box is None:
+    machine = _random_running_machine(sim, rng)
+    if machine is None:
         return None
-    box.crash_after = chance.randint(1, 40)
+    machine.crash_after = rng.randint(1, 40)
 
     def undo() -> None:
-        box.crash_after = None
+        machine.crash_after = None
 
     return undo
 
 
 @fault("slow-disk", "disk")
-def _slow_disk(stage: Stage, chance: random.Random) -> Undo | None:
+def _slow_disk(sim: Simulation, rng: random.Random) -> Undo | None:
     """Writes of one machine take up to a second."""
-    box = chance.choice(list(stage.boxes.values()))
-    box.platter.latency = (0.01, chance.uniform(0.05, 1.0))
+    machine = rng.choice(list(sim.machines.values()))
+    machine.storage.latency = (0.01, rng.uniform(0.05, 1.0))
 
     def undo() -> None:
-        box.platter.latency = box.platter.QUICK
+        machine.storage.latency = machine.storage.HEALTHY_LATENCY
 
     return undo
 
 
 @fault("full-disk", "disk")
-def _full_disk(stage: Stage, chance: random.Random) -> Undo | None:
+def _full_disk(sim: Simulation, rng: random.Random) -> Undo | None:
     """A disk fills up."""
-    box = chance.choice(list(stage.boxes.values()))
-    box.platter.capacity = box.platter.used + chance.randint(0, 4000)
+    machine = rng.choice(list(sim.machines.values()))
+    machine.storage.capacity = machine.storage.used + rng.randint(0, 4000)
 
     def undo() -> None:
-        box.platter.capacity = None
+        machine.storage.capacity = None
 
     return undo
 
 
 @fault("sync-error", "disk")
-def _sync_error(stage: Stage, chance: random.Random) -> Undo | None:
+def _sync_error(sim: Simulation, rng: random.Random) -> Undo | None:
     """A sync fails; what it should have kept is lost at the next power cut."""
-    box = chance.choice(list(stage.boxes.values()))
-    box.platter.failing_sync = chance.randint(1, 2)
+    machine = rng.choice(list(sim.machines.values()))
+    machine.storage.failing_sync = rng.randint(1, 2)
 
     def undo() -> None:
-        box.platter.failing_sync = 0
+        machine.storage.failing_sync = 0
 
     return undo
 
 
 @operator_fault("bit-rot", "disk")
-def _bit_rot(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _bit_rot(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A stopped manager's disk changes a bit by itself (never on as many as a majority needs)."""
-    box = _any(stage, chance, kind="manager")
-    if box is None or box.rotted or not _can_spare(stage, keeper, box):
+    machine = _random_running_machine(sim, rng, role="manager")
+    if machine is None or machine.disk_corrupted or not _can_spare(sim, operator, machine):
         return None
-    down(box, power=False)
-    files = [path for path in sorted(box.platter.live) if box.platter.live[path].data]
+    take_down(machine, power=False)
+    files = [path for path in sorted(machine.storage.live) if machine.storage.live[path].data]
     if files:
-        path = chance.choice(files)
-        offset = chance.randrange(len(box.platter.live[path].data))
-        box.platter.rot(path, offset, 1 << chance.randrange(8))
-        box.rotted = True  # until it is seen to start all the same
-        stage.trace.emit(box.name, f"a bit rots in {path} at {offset}")
-    return box.start
+        path = rng.choice(files)
+        offset = rng.randrange(len(machine.storage.live[path].data))
+        machine.storage.flip_bits(path, offset, 1 << rng.randrange(8))
+        machine.disk_corrupted = True  # until it is seen to start all the same
+        sim.trace.emit(machine.name, f"a bit rots in {path} at {offset}")
+    return machine.start
 
 
-def _can_spare(stage: Stage, keeper: Keeper | None, box: Box) -> bool:
-    if keeper is not None:
-        return keeper.can_spare(box)
+def _can_spare(sim: Simulation, operator: Operator | None, machine: SimMachine) -> bool:
+    if operator is not None:
+        return operator.can_spare(machine)
     # Not how many machines there are counts, but who votes: some have joined and do not yet, others are gone.
-    leader = next((one for one in stage.up if one.leads()), None)
+    leader = next((item for item in sim.running if item.is_leader()), None)
     if leader is None:
         return False
     voters = {member.id for member in leader.program_state["log"].status().members if member.voter}
-    hurt = {one.name for one in stage.of_kind("manager") if one.rotted or one.broken} | {box.name}
-    return len(hurt & voters) * 2 < len(voters)
+    damaged = {item.name for item in sim.with_role("manager") if item.disk_corrupted or item.fatal_error} | {
+        machine.name
+    }
+    return len(damaged & voters) * 2 < len(voters)
 
 
 # ---------------------------------------------------------------- clocks
 
 
 @fault("clock-jump", "clock")
-def _clock_jump(stage: Stage, chance: random.Random) -> Undo | None:
+def _clock_jump(sim: Simulation, rng: random.Random) -> Undo | None:
     """A wall clock is set forward or back by up to an hour."""
-    box = chance.choice(list(stage.boxes.values()))
-    by = chance.randint(-3600, 3600) * 10**9
-    box.clock.jump(by)
-    return lambda: box.clock.jump(-by)
+    machine = rng.choice(list(sim.machines.values()))
+    offset = rng.randint(-3600, 3600) * 10**9
+    machine.clock.jump(offset)
+    return lambda: machine.clock.jump(-offset)
 
 
 @fault("clock-drift", "clock")
-def _clock_drift(stage: Stage, chance: random.Random) -> Undo | None:
+def _clock_drift(sim: Simulation, rng: random.Random) -> Undo | None:
     """A machine's clocks run up to a tenth too fast or too slow."""
-    box = chance.choice(list(stage.boxes.values()))
-    box.clock.set_drift(chance.uniform(-0.1, 0.1))
-    return lambda: box.clock.set_drift(0.0)
+    machine = rng.choice(list(sim.machines.values()))
+    machine.clock.set_drift(rng.uniform(-0.1, 0.1))
+    return lambda: machine.clock.set_drift(0.0)

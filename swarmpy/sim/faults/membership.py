@@ -10,229 +10,233 @@ import asyncio
 import random
 
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.sim.fakes.environment import Box, Stage
-from swarmpy.sim.faults.base import Undo, down, fault, nothing, operator_fault
-from swarmpy.sim.workloads.operator import Keeper
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.sim.faults.base import Undo, fault, no_undo, operator_fault, take_down
+from swarmpy.sim.workloads.operator import Operator
 
-LATE = 1.5
+MAX_CRASH_DELAY = 1.5
 """Virtual seconds within which a machine crashes after its part in a change began."""
 
 
-def _one_of(keeper: Keeper, chance: random.Random, role: str) -> tuple[Box, str] | None:
+def _random_node(operator: Operator, rng: random.Random, role: str) -> tuple[SimMachine, str] | None:
     """A machine that runs and is to have the role, and its node."""
-    world = keeper.cluster.newest_world()
-    found = [(box, key) for key, box in keeper.held().items()
-             if key in world.nodes and world.nodes[key].view.role == role and box.running]  # fmt: skip
-    return chance.choice(found) if found else None
+    state = operator.cluster.latest_state()
+    found = [(machine, key) for key, machine in operator.machines_by_node().items()
+             if key in state.nodes and state.nodes[key].view.role == role and machine.running]  # fmt: skip
+    return rng.choice(found) if found else None
 
 
-def _soon(stage: Stage, chance: random.Random, box: Box) -> Undo:
+def _crash_soon(sim: Simulation, rng: random.Random, machine: SimMachine) -> Undo:
     """Kill the machine, or cut its power, in the middle of what it does now."""
-    if chance.random() < 0.5:
-        box.crash_after = chance.randint(1, 25)
+    if rng.random() < 0.5:
+        machine.crash_after = rng.randint(1, 25)
 
-        def spare() -> None:
-            box.crash_after = None
+        def disarm() -> None:
+            machine.crash_after = None
 
-        return spare
-    over = False
-    power = chance.random() < 0.5
+        return disarm
+    undone = False
+    power = rng.random() < 0.5
 
-    def strike() -> None:
-        if not over and box.running:
-            down(box, power=power)
+    def crash() -> None:
+        if not undone and machine.running:
+            take_down(machine, power=power)
 
     def undo() -> None:
-        nonlocal over
-        over = True
-        box.start()
+        nonlocal undone
+        undone = True
+        machine.start()
 
-    stage.net.later(chance.uniform(0.0, LATE), strike)
+    sim.net.schedule(rng.uniform(0.0, MAX_CRASH_DELAY), crash)
     return undo
 
 
 @operator_fault("join-worker", "membership")
-def _join_worker(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _join_worker(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A new machine joins with the worker token."""
-    return _join(keeper, "worker")
+    return _join(operator, "worker")
 
 
 @operator_fault("join-manager", "membership")
-def _join_manager(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _join_manager(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A new machine joins with the manager token."""
-    return _join(keeper, "manager")
+    return _join(operator, "manager")
 
 
-def _join(keeper: Keeper | None, kind: str) -> Undo | None:
-    box = keeper.add(kind) if keeper is not None else None
-    if box is None:
+def _join(operator: Operator | None, role: str) -> Undo | None:
+    machine = operator.add_machine(role) if operator is not None else None
+    if machine is None:
         return None
-    box.start()
-    return nothing
+    machine.start()
+    return no_undo
 
 
 @operator_fault("crash-joining", "membership")
-def _crash_joining(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _crash_joining(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A new machine crashes in the middle of joining."""
-    box = keeper.add(chance.choice(("worker", "manager"))) if keeper is not None else None
-    if box is None:
+    machine = operator.add_machine(rng.choice(("worker", "manager"))) if operator is not None else None
+    if machine is None:
         return None
-    box.start()
-    return _soon(stage, chance, box)
+    machine.start()
+    return _crash_soon(sim, rng, machine)
 
 
 @operator_fault("promote", "membership")
-def _promote(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _promote(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A worker is promoted."""
-    return _turn(stage, keeper, chance, "worker", "manager", crash=False)
+    return _change_role(sim, operator, rng, "worker", "manager", crash=False)
 
 
 @operator_fault("demote", "membership")
-def _demote(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _demote(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A manager is demoted; where the quorum would be lost that has to be refused."""
-    return _turn(stage, keeper, chance, "manager", "worker", crash=False)
+    return _change_role(sim, operator, rng, "manager", "worker", crash=False)
 
 
 @operator_fault("crash-promoted", "membership")
-def _crash_promoted(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _crash_promoted(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A worker crashes in the middle of its promotion."""
-    return _turn(stage, keeper, chance, "worker", "manager", crash=True)
+    return _change_role(sim, operator, rng, "worker", "manager", crash=True)
 
 
 @operator_fault("crash-demoted", "membership")
-def _crash_demoted(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _crash_demoted(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A manager crashes in the middle of its demotion."""
-    return _turn(stage, keeper, chance, "manager", "worker", crash=True)
+    return _change_role(sim, operator, rng, "manager", "worker", crash=True)
 
 
-def _turn(
-    stage: Stage, keeper: Keeper | None, chance: random.Random, old: str, new: str, *, crash: bool
+def _change_role(
+    sim: Simulation, operator: Operator | None, rng: random.Random, old: str, new: str, *, crash: bool
 ) -> Undo | None:
-    found = _one_of(keeper, chance, old) if keeper is not None else None
-    if keeper is None or found is None or (new == "worker" and not keeper.can_spare(None, demoted=1)):
+    found = _random_node(operator, rng, old) if operator is not None else None
+    if operator is None or found is None or (new == "worker" and not operator.can_spare(None, demoted=1)):
         return None
-    box, node_id = found
-    keeper.begin(_as_asked(keeper, node_id, new))
-    return _soon(stage, chance, box) if crash else nothing
+    machine, node_id = found
+    operator.spawn(_set_role(operator, node_id, new))
+    return _crash_soon(sim, rng, machine) if crash else no_undo
 
 
-async def _as_asked(keeper: Keeper, node_id: str, role: str) -> None:
-    await keeper.set_role(node_id, role)
+async def _set_role(operator: Operator, node_id: str, role: str) -> None:
+    await operator.set_role(node_id, role)
 
 
 @operator_fault("role-flips", "membership")
-def _role_flips(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _role_flips(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A node is made the other thing and soon what it was, and may be off meanwhile."""
-    old, new = chance.choice((("manager", "worker"), ("worker", "manager")))
-    found = _one_of(keeper, chance, old) if keeper is not None else None
-    if keeper is None or found is None or (new == "worker" and not keeper.can_spare(None, demoted=1)):
+    old, new = rng.choice((("manager", "worker"), ("worker", "manager")))
+    found = _random_node(operator, rng, old) if operator is not None else None
+    if operator is None or found is None or (new == "worker" and not operator.can_spare(None, demoted=1)):
         return None
-    box, node_id = found
-    pause = chance.uniform(0.0, 2.0)
-    undo = down(box, power=False) if chance.random() < 0.5 else nothing
+    machine, node_id = found
+    pause = rng.uniform(0.0, 2.0)
+    undo = take_down(machine, power=False) if rng.random() < 0.5 else no_undo
 
     async def flip() -> None:
-        if await keeper.set_role(node_id, new):
+        if await operator.set_role(node_id, new):
             await asyncio.sleep(pause)
-            await keeper.set_role(node_id, old)
+            await operator.set_role(node_id, old)
 
-    keeper.begin(flip())
+    operator.spawn(flip())
     return undo
 
 
 @operator_fault("demote-leader", "membership")
-def _demote_leader(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _demote_leader(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """The leader is demoted: it has to hand over first."""
-    box = next((box for box in stage.up if box.leads()), None)
-    node_id = keeper.node_of(box) if keeper is not None and box is not None else ""
-    if keeper is None or not node_id or not keeper.can_spare(None, demoted=1):
+    machine = next((host for host in sim.running if host.is_leader()), None)
+    node_id = operator.node_of(machine) if operator is not None and machine is not None else ""
+    if operator is None or not node_id or not operator.can_spare(None, demoted=1):
         return None
-    keeper.begin(_as_asked(keeper, node_id, "worker"))
-    return nothing
+    operator.spawn(_set_role(operator, node_id, "worker"))
+    return no_undo
 
 
 @operator_fault("transfer", "membership")
-def _transfer(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _transfer(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """The leader hands over to another manager."""
-    box = next((box for box in stage.up if box.leads()), None)
-    if keeper is None or box is None:
+    machine = next((host for host in sim.running if host.is_leader()), None)
+    if operator is None or machine is None:
         return None
-    keeper.begin(keeper.transfer(box))
-    return nothing
+    operator.spawn(operator.transfer_leadership(machine))
+    return no_undo
 
 
 @operator_fault("leave", "membership")
-def _leave(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _leave(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A node leaves by itself, and its machine joins again as another."""
-    boxes = [box for box in keeper.held().values() if box.running] if keeper is not None else []
-    if keeper is None or not boxes:
+    machines = (
+        [host for host in operator.machines_by_node().values() if host.running]
+        if operator is not None
+        else []
+    )
+    if operator is None or not machines:
         return None
-    box = chance.choice(boxes)
-    if not keeper.can_spare(box) or "node" not in box.program_state:
+    machine = rng.choice(machines)
+    if not operator.can_spare(machine) or "node" not in machine.program_state:
         return None
-    keeper.begin(keeper.leave(box))
-    return nothing
+    operator.spawn(operator.leave(machine))
+    return no_undo
 
 
 @operator_fault("restart", "process")
-def _restart(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _restart(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A program is told to end, and is back after a while, as in an upgrade."""
-    boxes = [box for box in stage.up if "node" in box.program_state]
-    if keeper is None or not boxes:
+    machines = [host for host in sim.running if "node" in host.program_state]
+    if operator is None or not machines:
         return None
-    box = chance.choice(boxes)
-    ending = keeper.begin(keeper.end_daemon(box))
-    return lambda: ending.add_done_callback(lambda _: box.start())
+    machine = rng.choice(machines)
+    shutdown = operator.spawn(operator.stop_daemon(machine))
+    return lambda: shutdown.add_done_callback(lambda _: machine.start())
 
 
 @operator_fault("remove-node", "membership")
-def _remove_node(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _remove_node(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A worker that runs is removed by force; its machine joins again as another node."""
-    found = _one_of(keeper, chance, "worker") if keeper is not None else None
-    if keeper is None or found is None:
+    found = _random_node(operator, rng, "worker") if operator is not None else None
+    if operator is None or found is None:
         return None
-    keeper.begin(_removed(keeper, found[1], force=True))
-    return nothing
+    operator.spawn(_remove(operator, found[1], force=True))
+    return no_undo
 
 
-async def _removed(keeper: Keeper, node_id: str, *, force: bool) -> None:
-    await keeper.remove(node_id, force=force)
+async def _remove(operator: Operator, node_id: str, *, force: bool) -> None:
+    await operator.remove(node_id, force=force)
 
 
 @operator_fault("remove-lost", "membership")
-def _remove_lost(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _remove_lost(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A worker that is down is removed, though its machine may come back."""
-    if keeper is None:
+    if operator is None:
         return None
-    lost = [node.id for node in keeper.cluster.newest_world().nodes
+    lost = [node.id for node in operator.cluster.latest_state().nodes
             if node.status.state is NodeState.DOWN and node.view.role == "worker"]  # fmt: skip
     if not lost:
         return None
-    keeper.begin(_removed(keeper, chance.choice(lost), force=False))
-    return nothing
+    operator.spawn(_remove(operator, rng.choice(lost), force=False))
+    return no_undo
 
 
 @operator_fault("wipe", "membership")
-def _wipe(stage: Stage, keeper: Keeper | None, chance: random.Random) -> Undo | None:
+def _wipe(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
     """A machine's disk is lost; it comes back empty and joins as a new node."""
-    boxes = [box for box in stage.up if not box.rotted]
-    if keeper is None or not boxes:
+    machines = [host for host in sim.running if not host.disk_corrupted]
+    if operator is None or not machines:
         return None
-    box = chance.choice(boxes)
-    if not keeper.can_spare(box):
+    machine = rng.choice(machines)
+    if not operator.can_spare(machine):
         return None
-    down(box, power=True)
-    keeper.wipe(box)
-    return box.start
+    take_down(machine, power=True)
+    operator.wipe(machine)
+    return machine.start
 
 
 @fault("amnesia", "disk")
-def _amnesia(stage: Stage, chance: random.Random) -> Undo | None:
+def _amnesia(sim: Simulation, rng: random.Random) -> Undo | None:
     """An agent is killed and forgets what it ran; the managers and the Engine know."""
-    boxes = [box for box in stage.up if "agent/tasks" in box.platter.live]
-    if not boxes:
+    machines = [host for host in sim.running if "agent/tasks" in host.storage.live]
+    if not machines:
         return None
-    box = chance.choice(boxes)
-    undo = down(box, power=False)
-    box.platter.erase("agent/tasks")
+    machine = rng.choice(machines)
+    undo = take_down(machine, power=False)
+    machine.storage.erase("agent/tasks")
     return undo

@@ -10,59 +10,59 @@ import asyncio
 import random
 from collections.abc import Sequence
 
-from swarmpy.sim.fakes.environment import Stage
+from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.faults import engine, membership, network
 from swarmpy.sim.faults.base import REGISTRY, Fault, Undo
-from swarmpy.sim.workloads.operator import Keeper
+from swarmpy.sim.workloads.operator import Operator
 
-__all__ = ["BASIC", "REGISTRY", "Nemesis", "subset"]
+__all__ = ["BASIC_GROUPS", "REGISTRY", "Nemesis", "choose_faults"]
 
-BASIC = ("network", "process", "disk", "clock")
+BASIC_GROUPS = ("network", "process", "disk", "clock")
 """Groups that hurt a log; Engines are no part of it."""
-MORE_FAULTS = (engine.__name__, membership.__name__, network.__name__)
+FAULT_MODULES = (engine.__name__, membership.__name__, network.__name__)
 """The modules that register the rest."""
 
 
-def subset(chance: random.Random, names: Sequence[str]) -> list[str]:
+def choose_faults(rng: random.Random, names: Sequence[str]) -> list[str]:
     """The kinds that one seed enables: few or many of them."""
-    count = min(len(names), chance.choice((1, 2, 3, 3, 5, 8, len(names))))
-    return sorted(chance.sample(list(names), count))
+    count = min(len(names), rng.choice((1, 2, 3, 3, 5, 8, len(names))))
+    return sorted(rng.sample(list(names), count))
 
 
 class Nemesis:
     """Plays faults for a while, each undone after a time of its own."""
 
-    def __init__(self, stage: Stage, names: Sequence[str], *, pace: tuple[float, float] = (0.1, 1.5),
-                 spell: tuple[float, float] = (0.1, 4.0), keeper: Keeper | None = None) -> None:  # fmt: skip
-        self.stage = stage
-        self.keeper = keeper
+    def __init__(self, sim: Simulation, names: Sequence[str], *, interval: tuple[float, float] = (0.1, 1.5),
+                 fault_duration: tuple[float, float] = (0.1, 4.0), operator: Operator | None = None) -> None:  # fmt: skip
+        self.sim = sim
+        self.operator = operator
         self.faults = [REGISTRY[name] for name in names]
-        self.pace = pace
-        self.spell = spell
-        self.played: dict[str, int] = {}
+        self.interval = interval
+        self.fault_duration = fault_duration
+        self.injected: dict[str, int] = {}
         self._undos: dict[int, Undo] = {}
-        self._number = 0
+        self._last_id = 0
 
-    async def play(self, duration: float) -> None:
+    async def run(self, duration: float) -> None:
         """Do damage for so many virtual seconds, then undo all that is left."""
-        stage, chance = self.stage, self.stage.faults
-        end = stage.loop.instant + duration
-        while self.faults and stage.loop.instant < end:
-            await asyncio.sleep(chance.uniform(*self.pace))
-            self._strike(chance.choice(self.faults), chance)
-        await asyncio.sleep(max(0.0, end - stage.loop.instant))
+        sim, rng = self.sim, self.sim.fault_rng
+        end = sim.loop.now + duration
+        while self.faults and sim.loop.now < end:
+            await asyncio.sleep(rng.uniform(*self.interval))
+            self._inject(rng.choice(self.faults), rng)
+        await asyncio.sleep(max(0.0, end - sim.loop.now))
         for number in sorted(self._undos):
             self._undo(number)
 
-    def _strike(self, fault: Fault, chance: random.Random) -> None:
-        self.stage.trace.emit("nemesis", fault.name)
-        undo = fault.begin(self.stage, self.keeper, chance)
+    def _inject(self, fault: Fault, rng: random.Random) -> None:
+        self.sim.trace.emit("nemesis", fault.name)
+        undo = fault.inject(self.sim, self.operator, rng)
         if undo is None:
             return
-        self.played[fault.name] = self.played.get(fault.name, 0) + 1
-        self._number += 1
-        self._undos[self._number] = undo
-        self.stage.net.later(chance.uniform(*self.spell), self._undo, self._number)
+        self.injected[fault.name] = self.injected.get(fault.name, 0) + 1
+        self._last_id += 1
+        self._undos[self._last_id] = undo
+        self.sim.net.schedule(rng.uniform(*self.fault_duration), self._undo, self._last_id)
 
     def _undo(self, number: int) -> None:
         undo = self._undos.pop(number, None)

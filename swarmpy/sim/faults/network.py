@@ -11,159 +11,167 @@ from collections.abc import Callable
 
 from swarmpy.node import record
 from swarmpy.sim.fakes.disk import SimDisk
-from swarmpy.sim.fakes.environment import Box, Stage
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.netstack import DRIFTS
-from swarmpy.sim.faults.base import Undo, down, fault, nothing
-from swarmpy.sim.runtime.network import Conditions
+from swarmpy.sim.faults.base import Undo, fault, no_undo, take_down
+from swarmpy.sim.runtime.network import LinkConditions
 
 
-def _some(stage: Stage, chance: random.Random) -> Box:
-    return chance.choice(list(stage.boxes.values()))
+def _random_machine(sim: Simulation, rng: random.Random) -> SimMachine:
+    return rng.choice(list(sim.machines.values()))
 
 
-def _meddled(stage: Stage, box: Box, undo: Callable[[], None] = nothing) -> Undo:
+def _mark_disturbed(sim: Simulation, machine: SimMachine, undo: Callable[[], None] = no_undo) -> Undo:
     """Somebody was at the kernel now, and until it is undone."""
-    box.kernel.disturbed = stage.loop.instant
+    machine.kernel.disturbed_at = sim.loop.now
 
     def end() -> None:
         undo()
-        box.kernel.disturbed = stage.loop.instant
+        machine.kernel.disturbed_at = sim.loop.now
 
     return end
 
 
 @fault("kernel-hangs", "fabric")
-def _kernel_hangs(stage: Stage, chance: random.Random) -> Undo | None:
+def _kernel_hangs(sim: Simulation, rng: random.Random) -> Undo | None:
     """System calls about links and rules of a machine do not return for a while."""
-    box = _some(stage, chance)
-    if chance.random() < 0.7:
-        box.kernel.stack.hang()
-    if chance.random() < 0.7:
-        box.kernel.filter.hang()
-    return _meddled(stage, box, box.kernel.heal)
+    machine = _random_machine(sim, rng)
+    if rng.random() < 0.7:
+        machine.kernel.stack.hang()
+    if rng.random() < 0.7:
+        machine.kernel.netfilter.hang()
+    return _mark_disturbed(sim, machine, machine.kernel.heal)
 
 
 @fault("kernel-refuses", "fabric")
-def _kernel_refuses(stage: Stage, chance: random.Random) -> Undo | None:
+def _kernel_refuses(sim: Simulation, rng: random.Random) -> Undo | None:
     """Some or all changes of links and rules are refused."""
-    box = _some(stage, chance)
-    box.kernel.stack.refuse = chance.choice((0.0, 0.2, 1.0))
-    box.kernel.filter.refuse = chance.choice((0.0, 0.2, 1.0))
-    return _meddled(stage, box, box.kernel.heal)
+    machine = _random_machine(sim, rng)
+    machine.kernel.stack.failure_rate = rng.choice((0.0, 0.2, 1.0))
+    machine.kernel.netfilter.failure_rate = rng.choice((0.0, 0.2, 1.0))
+    return _mark_disturbed(sim, machine, machine.kernel.heal)
 
 
 @fault("rules-unsealed", "fabric")
-def _rules_unsealed(stage: Stage, chance: random.Random) -> Undo | None:
+def _rules_unsealed(sim: Simulation, rng: random.Random) -> Undo | None:
     """Changes of rules are done, but end with an error before they are sealed."""
-    box = _some(stage, chance)
-    box.kernel.filter.unsealed = chance.uniform(0.2, 1.0)
-    return _meddled(stage, box, box.kernel.heal)
+    machine = _random_machine(sim, rng)
+    machine.kernel.netfilter.partial_failure_rate = rng.uniform(0.2, 1.0)
+    return _mark_disturbed(sim, machine, machine.kernel.heal)
 
 
 @fault("slow-rules", "fabric")
-def _slow_rules(stage: Stage, chance: random.Random) -> Undo | None:
+def _slow_rules(sim: Simulation, rng: random.Random) -> Undo | None:
     """Each change of rules takes up to a second."""
-    box = _some(stage, chance)
-    box.kernel.filter.latency = (0.1, 1.0)
-    return _meddled(stage, box, box.kernel.heal)
+    machine = _random_machine(sim, rng)
+    machine.kernel.netfilter.latency = (0.1, 1.0)
+    return _mark_disturbed(sim, machine, machine.kernel.heal)
 
 
 @fault("rules-flushed", "fabric")
-def _rules_flushed(stage: Stage, chance: random.Random) -> Undo | None:
+def _rules_flushed(sim: Simulation, rng: random.Random) -> Undo | None:
     """Somebody flushes nftables: in one container, in all of them, or on the host."""
-    box = _some(stage, chance)
-    rules = box.kernel.filter
-    held = sorted(rules.sandboxes)
-    if chance.random() < 0.5 or not held:
+    machine = _random_machine(sim, rng)
+    rules = machine.kernel.netfilter
+    sandboxes = sorted(rules.sandboxes)
+    if rng.random() < 0.5 or not sandboxes:
         rules.flush_mesh()
-    for path in held if chance.random() < 0.5 else held[:1]:
+    for path in sandboxes if rng.random() < 0.5 else sandboxes[:1]:
         rules.flush(path)
-    _meddled(stage, box)
-    box.kernel.flushed = stage.loop.instant
-    return nothing
+    _mark_disturbed(sim, machine)
+    machine.kernel.flushed_at = sim.loop.now
+    return no_undo
 
 
 @fault("drift", "fabric")
-def _drift(stage: Stage, chance: random.Random) -> Undo | None:
+def _drift(sim: Simulation, rng: random.Random) -> Undo | None:
     """Somebody changes links: a device goes down, gets another MTU, leaves its bridge, is removed."""
-    places = [(box, room) for box in stage.boxes.values() for room in sorted(box.kernel.stack.rooms)]
-    if not places:
+    candidates = [
+        (machine, namespace)
+        for machine in sim.machines.values()
+        for namespace in sorted(machine.kernel.stack.namespaces)
+    ]
+    if not candidates:
         return None
-    box, room = chance.choice(places)
-    if not box.kernel.stack.drift(room, chance.choice(sorted(DRIFTS))):
+    host, netns = rng.choice(candidates)
+    if not host.kernel.stack.inject_drift(netns, rng.choice(sorted(DRIFTS))):
         return None
-    _meddled(stage, box)
-    return nothing
+    _mark_disturbed(sim, host)
+    return no_undo
 
 
 @fault("link-removed", "fabric")
-def _link_removed(stage: Stage, chance: random.Random) -> Undo | None:
+def _link_removed(sim: Simulation, rng: random.Random) -> Undo | None:
     """Somebody deletes a container's link to a network: it cannot be given another."""
-    plugged = [(box, name) for box in stage.boxes.values()
-               for name, room in sorted(box.kernel.stack.rooms.items()) if room.ports]  # fmt: skip
-    if not plugged:
+    candidates = [(host, name) for host in sim.machines.values()
+               for name, netns in sorted(host.kernel.stack.namespaces.items()) if netns.ports]  # fmt: skip
+    if not candidates:
         return None
-    box, room = chance.choice(plugged)
-    box.kernel.stack.drift(room, "port gone")
-    _meddled(stage, box)
-    return nothing
+    machine, namespace = rng.choice(candidates)
+    machine.kernel.stack.inject_drift(namespace, "port gone")
+    _mark_disturbed(sim, machine)
+    return no_undo
 
 
 @fault("killed-programming", "fabric")
-def _killed_programming(stage: Stage, chance: random.Random) -> Undo | None:
+def _killed_programming(sim: Simulation, rng: random.Random) -> Undo | None:
     """An agent dies between two steps of programming links."""
-    running = stage.up
+    running = sim.running
     if not running:
         return None
-    box = chance.choice(running)
-    box.kernel.die_after = chance.randint(1, 12)
+    machine = rng.choice(running)
+    machine.kernel.crash_after = rng.randint(1, 12)
 
     def undo() -> None:
-        box.kernel.die_after = None
+        machine.kernel.crash_after = None
 
     return undo
 
 
 @fault("sessions-cut", "fabric")
-def _sessions_cut(stage: Stage, chance: random.Random) -> Undo | None:
+def _sessions_cut(sim: Simulation, rng: random.Random) -> Undo | None:
     """One machine's connections break again and again, and what is under way to it comes late or never."""
-    box = _some(stage, chance)
-    others = [other for other in stage.boxes.values() if other is not box]
-    late = Conditions(latency=(0.01, 0.6), reset=0.1)
+    machine = _random_machine(sim, rng)
+    others = [other for other in sim.machines.values() if other is not machine]
+    degraded = LinkConditions(latency=(0.01, 0.6), reset=0.1)
     for other in others:
-        stage.net.links[other.host, box.host] = late
-        stage.net.reset(box.host, other.host)
+        sim.net.links[other.host, machine.host] = degraded
+        sim.net.reset(machine.host, other.host)
 
     def undo() -> None:
         for other in others:
-            if stage.net.links.get((other.host, box.host)) is late:
-                del stage.net.links[other.host, box.host]
+            if sim.net.links.get((other.host, machine.host)) is degraded:
+                del sim.net.links[other.host, machine.host]
 
     return undo
 
 
 @fault("driver-away", "fabric")
-def _driver_away(stage: Stage, chance: random.Random) -> Undo | None:
+def _driver_away(sim: Simulation, rng: random.Random) -> Undo | None:
     """An agent is killed while its Engine starts and stops containers: the driver's socket is dead."""
-    box = _some(stage, chance)
-    undo = down(box if box.running else None, power=False)
-    running = [one for one in box.dockerd.listed if one.state == "running" and one.places]
+    machine = _random_machine(sim, rng)
+    undo = take_down(machine if machine.running else None, power=False)
+    running = [
+        container
+        for container in machine.dockerd.all_containers
+        if container.state == "running" and container.networks
+    ]
     for container in running[:2]:
-        box.dockerd.finish(container, 1)
+        machine.dockerd.exit_container(container, 1)
     return undo
 
 
 @fault("address-change", "fabric")
-def _address_change(stage: Stage, chance: random.Random) -> Undo | None:
+def _address_change(sim: Simulation, rng: random.Random) -> Undo | None:
     """A worker comes up with another address, as by DHCP."""
-    workers = [box for box in stage.of_kind("worker") if box.running and not box.rotted]
+    workers = [host for host in sim.with_role("worker") if host.running and not host.disk_corrupted]
     if not workers:
         return None
-    box = chance.choice(workers)
-    known = record.load(SimDisk(box.platter))
-    if known is None or known.logged:
+    machine = rng.choice(workers)
+    node_record = record.load(SimDisk(machine.storage))
+    if node_record is None or node_record.has_log:
         return None
-    down(box, power=True)
-    stage.moves += 1
-    box.move(f"192.168.9.{stage.moves}")
-    return box.start
+    take_down(machine, power=True)
+    sim.address_changes += 1
+    machine.change_address(f"192.168.9.{sim.address_changes}")
+    return machine.start

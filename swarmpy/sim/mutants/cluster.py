@@ -25,93 +25,103 @@ from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
 from swarmpy.sim.mutants import membership, network, updates
 from swarmpy.sim.mutants.base import BUGS, Patch, bug
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-PATIENCE = 0.5
+WRITE_TIMEOUT = 0.5
 """Virtual seconds that a manager without patience waits for a write."""
-TURMOIL = ("partition", "isolate-leader", "kill-leader", "pause-leader", "slow-net")
+LEADER_FAULTS = ("partition", "isolate-leader", "kill-leader", "pause-leader", "slow-net")
 
 
-@bug("world-unread", "a manager answers reads from its own memory", world="cluster", faults=TURMOIL)
-def _world_unread() -> list[Patch]:
-    async def stale(self: ManagerControl) -> Snapshot:
-        return self._store.world
+@bug("world-unread", "a manager answers reads from its own memory", scenario="cluster", faults=LEADER_FAULTS)
+def _stale_state_read() -> list[Patch]:
+    async def stale(self: ManagerControl) -> ClusterState:
+        return self._store.state
 
-    return [(ManagerControl, "world", stale)]
+    return [(ManagerControl, "read_state", stale)]
 
 
-@bug("places-anywhere", "tasks are placed on nodes that are drained or lost", world="cluster")
+@bug("places-anywhere", "tasks are placed on nodes that are drained or lost", scenario="cluster")
 def _places_anywhere() -> list[Patch]:
     return [(filters, "is_ready", lambda node: True)]
 
 
-@bug("overbooks", "placement forgets what the tasks of a node reserve", world="cluster")
+@bug("overbooks", "placement forgets what the tasks of a node reserve", scenario="cluster")
 def _overbooks() -> list[Patch]:
-    hold = filters.NodeInfo.hold
+    hold = filters.NodeInfo.add_task
 
-    def forgetful(self: Any, task: Any, need: Any) -> None:
-        room = self.cpus, self.memory
+    def mutated(self: Any, task: Any, need: Any) -> None:
+        available = self.cpus, self.memory
         hold(self, task, need)
-        self.cpus, self.memory = room
+        self.cpus, self.memory = available
 
-    return [(filters.NodeInfo, "hold", forgetful)]
+    return [(filters.NodeInfo, "add_task", mutated)]
 
 
-@bug("status-unacknowledged", "an agent forgets a status as soon as it is sent", world="cluster",
+@bug("status-unacknowledged", "an agent forgets a status as soon as it is sent", scenario="cluster",
      faults=("resets", "reset-all", "kill-leader"))  # fmt: skip
 def _status_unacknowledged() -> list[Patch]:
-    async def careless(self: Any, channel: Any) -> None:
+    async def mutated(self: Any, channel: Any) -> None:
         items, self._pending = tuple(self._pending.items()), {}
-        self._number += 1
-        await channel.send(m.to_body(m.Statuses(number=self._number, items=items)))
+        self._batch_number += 1
+        await channel.send(m.to_body(m.StatusBatch(number=self._batch_number, items=items)))
 
-    return [(Session, "_send_statuses", careless), (LocalState, "statuses", lambda self: [])]
+    return [(Session, "_send_statuses", mutated), (LocalState, "statuses", lambda self: [])]
 
 
-def _impatient(answer: Callable[[ManagerControl], Result]) -> list[Patch]:
+def _patch_submit_timeout(on_timeout: Callable[[ManagerControl], Result]) -> list[Patch]:
     submit = ManagerControl.submit
 
-    async def impatient(self: ManagerControl, command: AnyCommand) -> Result:
+    async def mutated(self: ManagerControl, command: AnyCommand) -> Result:
         work = asyncio.ensure_future(submit(self, command))
-        await asyncio.wait({work}, timeout=PATIENCE)
-        return work.result() if work.done() else answer(self)
+        await asyncio.wait({work}, timeout=WRITE_TIMEOUT)
+        return work.result() if work.done() else on_timeout(self)
 
-    return [(ManagerControl, "submit", impatient)]
-
-
-@bug("hopes", "a write that takes long is answered as if it were done", world="cluster", faults=TURMOIL)
-def _hopes() -> list[Patch]:
-    return _impatient(lambda control: Result(index=control._store.world.version))
+    return [(ManagerControl, "submit", mutated)]
 
 
-@bug("despairs", "a write that takes long is refused, and done all the same", world="cluster", faults=TURMOIL)
-def _despairs() -> list[Patch]:
+@bug(
+    "hopes",
+    "a write that takes long is answered as if it were done",
+    scenario="cluster",
+    faults=LEADER_FAULTS,
+)
+def _timeout_reports_success() -> list[Patch]:
+    return _patch_submit_timeout(lambda control: Result(index=control._store.state.version))
+
+
+@bug(
+    "despairs",
+    "a write that takes long is refused, and done all the same",
+    scenario="cluster",
+    faults=LEADER_FAULTS,
+)
+def _timeout_reports_failure() -> list[Patch]:
     def refuse(control: ManagerControl) -> Result:
         raise Unavailable("it takes too long")
 
-    return _impatient(refuse)
+    return _patch_submit_timeout(refuse)
 
 
-@bug("overwrites", "an update is taken whatever version of the service it was made from", world="cluster")
+@bug("overwrites", "an update is taken whatever version of the service it was made from", scenario="cluster")
 def _overwrites() -> list[Patch]:
     update = service.update
 
-    def careless(now: int, world: Snapshot, command: UpdateService) -> Any:
-        known = world.services.get(command.service)
-        return update(now, world, replace(command, version=known.version) if known else command)
+    def mutated(now: int, state: ClusterState, command: UpdateService) -> Any:
+        known = state.services.get(command.service)
+        return update(now, state, replace(command, version=known.version) if known else command)
 
-    return [(service, "update", careless)]
+    return [(service, "update", mutated)]
 
 
-@bug("speaks-for-nodes", "a leader says that tasks failed whose node left the cluster", world="cluster")
+@bug("speaks-for-nodes", "a leader says that tasks failed whose node left the cluster", scenario="cluster")
 def _speaks_for_nodes() -> list[Patch]:
-    def bold(task: Task, now: int, state: TaskState, message: str) -> Task:
+    def mutated(task: Task, now: int, state: TaskState, message: str) -> Task:
         return with_state(task, now, TaskState.FAILED if state is TaskState.ORPHANED else state, message)
 
-    return [(liveness, "with_state", bold)]
+    return [(liveness, "with_state", mutated)]
 
 
 ALL_BUGS = BUGS
 """The bugs of both worlds."""
-MORE_BUGS = (membership.__name__, network.__name__, updates.__name__)
+BUG_MODULES = (membership.__name__, network.__name__, updates.__name__)
 """The modules that register the rest."""

@@ -11,59 +11,64 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.agent.tasks.executor import Hands
+from swarmpy.agent.tasks.executor import TaskExecutor
 from swarmpy.agent.tasks.worker import Worker
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.manager import Manager
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.node import raft_member
-from swarmpy.node.member import Member
+from swarmpy.node.member import ClusterMember
 from swarmpy.plan.agent.tasks import model as n
 from swarmpy.plan.orchestrator import promotion, reaper, restart, restart_policy
 from swarmpy.sim.mutants.base import Patch, bug
 
-ROLES = ("promote", "demote", "demote-leader", "crash-promoted", "crash-demoted")
+ROLE_FAULTS = ("promote", "demote", "demote-leader", "crash-promoted", "crash-demoted")
 
 
-@bug("seat-reused", "a manager that was demoted and promoted takes its old seat id again", world="cluster",
+@bug("seat-reused", "a manager that was demoted and promoted takes its old seat id again", scenario="cluster",
      faults=("promote", "demote"))  # fmt: skip
-def _seat_reused() -> list[Patch]:
-    return [(raft_member, "seat_id", lambda node_id, number: node_id)]
+def _member_id_reused() -> list[Patch]:
+    return [(raft_member, "raft_member_id", lambda node_id, number: node_id)]
 
 
 @bug("revocation-skipped", "removed nodes are neither revoked nor told, their sessions go on",
-     world="cluster", faults=("remove-node",))  # fmt: skip
+     scenario="cluster", faults=("remove-node",))  # fmt: skip
 def _revocation_skipped() -> list[Patch]:
     send = Dispatcher._send_cluster
 
-    async def kind(self: Any, session: Any) -> bool:
-        return session.node_id not in self._world().nodes or await send(self, session)
+    async def mutated(self: Any, session: Any) -> bool:
+        return session.node_id not in self._state().nodes or await send(self, session)
 
-    return [(Member, "_on_world", lambda self, before, after: None), (Dispatcher, "_send_cluster", kind)]
+    return [
+        (ClusterMember, "_on_state_change", lambda self, before, after: None),
+        (Dispatcher, "_send_cluster", mutated),
+    ]
 
 
-@bug("demoted-unfenced", "a demoted manager's certificate still opens the managers' calls", world="cluster",
-     seeds=160, faults=("crash-demoted", "demote-leader"))  # fmt: skip
+@bug("demoted-unfenced", "a demoted manager's certificate still opens the managers' calls", scenario="cluster",
+     max_seeds=160, faults=("crash-demoted", "demote-leader"))  # fmt: skip
 def _demoted_unfenced() -> list[Patch]:
-    return [(Manager, "_for_managers", lambda self, handler: self._leading(handler))]
+    return [(Manager, "_managers_only", lambda self, handler: self._leader_only(handler))]
 
 
-@bug("drained-keeps", "tasks stay on a node that is drained", world="cluster")
+@bug("drained-keeps", "tasks stay on a node that is drained", scenario="cluster")
 def _drained_keeps() -> list[Patch]:
-    return [(restart, "usable", lambda node: node is not None and node.status.state is not NodeState.DOWN)]
+    return [(restart, "is_usable", lambda node: node is not None and node.status.state is not NodeState.DOWN)]
 
 
-@bug("amnesia-starts-twice", "an agent does not see containers that it does not remember", world="cluster",
+@bug("amnesia-starts-twice", "an agent does not see containers that it does not remember", scenario="cluster",
      faults=("amnesia",))  # fmt: skip
 def _amnesia_starts_twice() -> list[Patch]:
-    observe, act = Worker._observe, Hands.act
+    observe, act = Worker._poll_containers, TaskExecutor.execute
 
-    async def forgetful(self: Any) -> None:
+    async def mutated(self: Any) -> None:
         await observe(self)
         if self._containers is not None:
-            mine = {local.status.container_id for local in self.tasks.values()}
-            started: set[str] = getattr(self._hands, "made", set())
-            self._containers = tuple(one for one in self._containers if one.id in mine | started)
+            known_ids = {local.status.container_id for local in self.tasks.values()}
+            started: set[str] = getattr(self._executor, "made", set())
+            self._containers = tuple(
+                container for container in self._containers if container.id in known_ids | started
+            )
 
     async def make(self: Any, action: Any) -> str:
         if not isinstance(action, n.Create):
@@ -73,32 +78,32 @@ def _amnesia_starts_twice() -> list[Patch]:
         self.made = {*getattr(self, "made", set()), key}
         return key
 
-    return [(Worker, "_observe", forgetful), (Hands, "act", make)]
+    return [(Worker, "_poll_containers", mutated), (TaskExecutor, "execute", make)]
 
 
-@bug("history-unbounded", "ended tasks are kept for ever", world="cluster",
+@bug("history-unbounded", "ended tasks are kept for ever", scenario="cluster",
      faults=("container-dies", "container-removed"))  # fmt: skip
 def _history_unbounded() -> list[Patch]:
-    return [(reaper, "_surplus", lambda slot, limit: [])]
+    return [(reaper, "_excess_history", lambda slot, limit: [])]
 
 
-@bug("delay-forgotten", "a new leader does not know when a restarted task may start", world="cluster",
+@bug("delay-forgotten", "a new leader does not know when a restarted task may start", scenario="cluster",
      faults=("kill-leader", "container-dies"))  # fmt: skip
 def _delay_forgotten() -> list[Patch]:
-    replacement = restart._replacement
+    replacement = restart._create_replacement
 
-    def hasty(*args: Any) -> Any:
+    def mutated(*args: Any) -> Any:
         put = replacement(*args)
         return msgspec.structs.replace(put, item=msgspec.structs.replace(put.item, not_before=0))
 
-    return [(restart, "_replacement", hasty)]
+    return [(restart, "_create_replacement", mutated)]
 
 
-@bug("attempts-uncounted", "a task is restarted however often it failed", world="cluster", faults=())
+@bug("attempts-uncounted", "a task is restarted however often it failed", scenario="cluster", faults=())
 def _attempts_uncounted() -> list[Patch]:
-    return [(one, "may_restart", lambda slot, task: True) for one in (restart_policy, restart)]
+    return [(item, "may_restart", lambda slot, task: True) for item in (restart_policy, restart)]
 
 
-@bug("promotes-early", "a replacement starts while the task before it still stops", world="cluster")
+@bug("promotes-early", "a replacement starts while the task before it still stops", scenario="cluster")
 def _promotes_early() -> list[Patch]:
-    return [(promotion, "still_stopping", lambda world, slot, task: [])]
+    return [(promotion, "stopping_tasks", lambda state, slot, task: [])]

@@ -9,183 +9,221 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any
 
-from swarmpy.agent.network import reconciler as hands
+from swarmpy.agent.network import reconciler
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.network.link_monitor import TetherKeeper
-from swarmpy.agent.network.links import forwarded
-from swarmpy.agent.network.pending_endpoints import Joining
-from swarmpy.agent.network.reconciler import FabricWorker
-from swarmpy.manager.dispatcher.table_cache import Tables, Told
+from swarmpy.agent.network.link_monitor import LinkMonitor
+from swarmpy.agent.network.links import apply_forwarding
+from swarmpy.agent.network.pending_endpoints import PendingEndpoints
+from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.messages import Networks
+from swarmpy.model.messages import NetworkUpdates
 from swarmpy.plan.agent.network import local_tables, reconcile
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import addresses, ports
 from swarmpy.plan.network import draining, tables
 from swarmpy.sim.mutants.base import Patch, bug
 
-CALM = ("events-lost",)
+BENIGN_FAULTS = ("events-lost",)
 """Faults that do not keep anybody from being judged."""
 
 
 @bug(
-    "address-reused", "an address is given away while its last task still stops", world="cluster", faults=CALM
+    "address-reused",
+    "an address is given away while its last task still stops",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
 )
 def _address_reused() -> list[Patch]:
-    right = addresses.held
+    original = addresses.used_addresses
 
-    def hasty(world: Any, network: Any) -> set[str]:
-        going = {
-            addressing.bare(address)
-            for task in (world.bucket_in(network.id) or {}).values()
+    def mutated(state: Any, network: Any) -> set[str]:
+        stopping = {
+            addressing.strip_prefix(address)
+            for task in (state.task_map_in(network.id) or {}).values()
             if task.desired > TaskState.RUNNING and task.status.state not in TERMINAL
-            for place in task.networks
-            for address in place.addresses
+            for attachment in task.networks
+            for address in attachment.addresses
         }
-        found: set[str] = right(world, network) - going
+        found: set[str] = original(state, network) - stopping
         return found
 
-    return [(addresses, "held", hasty)]
+    return [(addresses, "used_addresses", mutated)]
 
 
-@bug("neighbour-forgotten", "an agent programs only the first of several new neighbours", world="cluster",
-     faults=CALM)  # fmt: skip
+@bug("neighbour-forgotten", "an agent programs only the first of several new neighbours", scenario="cluster",
+     faults=BENIGN_FAULTS)  # fmt: skip
 def _neighbour_forgotten() -> list[Patch]:
-    right = FabricWorker._act
+    original = NetworkReconciler._apply
 
-    async def careless(self: FabricWorker, action: reconcile.Action) -> None:
-        if isinstance(action, reconcile.Forward) and len(action.add) > 1:
-            few = reconcile.Forward(action.network_id, action.add[:1], action.remove)
-            await self.ports.overlay.forward(action.network_id, few.add, few.remove)
-            links = self.links.known
+    async def mutated(self: NetworkReconciler, action: reconcile.Action) -> None:
+        if isinstance(action, reconcile.UpdateForwarding) and len(action.add) > 1:
+            partial_action = reconcile.UpdateForwarding(action.network_id, action.add[:1], action.remove)
+            await self.ports.overlay.update_neighbors(
+                action.network_id, partial_action.add, partial_action.remove
+            )
+            links = self.links.cached
             if links is not None and action.network_id in links:
-                links[action.network_id] = forwarded(links[action.network_id], action)
+                links[action.network_id] = apply_forwarding(links[action.network_id], action)
         else:
-            await right(self, action)
+            await original(self, action)
 
-    return [(FabricWorker, "_act", careless)]
-
-
-@bug("dead-backend-kept", "a task stays in traffic until it has stopped", world="cluster", faults=CALM)
-def _dead_backend_kept() -> list[Patch]:
-    def blind(world: Any, tasks: Any) -> frozenset[str]:
-        return frozenset(task.id for task in tasks if task.status.state == TaskState.RUNNING)
-
-    return [(tables, "in_traffic", blind)]
-
-
-@bug("starting-in-traffic", "a task gets traffic before it is healthy", world="cluster", faults=CALM)
-def _starting_in_traffic() -> list[Patch]:
-    right = tables.in_traffic
-
-    def eager(world: Any, tasks: Any) -> frozenset[str]:
-        tasks = list(tasks)
-        early = {task.id for task in tasks if task.status.state == TaskState.STARTING}
-        return right(world, tasks) | early
-
-    return [(tables, "in_traffic", eager)]
-
-
-@bug("acknowledged-unread", "an agent says that its kernel is up to date before it is", world="cluster",
-     faults=("slow-rules",))  # fmt: skip
-def _acknowledged_unread() -> list[Patch]:
-    right = FabricWorker.take
-
-    def boastful(self: FabricWorker, message: Networks) -> None:
-        right(self, message)
-        self._applied(message.seq)
-
-    return [(FabricWorker, "take", boastful)]
-
-
-@bug("no-drain", "a task is told to stop as soon as it left traffic", world="cluster", faults=CALM)
-def _no_drain() -> list[Patch]:
-    return [(draining, "wait", lambda now, leaver, silent: 0.0)]
+    return [(NetworkReconciler, "_apply", mutated)]
 
 
 @bug(
-    "joining-swept", "links of a container that is being started are swept away", world="cluster", faults=CALM
+    "dead-backend-kept",
+    "a task stays in traffic until it has stopped",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
+def _dead_backend_kept() -> list[Patch]:
+    def mutated(state: Any, tasks: Any) -> frozenset[str]:
+        return frozenset(task.id for task in tasks if task.status.state == TaskState.RUNNING)
+
+    return [(tables, "serving_tasks", mutated)]
+
+
+@bug(
+    "starting-in-traffic",
+    "a task gets traffic before it is healthy",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
+def _starting_in_traffic() -> list[Patch]:
+    original = tables.serving_tasks
+
+    def mutated(state: Any, tasks: Any) -> frozenset[str]:
+        tasks = list(tasks)
+        early = {task.id for task in tasks if task.status.state == TaskState.STARTING}
+        return original(state, tasks) | early
+
+    return [(tables, "serving_tasks", mutated)]
+
+
+@bug("acknowledged-unread", "an agent says that its kernel is up to date before it is", scenario="cluster",
+     faults=("slow-rules",))  # fmt: skip
+def _acknowledged_unread() -> list[Patch]:
+    original = NetworkReconciler.update_tables
+
+    def mutated(self: NetworkReconciler, message: NetworkUpdates) -> None:
+        original(self, message)
+        self._on_applied(message.seq)
+
+    return [(NetworkReconciler, "update_tables", mutated)]
+
+
+@bug(
+    "no-drain", "a task is told to stop as soon as it left traffic", scenario="cluster", faults=BENIGN_FAULTS
+)
+def _no_drain() -> list[Patch]:
+    return [(draining, "remaining_wait", lambda now, leaver, silent: 0.0)]
+
+
+@bug(
+    "joining-swept",
+    "links of a container that is being started are swept away",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
 )
 def _joining_swept() -> list[Patch]:
     return [
-        (Joining, "endpoints", lambda self, now: frozenset()),
-        (hands, "unfinished", lambda links, tasks, complete: frozenset()),
+        (PendingEndpoints, "endpoints", lambda self, now: frozenset()),
+        (reconciler, "starting_endpoints", lambda links, tasks, complete: frozenset()),
     ]
 
 
-@bug("cut-off-kept", "a container that lost its link to a network runs on without it", world="cluster",
+@bug("cut-off-kept", "a container that lost its link to a network runs on without it", scenario="cluster",
      faults=("link-removed",))  # fmt: skip
 def _cut_off_kept() -> list[Patch]:
-    return [(TetherKeeper, "severed", lambda self, task_id: "")]
+    return [(LinkMonitor, "link_error", lambda self, task_id: "")]
 
 
-@bug("node-forgotten", "the tables of a second network are not sent to a node", world="cluster", faults=CALM)
+@bug(
+    "node-forgotten",
+    "the tables of a second network are not sent to a node",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
 def _node_forgotten() -> list[Patch]:
-    right = Tables.networks_of
-    return [(Tables, "networks_of", lambda self, node_id: right(self, node_id)[:1])]
+    original = TableCache.networks_of
+    return [(TableCache, "networks_of", lambda self, node_id: original(self, node_id)[:1])]
 
 
 @bug("stale-tables", "after a new session an agent keeps what it knew, and hears only differences",
-     world="cluster", faults=("resets", "sessions-cut", "reset-all"))  # fmt: skip
+     scenario="cluster", faults=("resets", "sessions-cut", "reset-all"))  # fmt: skip
 def _stale_tables() -> list[Patch]:
-    right = Told.news
+    original = NetworkSync.next_update
 
-    def sparing(
-        self: Told, known: Any, node_id: str, seq: int, *, full: bool
-    ) -> Generator[None, None, Networks | None]:
-        message = yield from right(self, known, node_id, seq, full=full)
-        if message is None or not full or self.settled:
+    def mutated(
+        self: NetworkSync, known: Any, node_id: str, seq: int, *, full: bool
+    ) -> Generator[None, None, NetworkUpdates | None]:
+        message = yield from original(self, known, node_id, seq, full=full)
+        if message is None or not full or self.applied_version:
             return message
-        return Networks(seq=seq, full=False, deltas=message.deltas[:0], removed=())
+        return NetworkUpdates(seq=seq, full=False, deltas=message.deltas[:0], removed=())
 
-    return [(Told, "news", sparing)]
+    return [(NetworkSync, "next_update", mutated)]
 
 
-@bug("unwired-traffic", "a task is said to run before its namespace is programmed", world="cluster",
+@bug("unwired-traffic", "a task is said to run before its namespace is programmed", scenario="cluster",
      faults=("slow-rules",))  # fmt: skip
 def _unwired_traffic() -> list[Patch]:
-    async def late(self: FabricWorker, task_id: str, path: str) -> None:
+    async def mutated(self: NetworkReconciler, task_id: str, path: str) -> None:
         return None
 
-    return [(FabricWorker, "is_wired", lambda self, task_id: True), (FabricWorker, "_program_early", late)]
+    return [
+        (NetworkReconciler, "is_ready", lambda self, task_id: True),
+        (NetworkReconciler, "_preprogram", mutated),
+    ]
 
 
-@bug("unlistening-traffic", "a task is said to run before its program listens", world="cluster", faults=CALM)
+@bug(
+    "unlistening-traffic",
+    "a task is said to run before its program listens",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
 def _unlistening_traffic() -> list[Patch]:
-    return [(readiness, "missing", lambda assigned, health, looked: (frozenset(), 0.0))]
+    return [(readiness, "missing_ports", lambda assigned, health, looked: (frozenset(), 0.0))]
 
 
-@bug("port-twice", "a port is published by two services", world="cluster", faults=CALM)
+@bug("port-twice", "a port is published by two services", scenario="cluster", faults=BENIGN_FAULTS)
 def _port_twice() -> list[Patch]:
-    return [(ports, "_check", lambda port, taken: None)]
+    return [(ports, "_check_conflict", lambda port, taken: None)]
 
 
-@bug("flushed-unseen", "an agent never looks at what others did to its balancers", world="cluster",
+@bug("flushed-unseen", "an agent never looks at what others did to its balancers", scenario="cluster",
      faults=("rules-flushed",))  # fmt: skip
 def _flushed_unseen() -> list[Patch]:
-    async def trusting(self: FabricWorker, *, whole: bool) -> None:
+    async def mutated(self: NetworkReconciler, *, whole: bool) -> None:
         return None
 
-    return [(FabricWorker, "_verify", trusting)]
+    return [(NetworkReconciler, "_verify", mutated)]
 
 
-@bug("engine-network-kept", "the Engine's networks stay when the cluster's are removed", world="cluster",
-     faults=CALM)  # fmt: skip
+@bug("engine-network-kept", "the Engine's networks stay when the cluster's are removed", scenario="cluster",
+     faults=BENIGN_FAULTS)  # fmt: skip
 def _engine_network_kept() -> list[Patch]:
-    async def lazy(self: EngineNetworks, needed: Any) -> None:
+    async def mutated(self: EngineNetworks, needed: Any) -> None:
         self.stale = False
 
-    return [(EngineNetworks, "tidy", lazy)]
+    return [(EngineNetworks, "prune", mutated)]
 
 
-@bug("ipv6-unreturned", "a container cannot answer clients of the mesh over IPv6", world="cluster",
-     faults=CALM)  # fmt: skip
+@bug("ipv6-unreturned", "a container cannot answer clients of the mesh over IPv6", scenario="cluster",
+     faults=BENIGN_FAULTS)  # fmt: skip
 def _ipv6_unreturned() -> list[Patch]:
-    right = local_tables._returns
-    return [(local_tables, "_returns", lambda table, six: right(table, six=False))]
+    original = local_tables._return_routes
+    return [(local_tables, "_return_routes", lambda table, ipv6: original(table, ipv6=False))]
 
 
-@bug("targets-together", "the mesh reaches old tasks where the new ones listen", world="cluster", faults=CALM)
+@bug(
+    "targets-together",
+    "the mesh reaches old tasks where the new ones listen",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
 def _targets_together() -> list[Patch]:
-    return [(local_tables, "_target", lambda port, endpoint: port.target)]
+    return [(local_tables, "_target_port", lambda port, endpoint: port.target)]

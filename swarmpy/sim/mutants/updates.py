@@ -19,78 +19,78 @@ from swarmpy.sim.mutants.base import Patch, bug
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.state.changes import Put
 
-POWER = ("power-cut", "blackout")
+POWER_FAULTS = ("power-cut", "blackout")
 
 
-@bug("updates-at-once", "an update ignores its parallelism", world="cluster")
+@bug("updates-at-once", "an update ignores its parallelism", scenario="cluster")
 def _updates_at_once() -> list[Patch]:
-    config_of = update.config_of
-    return [(update, "config_of", lambda service: replace(config_of(service), parallelism=0))]
+    config_of = update.effective_config
+    return [(update, "effective_config", lambda service: replace(config_of(service), parallelism=0))]
 
 
-@bug("start-first-stops", "a start-first update stops the old task at once", world="cluster")
+@bug("start-first-stops", "a start-first update stops the old task at once", scenario="cluster")
 def _start_first_stops() -> list[Patch]:
-    renew = update._renew
+    renew = update._update_slot
 
-    def eager(now: int, world: Any, service: Any, slot: Any, order: str) -> Any:
-        changes = renew(now, world, service, slot, order)
-        ended = [Put(retire(one, now), "too early") for one in slot.live] if changes else []
+    def mutated(now: int, state: Any, service: Any, slot: Any, order: str) -> Any:
+        changes = renew(now, state, service, slot, order)
+        ended = [Put(retire(item, now), "too early") for item in slot.live] if changes else []
         return [*ended, *changes]
 
-    return [(update, "_renew", eager)]
+    return [(update, "_update_slot", mutated)]
 
 
-@bug("pause-forgotten", "an update goes on by itself after a pause", world="cluster")
+@bug("pause-forgotten", "an update goes on by itself after a pause", scenario="cluster")
 def _pause_forgotten() -> list[Patch]:
-    return [(update, "PAUSED", frozenset())]
+    return [(update, "PAUSED_STATES", frozenset())]
 
 
-@bug("failures-unseen", "an update goes through the whole service, whatever fails", world="cluster")
+@bug("failures-unseen", "an update goes through the whole service, whatever fails", scenario="cluster")
 def _failures_unseen() -> list[Patch]:
-    return [(update_failures, "verdict", lambda *args: None)]
+    return [(update_failures, "apply_failure_action", lambda *args: None)]
 
 
-@bug("rollback-in-name", "a rollback brings back the spec and leaves the tasks", world="cluster")
+@bug("rollback-in-name", "a rollback brings back the spec and leaves the tasks", scenario="cluster")
 def _rollback_in_name() -> list[Patch]:
-    back = update_failures._back
+    original = update_failures._roll_back
 
-    def half(now: int, world: Any, service: Any, message: str) -> Any:
-        return replace(back(now, world, service, message), spec_version=service.spec_version)
+    def mutated(now: int, state: Any, service: Any, message: str) -> Any:
+        return replace(original(now, state, service, message), spec_version=service.spec_version)
 
-    return [(update_failures, "_back", half)]
+    return [(update_failures, "_roll_back", mutated)]
 
 
 @bug("reboots-blamed", "an agent says of containers that went down with the machine that they failed",
-     world="cluster", faults=POWER)  # fmt: skip
+     scenario="cluster", faults=POWER_FAULTS)  # fmt: skip
 def _reboots_blamed() -> list[Patch]:
-    return [(SimClock, "booted", lambda self: 0)]
+    return [(SimClock, "boot_time", lambda self: 0)]
 
 
-@bug("events-merged", "the stream of events looks at the newest world only", world="cluster")
+@bug("events-merged", "the stream of events looks at the newest world only", scenario="cluster")
 def _events_merged() -> list[Patch]:
-    async def hasty(self: Any, control: Any, since: asyncio.Future[int]) -> None:
-        old = await self._known(control)
+    async def mutated(self: Any, control: Any, since: asyncio.Future[int]) -> None:
+        old = await self._initial_state(control)
         since.set_result(old.version)
         while True:
             new = await control.changed(old.version)
             if new.version > old.version:
-                for event in events.differences(old, new):
+                for event in events.diff_events(old, new):
                     self._publish(event)
                 old = new
 
-    return [(events.SwarmEvents, "_follow", hasty)]
+    return [(events.EventHub, "_follow", mutated)]
 
 
-@bug("snapshot-is-news", "events tell of everything anew after a snapshot was installed", world="cluster",
-     seeds=100)  # fmt: skip
+@bug("snapshot-is-news", "events tell of everything anew after a snapshot was installed", scenario="cluster",
+     max_seeds=100)  # fmt: skip
 def _snapshot_is_news() -> list[Patch]:
-    right = events._of_kind
+    original = events._diff_kind
 
     def by_identity(kind: Any, old: Any, new: Any) -> Iterator[events.Event]:
-        yield from right(kind, old, new)
+        yield from original(kind, old, new)
         for item in new.table(kind) if "update" in kind.events else ():
             before = old.table(kind).get(item.id)
             if before is not None and before is not item and before.version == item.version:
                 yield events._event(kind, "update", item, item.updated_at, {})
 
-    return [(events, "_of_kind", by_identity)]
+    return [(events, "_diff_kind", by_identity)]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-EPOCH = 1_700_000_000 * 1_000_000_000
+EPOCH_NS = 1_700_000_000 * 1_000_000_000
 """The wall clock at virtual time zero, ns since 1970."""
 
 LONGER_THAN_ANY_RUN = 3600 * 10**9
@@ -27,27 +27,27 @@ class SimClock:
         self._drift = drift
         self._base = 0.0
         self._since = 0.0
-        self._booted = time()
+        self._booted_at = time()
 
     def now(self) -> int:
         """Wall clock, ns since the epoch."""
-        return EPOCH + self._skew + int(self.monotonic() * 1_000_000_000)
+        return EPOCH_NS + self._skew + int(self.monotonic() * 1_000_000_000)
 
     def monotonic(self) -> float:
         """Seconds since the node was built; never decreases."""
         return self._base + (self._time() - self._since) * (1.0 + self._drift)
 
-    def booted(self) -> int:
+    def boot_time(self) -> int:
         """When the machine was started, by the wall clock."""
-        return self.now() - int((self._time() - self._booted) * 1_000_000_000)
+        return self.now() - int((self._time() - self._booted_at) * 1_000_000_000)
 
     def reboot(self) -> None:
         """The machine lost its power: it is started anew from now on."""
-        self._booted = self._time()
+        self._booted_at = self._time()
 
-    def jump(self, by: int) -> None:
+    def jump(self, offset: int) -> None:
         """Set the wall clock forward or back by `by` ns."""
-        self._skew += by
+        self._skew += offset
 
     def set_drift(self, drift: float) -> None:
         """Change the rate from now on."""

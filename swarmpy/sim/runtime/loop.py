@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-BUSY_LIMIT = 200_000
+LIVELOCK_LIMIT = 200_000
 """Callbacks at one instant after which the simulated program is said to spin."""
 
 
@@ -34,11 +34,11 @@ class Deadlock(SimStop):
     """Nothing is ready and no timer is set: what is awaited can never happen."""
 
 
-class Spinning(SimStop):
+class Livelock(SimStop):
     """The program runs for ever without letting time pass."""
 
 
-class TooLong(SimStop):
+class LimitExceeded(SimStop):
     """The bound on steps or on virtual time is reached."""
 
 
@@ -53,12 +53,12 @@ class Process:
     it is killed.
     """
 
-    def __init__(self, name: str, life: int = 0) -> None:
+    def __init__(self, name: str, incarnation: int = 0) -> None:
         self.name = name
-        self.life = life
+        self.incarnation = incarnation
         self.alive = True
         self.paused = False
-        self.held: list[asyncio.Handle] = []
+        self.deferred: list[asyncio.Handle] = []
         self._context = Context()
         self._context.run(_CURRENT.set, self)
 
@@ -73,11 +73,11 @@ class Process:
 
 
 _CURRENT: ContextVar[Process | None] = ContextVar("process", default=None)
-NEUTRAL = Context()
+SIMULATOR_CONTEXT = Context()
 """The context of the simulator itself: callbacks in it belong to no process."""
 
 
-def current() -> Process | None:
+def current_process() -> Process | None:
     """The process whose callback runs now; None for the simulator's own."""
     return _CURRENT.get()
 
@@ -94,7 +94,7 @@ class SimTask(asyncio.Task[T]):
         self.process = owner.get(_CURRENT)
         super().__init__(coro, loop=loop, context=owner, name=name or f"task-{self.number}")
         if self.process is not None and not self.process.alive:
-            loop.bury(self)
+            loop.add_zombie(self)
 
     def __hash__(self) -> int:
         return self.number
@@ -110,7 +110,7 @@ class SimFuture(asyncio.Future[T]):
 
 
 def _new_task(
-    loop: Any, coro: Any, context: Context | None = None, name: str | None = None, **_how: Any
+    loop: Any, coro: Any, context: Context | None = None, name: str | None = None, **_options: Any
 ) -> SimTask[Any]:
     # From Python 3.13.3 on the factory gets all that create_task was given; before, the loop sets the name.
     return SimTask(coro, loop=loop, context=context, name=name)
@@ -121,30 +121,30 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def __init__(self, *, max_steps: int = 50_000_000, max_time: float = 1e9) -> None:
         super().__init__()
-        self.instant = 0.0
+        self.now = 0.0
         self.steps = 0
         self.task_count = 0
         self.future_count = 0
         self.max_steps = max_steps
         self.max_time = max_time
-        self.problems: list[str] = []
+        self.unhandled_errors: list[str] = []
         """What asyncio reported as unhandled, one sentence each."""
         self._heap: list[tuple[float, int, asyncio.TimerHandle]] = []
-        self._timers = 0
-        self._busy = 0
+        self._timer_count = 0
+        self._steps_since_advance = 0
         self._zombies: list[SimTask[Any]] = []
         self._fatal: BaseException | None = None
         self.last_error: BaseException | None = None
-        self.watch: Callable[[Process], None] | None = None
+        self.after_callback: Callable[[Process], None] | None = None
         """Called after each callback of a process: where invariants look."""
         self.set_task_factory(_new_task)
-        self.set_exception_handler(self._report)
+        self.set_exception_handler(self._handle_exception)
 
     # ------------------------------------------------------------ what asyncio asks of a loop
 
     def time(self) -> float:
         """Virtual seconds since the run began."""
-        return self.instant
+        return self.now
 
     def create_future(self) -> asyncio.Future[Any]:
         """A future of this loop."""
@@ -165,8 +165,8 @@ class SimLoop(asyncio.BaseEventLoop):
     ) -> asyncio.TimerHandle:
         """Run the callback at that virtual time."""
         handle = asyncio.TimerHandle(when, callback, args, self, context)
-        self._timers += 1
-        heapq.heappush(self._heap, (when, self._timers, handle))
+        self._timer_count += 1
+        heapq.heappush(self._heap, (when, self._timer_count, handle))
         return handle
 
     def call_soon_threadsafe(  # type: ignore[override]  # narrower than typeshed says
@@ -204,7 +204,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def _run_once(self) -> None:
         ready: Any = self._ready  # type: ignore[attr-defined]  # the standard loop's own
         if not ready:
-            self._advance()
+            self._advance_time()
         for _ in range(len(ready)):
             handle = ready.popleft()
             if handle._cancelled:
@@ -212,47 +212,51 @@ class SimLoop(asyncio.BaseEventLoop):
             process = handle._context.get(_CURRENT)
             if process is not None and (process.paused or not process.alive):
                 if process.alive:
-                    process.held.append(handle)
+                    process.deferred.append(handle)
                 continue
             self.steps += 1
-            self._busy += 1
+            self._steps_since_advance += 1
             handle._run()
-            if process is not None and self.watch is not None:
-                self.watch(process)
-        if self._busy > BUSY_LIMIT:
-            raise Spinning(f"{self._busy} callbacks ran at {self.instant:.6f} s and time did not pass")
+            if process is not None and self.after_callback is not None:
+                self.after_callback(process)
+        if self._steps_since_advance > LIVELOCK_LIMIT:
+            raise Livelock(
+                f"{self._steps_since_advance} callbacks ran at {self.now:.6f} s and time did not pass"
+            )
         if self.steps > self.max_steps:
-            raise TooLong(f"{self.steps} callbacks ran; the bound is {self.max_steps}")
+            raise LimitExceeded(f"{self.steps} callbacks ran; the bound is {self.max_steps}")
         if self._fatal is not None:
             fatal, self._fatal = self._fatal, None
             raise fatal
 
-    def _advance(self) -> None:
+    def _advance_time(self) -> None:
         heap, ready = self._heap, self._ready  # type: ignore[attr-defined]  # the standard loop's own
         while heap and heap[0][2]._cancelled:
             heapq.heappop(heap)
         if not heap:
             if self._stopping:  # type: ignore[attr-defined]  # the standard loop's own
                 return
-            raise Deadlock(f"nothing can happen any more at {self.instant:.6f} s; waiting: {self._waiting()}")
+            raise Deadlock(
+                f"nothing can happen any more at {self.now:.6f} s; waiting: {self._describe_waiting()}"
+            )
         when = heap[0][0]
-        if when > self.instant:
-            self.instant = when
-            self._busy = 0
-        if self.instant > self.max_time:
-            raise TooLong(f"virtual time passed {self.max_time} s")
-        while heap and heap[0][0] <= self.instant:
+        if when > self.now:
+            self.now = when
+            self._steps_since_advance = 0
+        if self.now > self.max_time:
+            raise LimitExceeded(f"virtual time passed {self.max_time} s")
+        while heap and heap[0][0] <= self.now:
             handle = heapq.heappop(heap)[2]
             if not handle._cancelled:
                 ready.append(handle)
 
-    def _waiting(self) -> str:
+    def _describe_waiting(self) -> str:
         tasks = sorted((task for task in asyncio.all_tasks(self) if isinstance(task, SimTask)),
                        key=lambda task: task.number)  # fmt: skip
         names = [getattr(task.get_coro(), "__qualname__", "?") for task in tasks[:8]]
         return ", ".join(names) or "no task"
 
-    def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    def _handle_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if isinstance(error, Killed):
             return
@@ -260,7 +264,7 @@ class SimLoop(asyncio.BaseEventLoop):
             self._fatal = error
             return
         cause = f": {type(error).__name__}: {error}" if error else ""
-        self.problems.append(f"{self.instant:.6f} {context.get('message')}{cause}")
+        self.unhandled_errors.append(f"{self.now:.6f} {context.get('message')}{cause}")
         self.last_error = error
 
     # ------------------------------------------------------------ what the simulator adds
@@ -272,7 +276,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def spawn(self, process: Process | None, coro: Coroutine[Any, Any, T]) -> SimTask[T]:
         """Start a task inside a process (None: the simulator's own)."""
-        context = process.context() if process is not None else NEUTRAL.copy()
+        context = process.context() if process is not None else SIMULATOR_CONTEXT.copy()
         task = self.create_task(coro, context=context)
         assert isinstance(task, SimTask)
         return task
@@ -282,9 +286,9 @@ class SimLoop(asyncio.BaseEventLoop):
         process.alive = False
         self._zombies += [task for task in asyncio.all_tasks(self)
                           if isinstance(task, SimTask) and task.process is process]  # fmt: skip
-        process.held.clear()
+        process.deferred.clear()
 
-    def bury(self, task: SimTask[Any]) -> None:
+    def add_zombie(self, task: SimTask[Any]) -> None:
         """A task of a dead process: it never runs, and is disposed of at the end."""
         self._zombies.append(task)
 
@@ -296,12 +300,12 @@ class SimLoop(asyncio.BaseEventLoop):
         """Let a paused process go on: everything that waited runs now, in order."""
         process.paused = False
         if process.alive:
-            self._ready.extend(process.held)  # type: ignore[attr-defined]  # the standard loop's own
-        process.held = []
+            self._ready.extend(process.deferred)  # type: ignore[attr-defined]  # the standard loop's own
+        process.deferred = []
 
     def run(self, main: Coroutine[Any, Any, T]) -> T:
         """Run to the end of `main` and dispose of everything else. Raises Deadlock, Spinning, TooLong."""
-        with _steady_gc():
+        with _gc_disabled():
             try:
                 return self.run_until_complete(main)
             finally:
@@ -309,25 +313,25 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def dispose(self) -> None:
         """Close the loop and every coroutine left in it, quietly."""
-        left = {task.number: task for task in (*self._zombies, *asyncio.all_tasks(self))
+        remaining = {task.number: task for task in (*self._zombies, *asyncio.all_tasks(self))
                 if isinstance(task, SimTask)}  # fmt: skip
         self._zombies = []
         self.set_exception_handler(lambda loop, context: None)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            for number in sorted(left):
-                task = left[number]
+            for number in sorted(remaining):
+                task = remaining[number]
                 task._log_destroy_pending = False  # type: ignore[attr-defined]  # the standard loop's own
-                _close(task.get_coro())
+                _close_coroutine(task.get_coro())
             self._heap.clear()
-            left.clear()
+            remaining.clear()
             if not self.is_closed():
                 self.close()
             # What closing left half-done is complained of when it is collected: here, where nobody listens.
             gc.collect()
 
 
-def _close(coro: Any) -> None:
+def _close_coroutine(coro: Any) -> None:
     """Close a coroutine even when its `finally` blocks await: each close gets past one of them."""
     for _ in range(20):
         # Whatever a dead program says has no listener; a task group says it of its body's end, too.
@@ -337,12 +341,12 @@ def _close(coro: Any) -> None:
 
 
 @contextmanager
-def _steady_gc() -> Generator[None, None, None]:
+def _gc_disabled() -> Generator[None, None, None]:
     """Collect between runs, never inside: finalizers must not run at moments that depend on memory."""
-    was = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if was:
+        if was_enabled:
             gc.enable()

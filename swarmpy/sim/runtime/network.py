@@ -16,15 +16,15 @@ from itertools import product
 from typing import Any, Protocol
 
 from swarmpy.ports import Peer
-from swarmpy.sim.runtime.loop import NEUTRAL, Process, SimLoop
+from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
-RESEND = 0.2
+RETRANSMIT_TIMEOUT = 0.2
 """Seconds after which TCP first sends a lost packet again."""
 
 
 @dataclass(slots=True)
-class Conditions:
+class LinkConditions:
     """Of one direction of a link. Seconds and probabilities per message."""
 
     latency: tuple[float, float] = (0.0005, 0.003)
@@ -45,16 +45,16 @@ class Endpoint(Protocol):
 class ChannelEnd(Protocol):
     """One end of an open channel, as the network sees it."""
 
-    wire: Endpoint
+    transport: Endpoint
     peer: Peer
 
-    def between(self, one: str, other: str) -> bool:
+    def connects(self, one: str, other: str) -> bool:
         """Whether the channel connects these two hosts."""
 
-    def thaw(self) -> None:
+    def deliver_stalled(self) -> None:
         """Deliver the frames that a partition delayed, if it has healed."""
 
-    def cut(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Abort the connection."""
 
 
@@ -63,106 +63,110 @@ class SimNet:
 
     def __init__(self, loop: SimLoop, seed: str, trace: Trace) -> None:
         self.loop = loop
-        self.chance = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
         self.trace = trace
-        self.usual = Conditions()
-        self.links: dict[tuple[str, str], Conditions] = {}
-        self.listening: dict[str, Endpoint] = {}
+        self.default_conditions = LinkConditions()
+        self.links: dict[tuple[str, str], LinkConditions] = {}
+        self.listeners: dict[str, Endpoint] = {}
         self.channels: dict[int, ChannelEnd] = {}
         """Every end of every channel that has not ended, by number."""
-        self.dark: set[str] = set()
+        self.powered_off: set[str] = set()
         """Hosts without power: they answer nothing, not even with a reset."""
         self.last_error: BaseException | None = None
-        self.problems: list[str] = []
+        self.handler_errors: list[str] = []
         """Handlers that failed in a way that they should not."""
         self.delivered = 0
-        self.tap: Callable[[str, str, Any], None] | None = None
+        self.on_message: Callable[[str, str, Any], None] | None = None
         """Sees every body as it is sent on a channel: (from host, to host, body)."""
-        self.serving: Callable[[Endpoint, Peer, str], Callable[[], None]] | None = None
+        self.on_request: Callable[[Endpoint, Peer, str], Callable[[], None]] | None = None
         """Told of every request and every message of a served channel; what it returns is called when it was
         served: (the server's wire, who asks, method)."""
-        self._walls: dict[tuple[str, str], int] = {}
-        self._numbers = 0
-        self._ports = 40_000
+        self._blocked_pairs: dict[tuple[str, str], int] = {}
+        self._last_id = 0
+        self._last_port = 40_000
 
     # ------------------------------------------------------------ what the network does
 
-    def number(self) -> int:
+    def next_id(self) -> int:
         """A fresh number for a call or an end of a channel."""
-        self._numbers += 1
-        return self._numbers
+        self._last_id += 1
+        return self._last_id
 
-    def source(self, host: str) -> str:
+    def ephemeral_address(self, host: str) -> str:
         """An ephemeral address of a host."""
-        self._ports = self._ports + 1 if self._ports < 60_000 else 40_000
-        return f"{host}:{self._ports}"
+        self._last_port = self._last_port + 1 if self._last_port < 60_000 else 40_000
+        return f"{host}:{self._last_port}"
 
-    def blocked(self, source: str, target: str) -> bool:
+    def is_blocked(self, source: str, target: str) -> bool:
         """Whether packets from one host to the other vanish."""
-        return (source, target) in self._walls or target in self.dark or source in self.dark
+        return (
+            (source, target) in self._blocked_pairs
+            or target in self.powered_off
+            or source in self.powered_off
+        )
 
-    def link(self, source: str, target: str) -> Conditions:
+    def link(self, source: str, target: str) -> LinkConditions:
         """The conditions of that direction."""
-        return self.links.get((source, target), self.usual)
+        return self.links.get((source, target), self.default_conditions)
 
     def delay(self, source: str, target: str) -> float:
         """How long the next message takes, resends included."""
         link = self.link(source, target)
-        chance = self.chance
+        rng = self.rng
         low, high = link.latency
-        delay = low + (high - low) * chance.random()
+        delay = low + (high - low) * rng.random()
         if link.loss:
-            resend = RESEND
-            while chance.random() < link.loss and resend < 4:
+            resend = RETRANSMIT_TIMEOUT
+            while rng.random() < link.loss and resend < 4:
                 delay += resend
                 resend *= 2
         return delay
 
-    def later(self, delay: float, action: Callable[..., None], *args: Any) -> None:
+    def schedule(self, delay: float, action: Callable[..., None], *args: Any) -> None:
         """Do something in the network, outside every process."""
-        self.loop.call_at(self.loop.instant + delay, action, *args, context=NEUTRAL)
+        self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
     # ------------------------------------------------------------ walls
 
-    def wall(
-        self, sources: Iterable[str], targets: Iterable[str], *, both: bool = True
+    def partition(
+        self, sources: Iterable[str], targets: Iterable[str], *, symmetric: bool = True
     ) -> Callable[[], None]:
         """Block packets from each source to each target (`both`: and back). Returns what takes the wall
         down; walls add up."""
         pairs = [pair for pair in product(sorted(sources), sorted(targets)) if pair[0] != pair[1]]
-        if both:
+        if symmetric:
             pairs += [(target, source) for source, target in pairs]
         for pair in pairs:
-            self._walls[pair] = self._walls.get(pair, 0) + 1
+            self._blocked_pairs[pair] = self._blocked_pairs.get(pair, 0) + 1
 
         def heal() -> None:
             for pair in pairs:
-                left = self._walls.get(pair, 0) - 1
-                if left > 0:
-                    self._walls[pair] = left
+                remaining = self._blocked_pairs.get(pair, 0) - 1
+                if remaining > 0:
+                    self._blocked_pairs[pair] = remaining
                 else:
-                    self._walls.pop(pair, None)
+                    self._blocked_pairs.pop(pair, None)
             pairs.clear()
-            self._thaw()
+            self._deliver_stalled()
 
         return heal
 
     def heal_all(self) -> None:
         """Take every wall down and make every link good."""
-        self._walls.clear()
+        self._blocked_pairs.clear()
         self.links.clear()
-        self.usual = Conditions()
-        self._thaw()
+        self.default_conditions = LinkConditions()
+        self._deliver_stalled()
 
-    def _thaw(self) -> None:
+    def _deliver_stalled(self) -> None:
         for number in sorted(self.channels):
             end = self.channels.get(number)
             if end is not None:
-                end.thaw()
+                end.deliver_stalled()
 
     def reset(self, one: str, other: str) -> int:
         """Break every channel between two hosts; how many ends broke."""
-        ends = [end for _, end in sorted(self.channels.items()) if end.between(one, other)]
+        ends = [end for _, end in sorted(self.channels.items()) if end.connects(one, other)]
         for end in ends:
-            end.cut("the connection was reset")
+            end.abort("the connection was reset")
         return len(ends)

@@ -14,17 +14,17 @@ from collections.abc import Callable
 class Trace:
     """Lines with virtual time, the last `keep` of them kept, all of them hashed."""
 
-    def __init__(self, time: Callable[[], float], *, keep: int = 400,
+    def __init__(self, time: Callable[[], float], *, max_lines: int = 400,
                  sink: Callable[[str], None] | None = None) -> None:  # fmt: skip
         self._time = time
         self._hash = hashlib.blake2b(digest_size=8)
         self._sink = sink
-        self.lines: deque[str] = deque(maxlen=keep)
+        self.lines: deque[str] = deque(maxlen=max_lines)
         self.count = 0
 
-    def emit(self, who: str, what: str) -> None:
+    def emit(self, source: str, message: str) -> None:
         """Record an event worth a person's eye."""
-        line = f"{self._time():10.4f}  {who:<8} {what}"
+        line = f"{self._time():10.4f}  {source:<8} {message}"
         self._hash.update(line.encode())
         self.count += 1
         self.lines.append(line)

@@ -19,45 +19,54 @@ from swarmpy.adapters.raft.errors import DISK_FULL
 from swarmpy.manager import writer
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
-from swarmpy.model.errors import Refusal
+from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.node.node import Node
-from swarmpy.ports import Control, Image, InitRequest, JoinRequest, Log, LogRole, Machine, Peer
-from swarmpy.sim.checkers.addresses import AddressChecker, waiting
-from swarmpy.sim.checkers.base import Broken, Checker, Transition
-from swarmpy.sim.checkers.connectivity import Oracle
-from swarmpy.sim.checkers.events import EventWatch
+from swarmpy.ports import (
+    ControlPlane,
+    InitRequest,
+    JoinRequest,
+    Peer,
+    RaftRole,
+    ReplicatedLog,
+    SnapshotData,
+    StateMachine,
+)
+from swarmpy.sim.checkers.addresses import AddressChecker, check_address_waits
+from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.sim.checkers.connectivity import ConnectivityChecker
+from swarmpy.sim.checkers.events import EventChecker
 from swarmpy.sim.checkers.linearizability import check_indexed
-from swarmpy.sim.checkers.membership import MemberWatch
-from swarmpy.sim.checkers.network import NetWatch
+from swarmpy.sim.checkers.membership import MembershipChecker
+from swarmpy.sim.checkers.network import NetworkChecker
 from swarmpy.sim.checkers.network_convergence import NetworkConvergenceChecker
-from swarmpy.sim.checkers.raft import RaftWatch
-from swarmpy.sim.checkers.slots import SlotWatch
-from swarmpy.sim.checkers.snapshots import Images
-from swarmpy.sim.checkers.tasks import ContainerChecker, TaskChecker, waiting_for_room
+from swarmpy.sim.checkers.raft import RaftChecker
+from swarmpy.sim.checkers.slots import SlotChecker
+from swarmpy.sim.checkers.snapshots import SnapshotEncoder
+from swarmpy.sim.checkers.tasks import ContainerChecker, TaskChecker, check_resource_waits
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.dependencies import SimTools, repeatable_pki
-from swarmpy.sim.fakes.environment import Box, Stage, Violation
-from swarmpy.sim.faults.nemesis import REGISTRY, Nemesis, subset
+from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
+from swarmpy.sim.fakes.environment import SimMachine, Simulation, Violation
+from swarmpy.sim.faults.nemesis import REGISTRY, Nemesis, choose_faults
 from swarmpy.sim.mutants.base import Patch, patched
 from swarmpy.sim.scenarios.outcome import Outcome
 from swarmpy.sim.workloads.clients import Workload
-from swarmpy.sim.workloads.operator import Keeper
+from swarmpy.sim.workloads.operator import Operator
 from swarmpy.state.changes import Batch
-from swarmpy.state.serialization import load as load_world
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.serialization import load as load_state
+from swarmpy.state.snapshot import ClusterState
 
-FORM = 60.0
+FORMATION_TIMEOUT = 60.0
 """Virtual seconds within which the cluster forms."""
-SLOW_MINDS = 0.3
+PLANNER_YIELD_RATE = 0.3
 """Share of the runs in which leaders give way while they plan."""
-SHORT_LOGS = 0.25
+SHORT_LOG_RATE = 0.25
 """Share of the runs in which managers that were away for a second or two are sent snapshots."""
-CONVERGE = 90.0
+CONVERGENCE_TIMEOUT = 90.0
 """Virtual seconds after the last fault within which everything is as it should be."""
 
 
-class Cluster:
+class ClusterScenario:
     """One simulated cluster: m1 begins it, the others join."""
 
     def __init__(
@@ -65,37 +74,37 @@ class Cluster:
         duration: float = 15.0, faults: Sequence[str] | None = None, networks: bool = True,
         sink: Callable[[str], None] | None = None,
     ) -> None:  # fmt: skip
-        self.stage = stage = Stage(seed, sink=sink)
-        stage.is_fatal = lambda error: isinstance(error, CorruptError)
-        chance = stage.chance("shape")
+        self.sim = sim = Simulation(seed, sink=sink)
+        sim.is_fatal = lambda error: isinstance(error, CorruptError)
+        rng = sim.make_rng("shape")
         self.duration = duration
-        self.settings = RaftSettings(snapshot_entries=chance.choice((30, 100, 10_000)), keep_entries=20)
-        if stage.chance("snapshots").random() < SHORT_LOGS:
+        self.settings = RaftSettings(snapshot_entries=rng.choice((30, 100, 10_000)), keep_entries=20)
+        if sim.make_rng("snapshots").random() < SHORT_LOG_RATE:
             self.settings = RaftSettings(snapshot_entries=12, keep_entries=2)
-        self.history_limit = chance.choice((1, 2, 5))
-        self.watch = RaftWatch(stage)
-        self.newest = Snapshot()
+        self.history_limit = rng.choice((1, 2, 5))
+        self.raft_checker = RaftChecker(sim)
+        self.latest = ClusterState()
         """The world after the newest entry that any manager applied."""
-        self.images: dict[str, Images] = {}
+        self.encoders: dict[str, SnapshotEncoder] = {}
         """By machine."""
         self.states: dict[int, dict[str, Any]] = {0: {}}
         self.formed = False
         self.tokens: dict[str, str] = {}
-        self.keeper = Keeper(self, self.watch, self.add_machine)
-        self.slots = SlotWatch(stage)
-        self.events = EventWatch(self)
-        self.nets = NetWatch(stage)
-        self.oracle = Oracle(self.nets)
+        self.operator = Operator(self, self.raft_checker, self.add_machine)
+        self.slot_checker = SlotChecker(sim)
+        self.event_checker = EventChecker(self)
+        self.network_checker = NetworkChecker(sim)
+        self.connectivity_checker = ConnectivityChecker(self.network_checker)
         self.checkers: list[Checker] = [
-            MemberWatch(self, self.watch, self.keeper.held),
+            MembershipChecker(self, self.raft_checker, self.operator.machines_by_node),
             TaskChecker(),
-            self.slots,
-            self.events,
-            ContainerChecker(stage),
+            self.slot_checker,
+            self.event_checker,
+            ContainerChecker(sim),
             AddressChecker(),
-            self.nets,
-            self.oracle,
-            NetworkConvergenceChecker(stage),
+            self.network_checker,
+            self.connectivity_checker,
+            NetworkConvergenceChecker(sim),
         ]
         """Called in this order. Only the first violation is reported."""
         for number in range(1, managers + 1):
@@ -103,284 +112,302 @@ class Cluster:
         for number in range(1, workers + 1):
             self.add_machine(f"w{number}", f"192.168.1.{number}", "worker")
         self.workload = Workload(self, clients, networks=networks)
-        names = list(faults) if faults is not None else subset(chance, sorted(REGISTRY))
-        self.nemesis = Nemesis(stage, names, pace=(0.3, 2.5), keeper=self.keeper)
-        stage.loop.watch = self.watch.look
-        stage.net.tap = self.watch.tap
+        names = list(faults) if faults is not None else choose_faults(rng, sorted(REGISTRY))
+        self.nemesis = Nemesis(sim, names, interval=(0.3, 2.5), operator=self.operator)
+        sim.loop.after_callback = self.raft_checker.check_process
+        sim.net.on_message = self.raft_checker.on_message
 
     # ------------------------------------------------------------ programs
 
-    async def program(self, box: Box) -> None:
+    async def program(self, machine: SimMachine) -> None:
         """A node's daemon."""
         changed = asyncio.Event()
-        node = Node(SimTools(box, self.settings, self._made_log), changed.set)
-        box.program_state |= {"node": node, "leads": lambda: self._leads(node)}
-        box.program_state["listener"] = asyncio.create_task(self.events.listen(box, node))
+        node = Node(SimDependencies(machine, self.settings, self._instrument_log), changed.set)
+        machine.program_state |= {"node": node, "leads": lambda: self._is_leader(node)}
+        machine.program_state["listener"] = asyncio.create_task(self.event_checker.listen(machine, node))
         await node.start()
-        if box.rotted:  # where there is no room, damage is seen only once there is
-            await self._until(lambda: DISK_FULL not in node.view().error, f"{box.name} has room on its disk")
+        if machine.disk_corrupted:  # where there is no room, damage is seen only once there is
+            await self._wait_until(
+                lambda: DISK_FULL not in node.view().error, f"{machine.name} has room on its disk"
+            )
         view = node.view()
-        if view.state == "error" and box.rotted:
-            self._refused(box, view.error)
-        if view.state == "active" and box.rotted:
-            self.stage.trace.emit(box.name, "what rotted was of no use any more, or can be done without")
-            box.rotted = False
+        if view.state == "error" and machine.disk_corrupted:
+            self._fail_corrupted(machine, view.error)
+        if view.state == "active" and machine.disk_corrupted:
+            self.sim.trace.emit(machine.name, "what rotted was of no use any more, or can be done without")
+            machine.disk_corrupted = False
         while True:
             changed.clear()
             if node.view().state == "inactive":
-                await self._enter(box, node)
-            box.program_state["joined"] = True
+                await self._init_or_join(machine, node)
+            machine.program_state["joined"] = True
             await changed.wait()
-            await self._outside(box, node)
+            await self._wait_to_rejoin(machine, node)
 
-    def _refused(self, box: Box, why: str) -> NoReturn:
+    def _fail_corrupted(self, machine: SimMachine, reason: str) -> NoReturn:
         """A damaged node does not take part, and its sentence says what would help."""
-        if "join" not in why:
-            self.stage.violate("damage-is-explained", f"{box.name} refuses its disk without a way out: {why}")
-        raise CorruptError(why)
+        if "join" not in reason:
+            self.sim.report_violation(
+                "damage-is-explained", f"{machine.name} refuses its disk without a way out: {reason}"
+            )
+        raise CorruptError(reason)
 
-    async def _outside(self, box: Box, node: Node) -> None:
+    async def _wait_to_rejoin(self, machine: SimMachine, node: Node) -> None:
         """The node left or was removed: after a while its machine is used again."""
         while node._member is None and node.view().state in ("inactive", "error"):
-            box.program_state["joined"] = False
-            await asyncio.sleep(self.keeper.chance.uniform(0.2, 3.0))
+            machine.program_state["joined"] = False
+            await asyncio.sleep(self.operator.rng.uniform(0.2, 3.0))
             if node.view().state == "inactive":
                 return
-            with suppress(Refusal):
+            with suppress(ClusterError):
                 await node.leave(force=True)
 
-    async def _enter(self, box: Box, node: Node) -> None:
-        if box.name == "m1" and not self.formed:
+    async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
+        if machine.name == "m1" and not self.formed:
             spec = json.dumps({"Orchestration": {"TaskHistoryRetentionLimit": self.history_limit}})
-            await node.init(InitRequest(listen_address=box.address, advertise_address=box.address, spec=spec))
+            await node.init(
+                InitRequest(listen_address=machine.address, advertise_address=machine.address, spec=spec)
+            )
             return
         while node.view().state != "active":
-            request = JoinRequest((self.keeper.door(box),), self.tokens[box.kind], listen_address=box.address,
-                                  advertise_address=box.address)  # fmt: skip
+            request = JoinRequest((self.operator.join_address(machine),), self.tokens[machine.role], listen_address=machine.address,
+                                  advertise_address=machine.address)  # fmt: skip
             try:
                 await node.join(request)
-            except Refusal as refusal:
-                self.stage.trace.emit(box.name, f"cannot join yet: {refusal}")
+            except ClusterError as error:
+                self.sim.trace.emit(machine.name, f"cannot join yet: {error}")
                 if node.view().state == "error":  # let in, and removed before it had its place
-                    with suppress(Refusal):
+                    with suppress(ClusterError):
                         await node.leave(force=True)
                 await asyncio.sleep(0.5)
 
     @staticmethod
-    def _leads(node: Node) -> bool:
+    def _is_leader(node: Node) -> bool:
         member = node._member
         manager = member._manager if member is not None else None
-        return manager is not None and manager.log.status().role is LogRole.LEADER
+        return manager is not None and manager.log.status().role is RaftRole.LEADER
 
-    def _made_log(self, box: Box, seat: str, log: RaftLog, machine: Machine) -> None:
-        if box.me.node_id != seat:
-            self.watch.forget(box)
-            box.me = Peer(seat, "manager", "", "")
+    def _instrument_log(self, host: SimMachine, member_id: str, log: RaftLog, machine: StateMachine) -> None:
+        if host.identity.node_id != member_id:
+            self.raft_checker.forget(host)
+            host.identity = Peer(member_id, "manager", "", "")
         assert isinstance(machine, Store)
         apply, start, load = machine.apply, log.start, machine.load
 
-        def applied(index: int, entry: bytes) -> bool:
-            before = machine.world
+        def checked_apply(index: int, entry: bytes) -> bool:
+            before = machine.state
             try:
                 accepted = apply(index, entry)
-                self._applied(box.name, index, entry, before, machine.world)
-                self.events.moved(box, machine)
+                self._on_applied(host.name, index, entry, before, machine.state)
+                self.event_checker.on_state_change(host, machine)
             except Exception as error:
-                self.stage.unexpected(box.name, error)
+                self.sim.report_crash(host.name, error)
                 raise
             return accepted
 
-        def loaded(image: Image) -> Callable[[], None]:
-            take = load(image)
+        def checked_load(snapshot: SnapshotData) -> Callable[[], None]:
+            install = load(snapshot)
 
-            def taken() -> None:
-                take()
-                self.events.moved(box, machine)
-                if machine.world.version:
-                    self.watch.saw_loaded(box.name, machine.world.version, Images().of(load_world(image)))
+            def checked_install() -> None:
+                install()
+                self.event_checker.on_state_change(host, machine)
+                if machine.state.version:
+                    self.raft_checker.on_snapshot_loaded(
+                        host.name, machine.state.version, SnapshotEncoder().encode(load_state(snapshot))
+                    )
 
-            return taken
+            return checked_install
 
-        async def started() -> None:
+        async def checked_start() -> None:
             await start()
-            self.watch.attach(box, log)
+            self.raft_checker.attach(host, log)
 
-        machine.apply = applied  # type: ignore[method-assign]  # only this instance is watched
-        machine.load = loaded  # type: ignore[method-assign]  # the same
-        log.start = started  # type: ignore[method-assign]  # the simulator listens in
+        machine.apply = checked_apply  # type: ignore[method-assign]  # only this instance is watched
+        machine.load = checked_load  # type: ignore[method-assign]  # the same
+        log.start = checked_start  # type: ignore[method-assign]  # the simulator listens in
 
     # ------------------------------------------------------------ what must hold at each step
 
-    def _applied(self, name: str, index: int, entry: bytes, before: Snapshot, after: Snapshot) -> None:
-        fresh = index not in self.watch.applied
-        image = self.images.setdefault(name, Images()).of(after)
-        self.watch.saw_applied(name, index, entry, image)
-        if not fresh:
+    def _on_applied(
+        self, name: str, index: int, entry: bytes, before: ClusterState, after: ClusterState
+    ) -> None:
+        is_new = index not in self.raft_checker.applied
+        snapshot = self.encoders.setdefault(name, SnapshotEncoder()).encode(after)
+        self.raft_checker.on_applied(name, index, entry, snapshot)
+        if not is_new:
             return
-        self.stage.trace.mark(hashlib.blake2b(b"".join(image), digest_size=12).digest())
+        self.sim.trace.mark(hashlib.blake2b(b"".join(snapshot), digest_size=12).digest())
         self.states[index] = {service.id: service.spec for service in after.services}
         if after is before:
             return
         batch = codec.decode(Batch, entry)
         if batch.based_on != before.version:
-            self.stage.violate("deposed-writes-nothing", f"entry {index} was decided on world "
+            self.sim.report_violation("deposed-writes-nothing", f"entry {index} was decided on world "
                                f"{batch.based_on} but changes world {before.version}")  # fmt: skip
-        self.newest = after
-        step = Transition(name, before, after, batch.changes)
+        self.latest = after
+        transition = Transition(name, before, after, batch.changes)
         for checker in self.checkers:
-            for rule, message in checker.check_step(step):
-                self.stage.violate(rule, message)
+            for rule, message in checker.check_transition(transition):
+                self.sim.report_violation(rule, message)
 
     # ------------------------------------------------------------ looking at it
 
-    def control(self, box: Box) -> Control | None:
+    def control(self, machine: SimMachine) -> ControlPlane | None:
         """The control plane of that machine, if it has one now."""
-        node: Node | None = box.program_state.get("node") if box.running else None
+        node: Node | None = machine.program_state.get("node") if machine.running else None
         return node.control if node is not None else None
 
-    def add_machine(self, name: str, host: str, kind: str) -> Box:
+    def add_machine(self, name: str, host: str, role: str) -> SimMachine:
         """Create a stopped machine and report its Engine's container events to the checkers."""
-        box = self.stage.add(name, host, self.program, kind)
-        box.dockerd.on_start = partial(self._container_starts, box)
-        box.dockerd.on_signal = partial(self.nets.signal, box)
-        box.dockerd.on_loss = self.slots.updates.lost
-        return box
+        machine = self.sim.add_machine(name, host, self.program, role)
+        machine.dockerd.on_start = partial(self._on_container_start, machine)
+        machine.dockerd.on_signal = partial(self.network_checker.on_container_stop, machine)
+        machine.dockerd.on_loss = self.slot_checker.updates.on_container_lost
+        return machine
 
-    def _container_starts(self, box: Box, container: Container) -> None:
-        running = [(one, other.name) for other in self.stage.boxes.values() for one in other.dockerd.listed
-                   if one.state == "running" and one is not container]  # fmt: skip
-        for rule, sentence in self.slots.starts(container, box.name, running):
-            self.stage.violate(rule, sentence)
-        self.nets.runs(box, container)
+    def _on_container_start(self, machine: SimMachine, container: Container) -> None:
+        running = [(item, other.name) for other in self.sim.machines.values() for item in other.dockerd.all_containers
+                   if item.state == "running" and item is not container]  # fmt: skip
+        for rule, message in self.slot_checker.check_container_start(container, machine.name, running):
+            self.sim.report_violation(rule, message)
+        self.network_checker.on_container_start(machine, container)
 
-    def newest_world(self) -> Snapshot:
+    def latest_state(self) -> ClusterState:
         """The world after the newest entry that any manager applied."""
-        return self.newest
+        return self.latest
 
-    def world_of(self, box: Box) -> Snapshot | None:
+    def state_of(self, machine: SimMachine) -> ClusterState | None:
         """The world as that machine's manager has it."""
-        member: Any = getattr(box.program_state.get("node"), "_member", None)
-        return member._manager.store.world if member is not None and member._manager is not None else None
+        member: Any = getattr(machine.program_state.get("node"), "_member", None)
+        return member._manager.store.state if member is not None and member._manager is not None else None
 
-    def log_of(self, box: Box) -> Log | None:
+    def log_of(self, machine: SimMachine) -> ReplicatedLog | None:
         """The log of that machine's manager."""
-        member: Any = getattr(box.program_state.get("node"), "_member", None)
+        member: Any = getattr(machine.program_state.get("node"), "_member", None)
         return member._manager.log if member is not None and member._manager is not None else None
 
-    def leader_world(self) -> Snapshot | None:
+    def leader_state(self) -> ClusterState | None:
         """The world as the leader has it."""
-        box = next((box for box in self.stage.up if box.leads()), None)
-        if box is None:
+        machine = next((host for host in self.sim.running if host.is_leader()), None)
+        if machine is None:
             return None
-        return self.world_of(box)
+        return self.state_of(machine)
 
     # ------------------------------------------------------------ the run
 
     async def main(self) -> None:
         """Form, suffer, heal, settle."""
-        stage = self.stage
+        sim = self.sim
         await self.form()
-        until = stage.loop.instant + self.duration
+        until = sim.loop.now + self.duration
         clients = [asyncio.create_task(client) for client in self.workload.clients(until)]
-        await self.nemesis.play(self.duration)
+        await self.nemesis.run(self.duration)
         await asyncio.wait(clients)
-        stage.heal()
-        stage.trace.emit("operator", "all faults are over")
-        tidying = asyncio.create_task(self.keeper.tidy())
-        await self.settle()
-        tidying.cancel()
-        await self.keeper.finish()
-        self.last_checks()
+        sim.heal()
+        sim.trace.emit("operator", "all faults are over")
+        repair_task = asyncio.create_task(self.operator.repair_forever())
+        await self.wait_converged()
+        repair_task.cancel()
+        await self.operator.wait_idle()
+        self.run_final_checks()
 
     async def form(self) -> None:
         """m1 begins the cluster, all others join it."""
-        stage = self.stage
-        first = stage.boxes["m1"]
+        sim = self.sim
+        first = sim.machines["m1"]
         first.start()
-        await self._until(lambda: bool(first.program_state.get("joined")), "m1 begins the cluster")
-        world = self.leader_world()
-        await self._until(lambda: self.leader_world() is not None, "m1 leads")
-        world = self.leader_world()
-        assert world is not None
-        assert world.cluster is not None
-        self.tokens = {"manager": world.cluster.manager_token, "worker": world.cluster.worker_token}
-        for box in stage.boxes.values():
-            if box is not first:
-                box.start()
-        await self._until(self._all_ready, "every node is ready")
+        await self._wait_until(lambda: bool(first.program_state.get("joined")), "m1 begins the cluster")
+        state = self.leader_state()
+        await self._wait_until(lambda: self.leader_state() is not None, "m1 leads")
+        state = self.leader_state()
+        assert state is not None
+        assert state.cluster is not None
+        self.tokens = {"manager": state.cluster.manager_token, "worker": state.cluster.worker_token}
+        for machine in sim.machines.values():
+            if machine is not first:
+                machine.start()
+        await self._wait_until(self._all_ready, "every node is ready")
         self.formed = True
         for checker in self.checkers:
             checker.start()
-        stage.trace.emit("operator", f"{len(stage.boxes)} nodes are ready")
+        sim.trace.emit("operator", f"{len(sim.machines)} nodes are ready")
 
     def _all_ready(self) -> bool:
-        world = self.leader_world()
-        joined = all(box.program_state.get("joined") for box in self.stage.boxes.values())
-        if world is None:
+        state = self.leader_state()
+        joined = all(machine.program_state.get("joined") for machine in self.sim.machines.values())
+        if state is None:
             return False
-        ready = sum(node.status.state is NodeState.READY for node in world.nodes)
-        return joined and ready == len(self.stage.boxes)
+        ready = sum(node.status.state is NodeState.READY for node in state.nodes)
+        return joined and ready == len(self.sim.machines)
 
-    async def _until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = self.stage.loop.instant + FORM
+    async def _wait_until(self, condition: Callable[[], bool], description: str) -> None:
+        deadline = self.sim.loop.now + FORMATION_TIMEOUT
         while not condition():
-            if self.stage.loop.instant > deadline:
-                self.stage.violate("forms", f"within {FORM:g} s it does not happen that {what}")
+            if self.sim.loop.now > deadline:
+                self.sim.report_violation(
+                    "forms", f"within {FORMATION_TIMEOUT:g} s it does not happen that {description}"
+                )
             await asyncio.sleep(0.1)
 
-    async def settle(self) -> None:
+    async def wait_converged(self) -> None:
         """Without faults everything becomes as it should be, in time."""
-        stage = self.stage
-        deadline = stage.loop.instant + CONVERGE
-        broken = ("converges", "no manager leads")
-        while stage.loop.instant < deadline:
+        sim = self.sim
+        deadline = sim.loop.now + CONVERGENCE_TIMEOUT
+        failure = ("converges", "no manager leads")
+        while sim.loop.now < deadline:
             await asyncio.sleep(0.5)
-            world = self.leader_world()
-            if world is None:
+            state = self.leader_state()
+            if state is None:
                 continue
-            found = next(self._at_rest(world), None)
+            found = next(self._check_converged(state), None)
             if found is None:
-                stage.trace.emit("operator", "everything is as it should be")
+                sim.trace.emit("operator", "everything is as it should be")
                 return
-            broken = found
-        stage.violate(broken[0], f"{CONVERGE:g} s after the last fault: {broken[1]}")
+            failure = found
+        sim.report_violation(failure[0], f"{CONVERGENCE_TIMEOUT:g} s after the last fault: {failure[1]}")
 
-    def _at_rest(self, world: Snapshot) -> Iterator[Broken]:
-        addressless, broken = waiting(world)
-        yield from broken
-        cramped, broken = waiting_for_room(world)
-        yield from broken
+    def _check_converged(self, state: ClusterState) -> Iterator[CheckFailure]:
+        lacking_addresses, failures = check_address_waits(state)
+        yield from failures
+        lacking_resources, failures = check_resource_waits(state)
+        yield from failures
         for checker in self.checkers:
-            yield from checker.check_at_rest(world, addressless | cramped)
+            yield from checker.check_converged(state, lacking_addresses | lacking_resources)
 
-    def last_checks(self) -> None:
+    def run_final_checks(self) -> None:
         """Histories are linearizable; no container was ever started twice; no handler failed."""
-        stage = self.stage
-        why = check_indexed(self.workload.history, self.states) or self.workload.without_effect(self.states)
-        if why is not None:
-            stage.violate("linearizable", why)
-        for box in stage.boxes.values():
-            for container in box.dockerd.listed:
-                if container.life > 1:
-                    stage.violate("no-restart", f"{container.name} was started {container.life} times")
-        if stage.net.problems:
-            stage.violate("no-crash", stage.net.problems[0])
-        if stage.loop.problems:
-            stage.violate("no-crash", stage.loop.problems[0])
+        sim = self.sim
+        reason = check_indexed(self.workload.history, self.states) or self.workload.check_writes(self.states)
+        if reason is not None:
+            sim.report_violation("linearizable", reason)
+        for machine in sim.machines.values():
+            for container in machine.dockerd.all_containers:
+                if container.incarnation > 1:
+                    sim.report_violation(
+                        "no-restart", f"{container.name} was started {container.incarnation} times"
+                    )
+        if sim.net.handler_errors:
+            sim.report_violation("no-crash", sim.net.handler_errors[0])
+        if sim.loop.unhandled_errors:
+            sim.report_violation("no-crash", sim.loop.unhandled_errors[0])
 
-    def _slow_minds(self) -> list[Patch]:
+    def _planner_yield_patches(self) -> list[Patch]:
         """Thinking takes no time here. In some runs leaders give way in the middle of it all the same, as
         those do that plan for thousands of tasks."""
-        return [(writer, "GO", -1.0)] if self.stage.chance("minds").random() < SLOW_MINDS else []
+        return (
+            [(writer, "PLAN_TIME_SLICE", -1.0)]
+            if self.sim.make_rng("minds").random() < PLANNER_YIELD_RATE
+            else []
+        )
 
     def run(self) -> Outcome:
         """The whole run."""
-        stage = self.stage
+        sim = self.sim
         try:
-            with repeatable_pki(str(stage.seed)), patched(self._slow_minds()):
-                stage.loop.run(self.main())
+            with deterministic_pki(str(sim.seed)), patched(self._planner_yield_patches()):
+                sim.loop.run(self.main())
         except Violation as violation:
-            stage.violation = stage.violation or violation
-        return Outcome(stage.seed, stage.violation, stage.trace.hash, stage.loop.steps, stage.loop.instant,
-                       list(stage.trace.lines), self.nemesis.played,
-                       sum(1 for op in self.workload.history if op.ok), stage.trace.count)  # fmt: skip
+            sim.violation = sim.violation or violation
+        return Outcome(sim.seed, sim.violation, sim.trace.hash, sim.loop.steps, sim.loop.now,
+                       list(sim.trace.lines), self.nemesis.injected,
+                       sum(1 for op in self.workload.history if op.ok), sim.trace.count)  # fmt: skip

@@ -15,28 +15,33 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from swarmpy.model.commands import AnyCommand, CreateService, RemoveService, UpdateNode, UpdateService
-from swarmpy.model.errors import Ambiguous, Refusal
-from swarmpy.model.ids import derive
-from swarmpy.ports import Control
-from swarmpy.sim.checkers.linearizability import Op, States, check_effects
-from swarmpy.sim.fakes.environment import Box
-from swarmpy.sim.workloads.networks import aim, change_networks, dress, take_time
-from swarmpy.sim.workloads.updates import back, doom, settle
+from swarmpy.model.errors import Ambiguous, ClusterError
+from swarmpy.model.ids import derive_id
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.checkers.linearizability import Op, StatesByIndex, check_effects
+from swarmpy.sim.fakes.environment import SimMachine
+from swarmpy.sim.workloads.networks import (
+    attach_networks,
+    change_networks,
+    randomize_listen_delay,
+    randomize_target_ports,
+)
+from swarmpy.sim.workloads.updates import maybe_roll_back, maybe_use_failing_image, randomize_update_config
 
 if TYPE_CHECKING:
     from swarmpy.sim.fakes.cluster_view import ClusterView
-    from swarmpy.state.snapshot import Snapshot
+    from swarmpy.state.snapshot import ClusterState
 
-PATIENCE = 15.0
+REQUEST_TIMEOUT = 15.0
 """Virtual seconds after which a client gives up on an answer."""
 SECOND = 10**9
 
 
-RESERVING = 0.25
+RESERVATION_RATE = 0.25
 """The part of all services that reserve something."""
-SHARES = (("NanoCPUs", 10**9), ("NanoCPUs", 5 * 10**9 // 2), ("MemoryBytes", 3 << 30))
+RESERVATIONS = (("NanoCPUs", 10**9), ("NanoCPUs", 5 * 10**9 // 2), ("MemoryBytes", 3 << 30))
 """Of nodes with 4 processors and 8 GiB."""
-ATTEMPTS = 2
+MAX_RESTART_ATTEMPTS = 2
 """Restarts of a task of a service that only crashes."""
 
 
@@ -46,7 +51,7 @@ def service_spec(name: str, *, replicas: int | None, image: str, mark: str,
     given up after some attempts."""
     policy: dict[str, Any] = {"Condition": "any", "Delay": SECOND // 5}
     if image.startswith("crash"):
-        policy["MaxAttempts"] = ATTEMPTS
+        policy["MaxAttempts"] = MAX_RESTART_ATTEMPTS
     mode: dict[str, Any] = {"Global": {}} if replicas is None else {"Replicated": {"Replicas": replicas}}
     return json.dumps({
         "Name": name, "Labels": {"mark": mark}, "Mode": mode,
@@ -75,7 +80,7 @@ class Workload:
         self.cluster = cluster
         self.count = count
         self.history: list[Op] = []
-        self._services = 0
+        self._service_count = 0
 
     def clients(self, until: float) -> Iterator[Coroutine[Any, Any, None]]:
         """The clients' lives."""
@@ -83,181 +88,187 @@ class Workload:
             yield self._client(number, until)
 
     async def _client(self, number: int, until: float) -> None:
-        stage = self.cluster.stage
-        chance = stage.chance(f"client {number}")
+        sim = self.cluster.sim
+        rng = sim.make_rng(f"client {number}")
         count = 0
-        while stage.loop.instant < until:
+        while sim.loop.now < until:
             count += 1
-            boxes = [box for box in stage.up if self.cluster.control(box) is not None]
-            if boxes:
-                await self._request(chance.choice(boxes), Op(number, "read", "", stage.loop.instant),
-                                    f"{number}.{count}", chance)  # fmt: skip
-            await asyncio.sleep(chance.uniform(0.05, 1.0))
+            machines = [machine for machine in sim.running if self.cluster.control(machine) is not None]
+            if machines:
+                await self._request(rng.choice(machines), Op(number, "read", "", sim.loop.now),
+                                    f"{number}.{count}", rng)  # fmt: skip
+            await asyncio.sleep(rng.uniform(0.05, 1.0))
 
-    async def _request(self, box: Box, op: Op, mark: str, chance: random.Random) -> None:
-        stage = self.cluster.stage
-        control = self.cluster.control(box)
+    async def _request(self, machine: SimMachine, op: Op, mark: str, rng: random.Random) -> None:
+        sim = self.cluster.sim
+        control = self.cluster.control(machine)
         assert control is not None
-        task = stage.loop.spawn(box.process, self._ask(control, op, mark, chance))
-        await asyncio.wait({task}, timeout=PATIENCE)
+        task = sim.loop.spawn(machine.process, self._run_operation(control, op, mark, rng))
+        await asyncio.wait({task}, timeout=REQUEST_TIMEOUT)
         if task.done() and task.exception() is not None:
-            stage.unexpected(box.name, task.exception() or RuntimeError())
-        op.ended = stage.loop.instant if op.ok else op.ended
+            sim.report_crash(machine.name, task.exception() or RuntimeError())
+        op.ended_at = sim.loop.now if op.ok else op.ended_at
         if op.key:
             self.history.append(op)
-            stage.trace.emit(f"client{op.client}", f"{op.kind} {op.key[:6]} on {box.name}: "
+            sim.trace.emit(f"client{op.client}", f"{op.kind} {op.key[:6]} on {machine.name}: "
                              f"{'?' if op.ok is None else 'ok' if op.ok else 'no'} @{op.index}")  # fmt: skip
 
-    async def _ask(self, control: Control, op: Op, mark: str, chance: random.Random) -> None:
+    async def _run_operation(self, control: ControlPlane, op: Op, mark: str, rng: random.Random) -> None:
         try:
-            world = await control.world()
-            services, op.saw = list(world.services), world.version
-            self._saw(op, world, services)
+            state = await control.read_state()
+            services, op.read_index = list(state.services), state.version
+            self._record_read(op, state, services)
             command: AnyCommand | None = None
             kinds = ("read", "create", "update", "update", "scale", "remove", "node")
-            what = chance.choice((*kinds, "create", "network", "rewire") if self.networks else kinds)
-            if what == "create" and len(services) < 4:
-                command = self._create(op, world, mark, chance)
-            elif what in ("update", "scale", "remove", "rewire") and services:
-                command = self._change(op, world, chance.choice(services), what, mark, chance)
-            elif what == "network":
-                command = change_networks(world, mark, chance)
-            elif what == "node" and len(world.nodes):
-                command = self._node(list(world.nodes), chance)
+            action = rng.choice((*kinds, "create", "network", "rewire") if self.networks else kinds)
+            if action == "create" and len(services) < 4:
+                command = self._create_service(op, state, mark, rng)
+            elif action in ("update", "scale", "remove", "rewire") and services:
+                command = self._change_service(op, state, rng.choice(services), action, mark, rng)
+            elif action == "network":
+                command = change_networks(state, mark, rng)
+            elif action == "node" and len(state.nodes):
+                command = self._update_node(list(state.nodes), rng)
             else:
                 if services:
-                    service = chance.choice(services)
-                    op.key, op.value, op.index, op.ok = service.id, service.spec, world.version, True
+                    service = rng.choice(services)
+                    op.key, op.value, op.index, op.ok = service.id, service.spec, state.version, True
                 return
             if command is None:
                 return
             result = await control.submit(command)
         except Ambiguous:
             return
-        except Refusal as refusal:
+        except ClusterError as error:
             if op.kind != "read":
                 op.ok = False
-            self.cluster.stage.trace.emit(f"client{op.client}", f"refused: {refusal}")
+            self.cluster.sim.trace.emit(f"client{op.client}", f"refused: {error}")
             return
         op.index, op.ok = result.index, True
 
-    def _saw(self, op: Op, world: Any, services: list[Any]) -> None:
+    def _record_read(self, op: Op, state: Any, services: list[Any]) -> None:
         """Every request begins with a read: that counts too."""
-        now = self.cluster.stage.loop.instant
+        now = self.cluster.sim.loop.now
         for service in services[:1]:
-            seen = Op(op.client, "read", service.id, op.began, now, value=service.spec, ok=True)
-            seen.index = world.version
-            self.history.append(seen)
+            read = Op(op.client, "read", service.id, op.started_at, now, value=service.spec, ok=True)
+            read.index = state.version
+            self.history.append(read)
 
-    def without_effect(self, states: States) -> str | None:
+    def check_writes(self, states: StatesByIndex) -> str | None:
         """What check_effects says. Services are known by their marks: Docker adds to a spec.
         Those that a test made are its own business."""
-        made = {op.key for op in self.history if op.kind == "write" and op.value is not None}
+        created = {op.key for op in self.history if op.kind == "write" and op.value is not None}
         marks = {
-            index: {key: mark_of(spec) for key, spec in held.items() if key in made}
-            for index, held in states.items()
+            index: {key: mark_of(spec) for key, spec in specs.items() if key in created}
+            for index, specs in states.items()
         }
-        became: dict[tuple[str, str | None], list[int]] = {}
-        left: dict[tuple[str, str | None], list[int]] = {}
+        set_at: dict[tuple[str, str | None], list[int]] = {}
+        replaced_at: dict[tuple[str, str | None], list[int]] = {}
         for before, index in pairwise(sorted(marks)):
             for key in marks[before].keys() | marks[index].keys():
-                was, value = marks[before].get(key), marks[index].get(key)
-                if value != was:
-                    became.setdefault((key, value), []).append(index)
-                    left.setdefault((key, was), []).append(index)
+                old_value, value = marks[before].get(key), marks[index].get(key)
+                if value != old_value:
+                    set_at.setdefault((key, value), []).append(index)
+                    replaced_at.setdefault((key, old_value), []).append(index)
         writes = [
             replace(op, value=mark_of(op.value), expected=mark_of(op.expected))
             for op in self.history
-            if op.key in made
+            if op.key in created
         ]
         hidden = []
         for op in writes:  # who had to ask again is told the index of the second answer
-            known = became.get((op.key, op.value), ())
-            at = next((at for at in known if op.saw < at <= op.index), None)
+            known = set_at.get((op.key, op.value), ())
+            at = next((at for at in known if op.read_index < at <= op.index), None)
             if at is None and op.kind == "cas":
                 hidden.append(op)
             op.index = at or op.index
         for op in hidden:  # maybe another one followed it in the same entry: nobody ever saw its value
             after = {
-                one.index for one in writes
-                if one.key == op.key and one is not op and (one.kind == "write" or one.expected == op.value)
+                write.index for write in writes
+                if write.key == op.key and write is not op and (write.kind == "write" or write.expected == op.value)
             }  # fmt: skip
-            known = left.get((op.key, op.expected), ())
-            op.index = next((at for at in known if op.saw < at <= op.index and at in after), op.index)
-        return check_effects(writes, marks, back=True)
+            known = replaced_at.get((op.key, op.expected), ())
+            op.index = next((at for at in known if op.read_index < at <= op.index and at in after), op.index)
+        return check_effects(writes, marks, allow_rollback=True)
 
-    def _create(self, op: Op, world: Snapshot, mark: str, chance: random.Random) -> AnyCommand:
-        self._services += 1
-        replicas = None if chance.random() < 0.2 else chance.randint(0, 4)
-        name = f"s{self._services}"
-        op.kind, op.key = "write", derive("sim service", name)
+    def _create_service(self, op: Op, state: ClusterState, mark: str, rng: random.Random) -> AnyCommand:
+        self._service_count += 1
+        replicas = None if rng.random() < 0.2 else rng.randint(0, 4)
+        name = f"s{self._service_count}"
+        op.kind, op.key = "write", derive_id("sim service", name)
         op.value = service_spec(name, replicas=replicas, mark=mark,
-                                image=chance.choice(("web:1", "web:1", "stubborn:1", "probed:1", "crash:1")),
-                                constraints=self._constraints(replicas, chance))  # fmt: skip
-        spec = self._timed(json.loads(op.value))
-        settle(spec, self.cluster.stage.chance(f"updates {name}"))
-        self._reserve(spec)
-        op.value = self._dressed(spec, world, chance)
+                                image=rng.choice(("web:1", "web:1", "stubborn:1", "probed:1", "crash:1")),
+                                constraints=self._constraints(replicas, rng))  # fmt: skip
+        spec = self._with_listen_behaviour(json.loads(op.value))
+        randomize_update_config(spec, self.cluster.sim.make_rng(f"updates {name}"))
+        self._add_reservations(spec)
+        op.value = self._with_networks(spec, state, rng)
         return CreateService(id=op.key, spec=op.value)
 
-    def _constraints(self, replicas: int | None, chance: random.Random) -> tuple[str, ...]:
+    def _constraints(self, replicas: int | None, rng: random.Random) -> tuple[str, ...]:
         """Now and then a service may not run on a certain machine."""
-        if replicas is None or chance.random() < 0.8:
+        if replicas is None or rng.random() < 0.8:
             return ()
-        return (f"node.hostname!={chance.choice(sorted(self.cluster.stage.boxes))}",)
+        return (f"node.hostname!={rng.choice(sorted(self.cluster.sim.machines))}",)
 
-    def _dressed(self, spec: dict[str, Any], world: Snapshot, chance: random.Random) -> str:
+    def _with_networks(self, spec: dict[str, Any], state: ClusterState, rng: random.Random) -> str:
         if self.networks:
-            dress(spec, world, chance)
+            attach_networks(spec, state, rng)
         return json.dumps(spec)
 
-    def _timed(self, spec: dict[str, Any]) -> dict[str, Any]:
+    def _with_listen_behaviour(self, spec: dict[str, Any]) -> dict[str, Any]:
         if self.networks:
-            take_time(spec, self.cluster.stage.chance(f"listening {spec['Name']} {spec['Labels']['mark']}"))
-            aim(spec, self.cluster.stage.chance(f"aiming {spec['Name']} {spec['Labels']['mark']}"))
+            randomize_listen_delay(
+                spec, self.cluster.sim.make_rng(f"listening {spec['Name']} {spec['Labels']['mark']}")
+            )
+            randomize_target_ports(
+                spec, self.cluster.sim.make_rng(f"aiming {spec['Name']} {spec['Labels']['mark']}")
+            )
         return spec
 
-    def _reserve(self, spec: dict[str, Any]) -> None:
+    def _add_reservations(self, spec: dict[str, Any]) -> None:
         """Some want a good part of a node for themselves, some a GPU. Dice of its own, as in `take_time`."""
-        dice = self.cluster.stage.chance(f"reserving {spec['Name']}")
-        asked: dict[str, Any] = dict([dice.choice(SHARES)]) if dice.random() < RESERVING else {}
-        if dice.random() < RESERVING:
-            asked["GenericResources"] = [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}]
-        if asked:
-            spec["TaskTemplate"]["Resources"] = {"Reservations": asked}
+        rng = self.cluster.sim.make_rng(f"reserving {spec['Name']}")
+        reservations: dict[str, Any] = (
+            dict([rng.choice(RESERVATIONS)]) if rng.random() < RESERVATION_RATE else {}
+        )
+        if rng.random() < RESERVATION_RATE:
+            reservations["GenericResources"] = [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}]
+        if reservations:
+            spec["TaskTemplate"]["Resources"] = {"Reservations": reservations}
 
-    def _change(
-        self, op: Op, world: Snapshot, service: Any, what: str, mark: str, chance: random.Random
+    def _change_service(
+        self, op: Op, state: ClusterState, service: Any, action: str, mark: str, rng: random.Random
     ) -> AnyCommand:
         op.kind, op.key, op.expected = "cas", service.id, service.spec
-        if what == "remove":
+        if action == "remove":
             op.kind = "write"
             op.value = None
             return RemoveService(service=service.id)
-        dice = self.cluster.stage.chance(f"updates {service.name} {mark}")
-        if what != "rewire" and (command := back(service, dice)) is not None:
+        update_rng = self.cluster.sim.make_rng(f"updates {service.name} {mark}")
+        if action != "rewire" and (command := maybe_roll_back(service, update_rng)) is not None:
             op.value = service.previous_spec
             return command
         spec = json.loads(service.spec)
         spec["Labels"]["mark"] = mark
-        if what == "scale" and "Replicated" in spec["Mode"]:
-            spec["Mode"]["Replicated"]["Replicas"] = chance.randint(0, 5)
+        if action == "scale" and "Replicated" in spec["Mode"]:
+            spec["Mode"]["Replicated"]["Replicas"] = rng.randint(0, 5)
         else:
             spec["TaskTemplate"]["ContainerSpec"]["Image"] = f"web:{mark}"
             spec["TaskTemplate"]["RestartPolicy"].pop("MaxAttempts", None)
-            spec["UpdateConfig"]["Order"] = chance.choice(("stop-first", "start-first"))
-            spec = self._timed(spec)
-            settle(spec, dice)
-            doom(spec, dice)
-        op.value = self._dressed(spec, world, chance) if what == "rewire" else json.dumps(spec)
+            spec["UpdateConfig"]["Order"] = rng.choice(("stop-first", "start-first"))
+            spec = self._with_listen_behaviour(spec)
+            randomize_update_config(spec, update_rng)
+            maybe_use_failing_image(spec, update_rng)
+        op.value = self._with_networks(spec, state, rng) if action == "rewire" else json.dumps(spec)
         return UpdateService(service=service.id, version=service.version, spec=op.value)
 
-    def _node(self, nodes: list[Any], chance: random.Random) -> AnyCommand | None:
-        node = chance.choice(nodes)
+    def _update_node(self, nodes: list[Any], rng: random.Random) -> AnyCommand | None:
+        node = rng.choice(nodes)
         drained = [other for other in nodes if other.view.availability != "active"]
         spec = json.loads(node.spec)
         if node.view.availability == "active" and len(drained) * 2 < len(nodes) - 1:
-            spec["Availability"] = chance.choice(("drain", "pause"))
+            spec["Availability"] = rng.choice(("drain", "pause"))
         else:
             spec["Availability"] = "active"
         spec["Role"] = node.view.role

@@ -16,52 +16,52 @@ from swarmpy.model.objects import Service
 from swarmpy.sim.runtime.clock import LONGER_THAN_ANY_RUN
 
 SECOND = 10**9
-ILL_FATED = 0.5
+FAILING_UPDATE_RATE = 0.5
 """The part of all new versions whose containers fail."""
-IMAGES = ("crash", "fleeting", "sick", "broken", "missing")
+FAILING_IMAGES = ("crash", "fleeting", "sick", "broken", "missing")
 """They end at once or soon after, never get healthy, cannot be started, are not to be had."""
-BACK = 0.15
+ROLLBACK_RATE = 0.15
 """The part of all changes of a service that take back the one before."""
-ATTEMPTS = 2
+MAX_RESTART_ATTEMPTS = 2
 """Restart limit of a failing version."""
-WINDOWED = 0.3
+RESTART_WINDOW_RATE = 0.3
 """Share of those whose restart policy has a window. It outlasts the run, or they would restart forever."""
 
 
-def settle(spec: dict[str, Any], dice: random.Random) -> None:
+def randomize_update_config(spec: dict[str, Any], rng: random.Random) -> None:
     """How the service is updated and rolled back from now on. Its order stays as it is."""
-    spec["UpdateConfig"] = _config(dice, ("pause", "rollback", "continue")) | {
+    spec["UpdateConfig"] = _random_config(rng, ("pause", "rollback", "continue")) | {
         "Order": spec["UpdateConfig"]["Order"]
     }
     spec.pop("RollbackConfig", None)
-    if dice.random() < 0.7:
-        order = dice.choice(("stop-first", "start-first"))
-        spec["RollbackConfig"] = _config(dice, ("pause", "continue")) | {"Order": order}
+    if rng.random() < 0.7:
+        order = rng.choice(("stop-first", "start-first"))
+        spec["RollbackConfig"] = _random_config(rng, ("pause", "continue")) | {"Order": order}
 
 
-def _config(dice: random.Random, actions: tuple[str, ...]) -> dict[str, Any]:
+def _random_config(rng: random.Random, actions: tuple[str, ...]) -> dict[str, Any]:
     return {
-        "Parallelism": dice.choice((1, 1, 1, 2, 0)),
-        "Delay": dice.choice((0, 0, 0, SECOND)),
-        "Monitor": dice.choice((SECOND // 2, SECOND, 3 * SECOND)),
-        "FailureAction": dice.choice(actions),
-        "MaxFailureRatio": dice.choice((0, 0, 0, 0.3, 0.6)),
+        "Parallelism": rng.choice((1, 1, 1, 2, 0)),
+        "Delay": rng.choice((0, 0, 0, SECOND)),
+        "Monitor": rng.choice((SECOND // 2, SECOND, 3 * SECOND)),
+        "FailureAction": rng.choice(actions),
+        "MaxFailureRatio": rng.choice((0, 0, 0, 0.3, 0.6)),
     }
 
 
-def doom(spec: dict[str, Any], dice: random.Random) -> None:
+def maybe_use_failing_image(spec: dict[str, Any], rng: random.Random) -> None:
     """Some versions fail, and are given up after a while: else the cluster would never come to rest."""
-    if dice.random() >= ILL_FATED:
+    if rng.random() >= FAILING_UPDATE_RATE:
         return
     container = spec["TaskTemplate"]["ContainerSpec"]
-    container["Image"] = f"{dice.choice(IMAGES)}:{container['Image'].partition(':')[2]}"
-    spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = ATTEMPTS
-    if dice.random() < WINDOWED:
+    container["Image"] = f"{rng.choice(FAILING_IMAGES)}:{container['Image'].partition(':')[2]}"
+    spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = MAX_RESTART_ATTEMPTS
+    if rng.random() < RESTART_WINDOW_RATE:
         spec["TaskTemplate"]["RestartPolicy"]["Window"] = LONGER_THAN_ANY_RUN
 
 
-def back(service: Service, dice: random.Random) -> UpdateService | None:
+def maybe_roll_back(service: Service, rng: random.Random) -> UpdateService | None:
     """Now and then somebody wants the version before."""
-    if not service.previous_spec or dice.random() >= BACK:
+    if not service.previous_spec or rng.random() >= ROLLBACK_RATE:
         return None
     return UpdateService(service=service.id, version=service.version, spec=service.spec, rollback="previous")

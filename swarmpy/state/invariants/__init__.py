@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from swarmpy.model.errors import Refusal
+from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import (
     MESSAGE_ENFORCED,
     Availability,
     NodeState,
     TaskState,
-    is_held,
-    may_follow,
+    holds_resources,
+    is_valid_transition,
 )
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.state.invariants import network as net
-from swarmpy.state.snapshot import Snapshot, build_indexes
+from swarmpy.state.snapshot import ClusterState, build_indexes
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,156 +29,170 @@ class Violation:
     """An invariant that does not hold, and of what."""
 
     name: str
-    why: str
+    reason: str
 
 
-Rule = Callable[[Snapshot], Iterator[str]]
-StepRule = Callable[[Snapshot, Snapshot], Iterator[str]]
+Invariant = Callable[[ClusterState], Iterator[str]]
+TransitionInvariant = Callable[[ClusterState, ClusterState], Iterator[str]]
 
 
-def check(world: Snapshot) -> list[Violation]:
+def check(state: ClusterState) -> list[Violation]:
     """All violations in one world. Where a spec cannot be read, only that: the other rules read them all."""
-    if any(_specs(world)):
-        return [Violation("specs-readable", what) for what in _specs(world)]
-    return [Violation(name, f"{what} ({why})") for name, why, rule in RULES for what in rule(world)]
+    if any(_specs_readable(state)):
+        return [Violation("specs-readable", detail) for detail in _specs_readable(state)]
+    return [
+        Violation(name, f"{detail} ({reason})")
+        for name, reason, invariant in INVARIANTS
+        for detail in invariant(state)
+    ]
 
 
-def check_transition(old: Snapshot, new: Snapshot) -> list[Violation]:
+def check_transition(old: ClusterState, new: ClusterState) -> list[Violation]:
     """All violations in a step from one world to a later one (one batch, or several)."""
-    return [Violation(name, f"{what} ({why})") for name, why, rule in STEP_RULES for what in rule(old, new)]
+    return [
+        Violation(name, f"{detail} ({reason})")
+        for name, reason, invariant in TRANSITION_INVARIANTS
+        for detail in invariant(old, new)
+    ]
 
 
 # ---------------------------------------------------------------- one world
 
 
-def _indexes(world: Snapshot) -> Iterator[str]:
-    expected = build_indexes({kind.table: world.table(kind) for kind in REGISTRY.values()})
+def _indexes_match_tables(state: ClusterState) -> Iterator[str]:
+    expected = build_indexes({kind.table: state.table(kind) for kind in REGISTRY.values()})
     for (kind, name), index in expected.items():
-        stored = world.indexes[kind, name]
+        stored = state.indexes[kind, name]
         if {key: dict(bucket.items()) for key, bucket in stored.items()} != index:
             yield f"the index of {kind}s by {name} differs from their table"
 
 
-def _names(world: Snapshot) -> Iterator[str]:
+def _names_unique(state: ClusterState) -> Iterator[str]:
     seen: dict[str, str] = {}
-    for service in world.services:
+    for service in state.services:
         other = seen.setdefault(service.name.lower(), service.id)
         if other != service.id:
             yield f"services {other} and {service.id} are both called {service.name}"
 
 
-def _versions(world: Snapshot) -> Iterator[str]:
+def _versions_bounded(state: ClusterState) -> Iterator[str]:
     # A draft stamps what it writes as of the next version.
     for kind in REGISTRY.values():
-        for item in world.table(kind):
-            if item.version > world.version + 1:
-                yield f"{item.id} has version {item.version}, the world is at {world.version}"
+        for item in state.table(kind):
+            if item.version > state.version + 1:
+                yield f"{item.id} has version {item.version}, the world is at {state.version}"
 
 
-def _specs(world: Snapshot) -> Iterator[str]:
-    for item in (*world.services, *world.nodes, *world.networks):
+def _specs_readable(state: ClusterState) -> Iterator[str]:
+    for item in (*state.services, *state.nodes, *state.networks):
         try:
             _ = item.view
-        except Refusal as refusal:
-            yield f"{item.id}: {refusal.message}"
+        except ClusterError as error:
+            yield f"{item.id}: {error.message}"
 
 
-def _tasks_placed(world: Snapshot) -> Iterator[str]:
-    for task in world.tasks:
-        told = task.status.state >= TaskState.ASSIGNED
-        if told and not task.node_id and task.status.state not in (TaskState.SHUTDOWN, TaskState.ORPHANED):
-            yield f"task {task.id} is {task.status.state.word} on no node"
+def _assigned_tasks_have_node(state: ClusterState) -> Iterator[str]:
+    for task in state.tasks:
+        assigned = task.status.state >= TaskState.ASSIGNED
+        if (
+            assigned
+            and not task.node_id
+            and task.status.state not in (TaskState.SHUTDOWN, TaskState.ORPHANED)
+        ):
+            yield f"task {task.id} is {task.status.state.api_name} on no node"
 
 
-def _slots(world: Snapshot) -> Iterator[str]:
-    for service in world.services:
-        per_node = service.view.mode.word.startswith("global")
-        for task in world.tasks_of(service.id):
-            if not task.place or isinstance(task.place, str) != per_node:
+def _slots_valid(state: ClusterState) -> Iterator[str]:
+    for service in state.services:
+        per_node = service.view.mode.api_name.startswith("global")
+        for task in state.tasks_of(service.id):
+            if not task.slot_key or isinstance(task.slot_key, str) != per_node:
                 yield f"task {task.id} of service {service.name} has slot {task.slot}"
 
 
-def _one_running(world: Snapshot) -> Iterator[str]:
-    for service in world.services:
+def _one_running_per_slot(state: ClusterState) -> Iterator[str]:
+    for service in state.services:
         if _may_overlap(service):
             continue
         running: dict[int | str, list[Task]] = {}
-        for task in world.tasks_of(service.id):
-            node = world.nodes.get(task.node_id)
+        for task in state.tasks_of(service.id):
+            node = state.nodes.get(task.node_id)
             reachable = node is not None and node.status.state != NodeState.DOWN
             if task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING and reachable:
-                running.setdefault(task.place, []).append(task)
-        for place, tasks in running.items():
+                running.setdefault(task.slot_key, []).append(task)
+        for slot_key, tasks in running.items():
             if len(tasks) > 1:
-                yield f"{service.name}.{place} runs {len(tasks)} times: {', '.join(t.id for t in tasks)}"
+                yield f"{service.name}.{slot_key} runs {len(tasks)} times: {', '.join(t.id for t in tasks)}"
 
 
 def _may_overlap(service: Service) -> bool:
     view = service.view
     configs = (view.update_config, view.rollback_config)
-    return any(one is not None and one.order == "start-first" for one in configs)
+    return any(config is not None and config.order == "start-first" for config in configs)
 
 
-def _reservations(world: Snapshot) -> Iterator[str]:
-    for node in world.nodes:
-        about = node.description
+def _reservations_fit(state: ClusterState) -> Iterator[str]:
+    for node in state.nodes:
+        description = node.description
         cpus = memory = 0
         names: list[tuple[str, str]] = []
-        for task in world.tasks_on(node.id):
-            if is_held(task.status.state):
+        for task in state.tasks_on(node.id):
+            if holds_resources(task.status.state):
                 if task.status.message != MESSAGE_ENFORCED:  # it stops because the node shrank
-                    asked = task.view.resources.reservations
-                    cpus, memory = cpus + asked.nano_cpus, memory + asked.memory_bytes
-                names += [(one.kind, name) for one in task.generic for name in one.names]
+                    reserved = task.view.resources.reservations
+                    cpus, memory = cpus + reserved.nano_cpus, memory + reserved.memory_bytes
+                names += [(item.kind, name) for item in task.generic for name in item.names]
         if len(set(names)) < len(names):
             yield f"node {node.hostname}: tasks share generic resources: {sorted(names)}"
         # What a node shrank by is the enforcer's business; a node that was never that big is a fault.
-        if (cpus > about.nano_cpus and about.nano_cpus) or (
-            memory > about.memory_bytes and about.memory_bytes
+        if (cpus > description.nano_cpus and description.nano_cpus) or (
+            memory > description.memory_bytes and description.memory_bytes
         ):
             yield f"node {node.hostname}: {cpus} nano-CPUs and {memory} bytes are reserved"
 
 
-def _history(world: Snapshot) -> Iterator[str]:
-    limit = world.cluster.view.history_limit if world.cluster else 5
+def _history_bounded(state: ClusterState) -> Iterator[str]:
+    limit = state.cluster.view.history_limit if state.cluster else 5
     if limit < 0:
         return
-    for service in world.services:
+    for service in state.services:
         # Restarts are counted from history, so as many tasks as may be counted are kept of each version that
         # may go on, and one more where it keeps two runs of a version apart.
         attempts = {
-            task.spec_version: task.view.restart_policy.max_attempts for task in world.tasks_of(service.id)
+            task.spec_version: task.view.restart_policy.max_attempts for task in state.tasks_of(service.id)
         }
-        bound = max(limit, sum(most + 1 for most in attempts.values() if most) or 1) + 1
+        bound = (
+            max(limit, sum(max_attempts + 1 for max_attempts in attempts.values() if max_attempts) or 1) + 1
+        )
         ended: dict[int | str, int] = {}
         failing: dict[int | str, set[str]] = {}
-        for task in world.tasks_of(service.id):
+        for task in state.tasks_of(service.id):
             if task.status.state > TaskState.RUNNING and TaskState.RUNNING < task.desired < TaskState.REMOVE:
-                place = task.place
-                ended[place] = ended.get(place, 0) + 1
+                slot_key = task.slot_key
+                ended[slot_key] = ended.get(slot_key, 0) + 1
                 if task.status.state in (TaskState.FAILED, TaskState.REJECTED):
-                    failing.setdefault(place, set()).add(task.node_id)
-        for place, count in ended.items():
+                    failing.setdefault(slot_key, set()).add(task.node_id)
+        for slot_key, count in ended.items():
             # Nodes to avoid are known by their last five failures, which are kept for minutes.
-            if count > bound + 5 * len(failing.get(place, ())):
-                yield f"{service.name}.{place} keeps {count} ended tasks, at most {bound} are allowed"
+            if count > bound + 5 * len(failing.get(slot_key, ())):
+                yield f"{service.name}.{slot_key} keeps {count} ended tasks, at most {bound} are allowed"
 
 
-RULES: tuple[tuple[str, str, Rule], ...] = (
-    ("indexes", "an index that differs from its table makes planners blind", _indexes),
-    ("names-unique", "a name must find one service", _names),
-    ("versions-bounded", "an object cannot be newer than the world", _versions),
-    ("specs-readable", "planners read every spec in every pass", _specs),
-    ("placed-when-told", "only a node can have moved a task beyond PENDING", _tasks_placed),
-    ("slots", "a task's place is its slot, or its node for a global service", _slots),
-    ("one-running", "two tasks of one slot would both serve and both write", _one_running),
-    ("reservations", "a reservation is a promise of the node's resources", _reservations),
-    ("history-bounded", "a crash loop must not fill the store", _history),
+INVARIANTS: tuple[tuple[str, str, Invariant], ...] = (
+    ("indexes", "an index that differs from its table makes planners blind", _indexes_match_tables),
+    ("names-unique", "a name must find one service", _names_unique),
+    ("versions-bounded", "an object cannot be newer than the world", _versions_bounded),
+    ("specs-readable", "planners read every spec in every pass", _specs_readable),
+    ("placed-when-told", "only a node can have moved a task beyond PENDING", _assigned_tasks_have_node),
+    ("slots", "a task's place is its slot, or its node for a global service", _slots_valid),
+    ("one-running", "two tasks of one slot would both serve and both write", _one_running_per_slot),
+    ("reservations", "a reservation is a promise of the node's resources", _reservations_fit),
+    ("history-bounded", "a crash loop must not fill the store", _history_bounded),
     ("addresses-unique", "two tasks with one address steal each other's traffic", net.addresses_unique),
-    ("addresses-inside", "an address outside its subnet is reached by nobody", net.addresses_inside),
+    ("addresses-inside", "an address outside its subnet is reached by nobody", net.addresses_in_subnet),
     ("subnets-disjoint", "an address must mean one network", net.subnets_disjoint),
     ("network-ids-unique", "frames of one network must not end in another", net.ids_unique),
-    ("guests-settled", "a container without its place is reached by nobody", net.guests_settled),
+    ("guests-settled", "a container without its place is reached by nobody", net.standalones_attached),
     ("ports-unique", "a published port leads to one service", net.ports_unique),
 )
 
@@ -186,27 +200,27 @@ RULES: tuple[tuple[str, str, Rule], ...] = (
 # ---------------------------------------------------------------- from one world to the next
 
 
-def _both(old: Snapshot, new: Snapshot) -> Iterator[tuple[Task, Task]]:
+def _changed_tasks(old: ClusterState, new: ClusterState) -> Iterator[tuple[Task, Task]]:
     for key, before in old.tasks.rows.items():
         after = new.tasks.get(key)
         if after is not None and after is not before:
             yield before, after
 
 
-def _monotone(old: Snapshot, new: Snapshot) -> Iterator[str]:
-    for before, after in _both(old, new):
-        if not may_follow(before.status.state, after.status.state):
-            yield f"task {after.id} went from {before.status.state.word} to {after.status.state.word}"
+def _state_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
+    for before, after in _changed_tasks(old, new):
+        if not is_valid_transition(before.status.state, after.status.state):
+            yield f"task {after.id} went from {before.status.state.api_name} to {after.status.state.api_name}"
 
 
-def _desired(old: Snapshot, new: Snapshot) -> Iterator[str]:
-    for before, after in _both(old, new):
+def _desired_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
+    for before, after in _changed_tasks(old, new):
         if after.desired < before.desired:
-            yield f"task {after.id} was wanted {before.desired.word}, now {after.desired.word}"
+            yield f"task {after.id} was wanted {before.desired.api_name}, now {after.desired.api_name}"
 
 
-def _fixed(old: Snapshot, new: Snapshot) -> Iterator[str]:
-    for before, after in _both(old, new):
+def _task_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
+    for before, after in _changed_tasks(old, new):
         if (before.service_id, before.slot, before.template, before.spec_version, before.created_at) != (
             after.service_id, after.slot, after.template, after.spec_version, after.created_at,
         ):  # fmt: skip
@@ -215,12 +229,12 @@ def _fixed(old: Snapshot, new: Snapshot) -> Iterator[str]:
             yield f"task {after.id} moved from node {before.node_id} to {after.node_id or 'none'}"
 
 
-def _time(old: Snapshot, new: Snapshot) -> Iterator[str]:
+def _time_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
     if new.at < old.at or new.version < old.version:
         yield f"from version {old.version} at {old.at} to version {new.version} at {new.at}"
 
 
-def _assignments(old: Snapshot, new: Snapshot) -> Iterator[tuple[Task, Node]]:
+def _newly_assigned(old: ClusterState, new: ClusterState) -> Iterator[tuple[Task, Node]]:
     """Tasks that were given to a node in this step."""
     for key, after in new.tasks.rows.items():
         before = old.tasks.get(key)
@@ -232,29 +246,37 @@ def _assignments(old: Snapshot, new: Snapshot) -> Iterator[tuple[Task, Node]]:
                 yield after, node
 
 
-def _placed_well(old: Snapshot, new: Snapshot) -> Iterator[str]:
-    for task, node in _assignments(old, new):
+def _assigned_to_ready_node(old: ClusterState, new: ClusterState) -> Iterator[str]:
+    for task, node in _newly_assigned(old, new):
         if node.status.state != NodeState.READY:
-            yield f"task {task.id} was placed on node {node.hostname}, which is {node.status.state.word}"
-        elif node.view.availability != Availability.ACTIVE.word:
+            yield f"task {task.id} was placed on node {node.hostname}, which is {node.status.state.api_name}"
+        elif node.view.availability != Availability.ACTIVE.api_name:
             yield f"task {task.id} was placed on node {node.hostname}, which is {node.view.availability}"
 
 
-def _delay_obeyed(old: Snapshot, new: Snapshot) -> Iterator[str]:
+def _restart_delay_respected(old: ClusterState, new: ClusterState) -> Iterator[str]:
     for key, after in new.tasks.rows.items():
         before = old.tasks.get(key)
-        was = before.desired if before is not None else TaskState.READY
-        began = after is not before and was == TaskState.READY and after.desired == TaskState.RUNNING
-        if began and new.at < after.not_before:
+        previous = before.desired if before is not None else TaskState.READY
+        started = after is not before and previous == TaskState.READY and after.desired == TaskState.RUNNING
+        if started and new.at < after.not_before:
             yield f"task {key} was started {after.not_before - new.at} ns before its restart delay ended"
 
 
-STEP_RULES: tuple[tuple[str, str, StepRule], ...] = (
-    ("time-forward", "cluster time and versions never go back", _time),
-    ("state-monotone", "an ended task must not come back; only the table's transitions exist", _monotone),
-    ("desired-monotone", "an agent may act on a wish at once, so none may be taken back", _desired),
-    ("task-fixed", "a task is one run of one slot on one node; anything else is another task", _fixed),
-    ("placed-on-ready", "a node that is lost, paused or drained takes nothing new", _placed_well),
-    ("delay-obeyed", "the delay is what slows a crash loop", _delay_obeyed),
-    ("places-fixed", "connections of a task would break under it", net.places_fixed),
+TRANSITION_INVARIANTS: tuple[tuple[str, str, TransitionInvariant], ...] = (
+    ("time-forward", "cluster time and versions never go back", _time_monotonic),
+    (
+        "state-monotone",
+        "an ended task must not come back; only the table's transitions exist",
+        _state_monotonic,
+    ),
+    ("desired-monotone", "an agent may act on a wish at once, so none may be taken back", _desired_monotonic),
+    (
+        "task-fixed",
+        "a task is one run of one slot on one node; anything else is another task",
+        _task_immutable,
+    ),
+    ("placed-on-ready", "a node that is lost, paused or drained takes nothing new", _assigned_to_ready_node),
+    ("delay-obeyed", "the delay is what slows a crash loop", _restart_delay_respected),
+    ("places-fixed", "connections of a task would break under it", net.attachments_immutable),
 )

@@ -10,92 +10,92 @@ from itertools import pairwise
 
 from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Guest, Network, Task
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.model.objects import Network, StandaloneContainer, Task
+from swarmpy.state.snapshot import ClusterState
 
 
-def _holders(world: Snapshot, network: Network) -> Iterator[tuple[str, str]]:
+def _address_owners(state: ClusterState, network: Network) -> Iterator[tuple[str, str]]:
     """(address without prefix length, who holds it) of a network."""
-    for service in world.services:
-        found = (vip.address for vip in service.vips if vip.network_id == network.id)
-        yield from ((address, f"service {service.name}") for address in found)
-    for task_id, task in sorted((world.bucket_in(network.id) or {}).items()):
+    for service in state.services:
+        vips = (vip.address for vip in service.vips if vip.network_id == network.id)
+        yield from ((address, f"service {service.name}") for address in vips)
+    for task_id, task in sorted((state.task_map_in(network.id) or {}).items()):
         if task.status.state not in TERMINAL:
             yield from ((address, f"task {task_id}") for address in _addresses(task, network))
-    for guest_id, guest in sorted((world.guests_in(network.id) or {}).items()):
-        yield from ((address, f"guest {guest_id}") for address in _addresses(guest, network))
+    for standalone_id, standalone in sorted((state.standalones_in(network.id) or {}).items()):
+        yield from ((address, f"guest {standalone_id}") for address in _addresses(standalone, network))
     if network.view.ingress:
-        yield from ((address, f"node {node.id}") for node in world.nodes for address in node.ingress)
+        yield from ((address, f"node {node.id}") for node in state.nodes for address in node.ingress)
     for subnet in network.subnets:
         yield from ((address, "the network itself") for address in (subnet.gateway, *subnet.reserved))
 
 
-def _addresses(task: Task | Guest, network: Network) -> Iterator[str]:
-    for place in task.networks:
-        if place.network_id == network.id:
-            yield from place.addresses
+def _addresses(task: Task | StandaloneContainer, network: Network) -> Iterator[str]:
+    for attachment in task.networks:
+        if attachment.network_id == network.id:
+            yield from attachment.addresses
 
 
-def addresses_unique(world: Snapshot) -> Iterator[str]:
+def addresses_unique(state: ClusterState) -> Iterator[str]:
     """No two holders of one address."""
-    for network in world.networks:
+    for network in state.networks:
         seen: dict[str, str] = {}
-        for cidr, holder in _holders(world, network):
+        for cidr, owner in _address_owners(state, network):
             address = cidr.partition("/")[0]
-            other = seen.setdefault(address, holder)
-            if other != holder:
-                yield f"{address} in network {network.name} is held by {other} and by {holder}"
+            other = seen.setdefault(address, owner)
+            if other != owner:
+                yield f"{address} in network {network.name} is held by {other} and by {owner}"
 
 
-def addresses_inside(world: Snapshot) -> Iterator[str]:
+def addresses_in_subnet(state: ClusterState) -> Iterator[str]:
     """Every address lies in a subnet of its network."""
-    for network in world.networks:
-        for address, holder in _holders(world, network):
-            if not any(addressing.inside(address, one.subnet) for one in network.subnets):
-                yield f"{address} of {holder} is in no subnet of network {network.name}"
+    for network in state.networks:
+        for address, owner in _address_owners(state, network):
+            if not any(addressing.in_subnet(address, subnet.subnet) for subnet in network.subnets):
+                yield f"{address} of {owner} is in no subnet of network {network.name}"
 
 
-def subnets_disjoint(world: Snapshot) -> Iterator[str]:
+def subnets_disjoint(state: ClusterState) -> Iterator[str]:
     """No two subnets share an address."""
-    spans = sorted(
-        (net.version, int(net.network_address), int(net.broadcast_address), one.subnet)
-        for network in world.networks for one in network.subnets for net in [addressing.parse(one.subnet)]
+    ranges = sorted(
+        (net.version, int(net.network_address), int(net.broadcast_address), subnet.subnet)
+        for network in state.networks for subnet in network.subnets for net in [addressing.parse(subnet.subnet)]
     )  # fmt: skip
-    for before, after in pairwise(spans):
+    for before, after in pairwise(ranges):
         if before[0] == after[0] and after[1] <= before[2]:
             yield f"{before[3]} and {after[3]} overlap"
 
 
-def ids_unique(world: Snapshot) -> Iterator[str]:
+def ids_unique(state: ClusterState) -> Iterator[str]:
     """No two networks with one VXLAN id or one name, and at most one carries the routing mesh."""
     vnis: dict[int, str] = {}
     names: dict[str, str] = {}
-    for network in world.networks:
+    for network in state.networks:
         if network.vni and vnis.setdefault(network.vni, network.id) != network.id:
             yield f"VXLAN id {network.vni} is used twice"
         if not network.view.removed and names.setdefault(network.name.lower(), network.id) != network.id:
             yield f"two networks are called {network.name}"
-    if sum(network.view.ingress for network in world.networks) > 1:
+    if sum(network.view.ingress for network in state.networks) > 1:
         yield "there are two ingress networks"
 
 
-def guests_settled(world: Snapshot) -> Iterator[str]:
+def standalones_attached(state: ClusterState) -> Iterator[str]:
     """Every guest is in networks that exist and take guests, with an address, and is no task too."""
-    for guest in world.guests:
-        if guest.id in world.tasks:
-            yield f"{guest.id} is a guest and a task"
-        if not guest.networks:
-            yield f"guest {guest.id} is on no network"
-        for place in guest.networks:
-            network = world.networks.get(place.network_id)
-            if network is None or not network.view.attachable or not place.addresses:
-                yield f"guest {guest.id} has no place in network {place.network_id}"
+    for standalone in state.standalone_containers:
+        if standalone.id in state.tasks:
+            yield f"{standalone.id} is a guest and a task"
+        if not standalone.networks:
+            yield f"guest {standalone.id} is on no network"
+        for attachment in standalone.networks:
+            network = state.networks.get(attachment.network_id)
+            if network is None or not network.view.attachable or not attachment.addresses:
+                yield f"guest {standalone.id} has no place in network {attachment.network_id}"
 
 
-def ports_unique(world: Snapshot) -> Iterator[str]:
+def ports_unique(state: ClusterState) -> Iterator[str]:
     """No port is published twice through the routing mesh."""
     seen: dict[tuple[str, int], str] = {}
-    for service in world.services:
+    for service in state.services:
         for port in service.ports:
             if port.publish_mode != "host":
                 other = seen.setdefault((port.protocol, port.published_port), service.name)
@@ -103,7 +103,7 @@ def ports_unique(world: Snapshot) -> Iterator[str]:
                     yield f"port {port.published_port}/{port.protocol} of {other} and of {service.name}"
 
 
-def places_fixed(old: Snapshot, new: Snapshot) -> Iterator[str]:
+def attachments_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
     """An assigned task keeps its places in networks for its life. One that waits for a node may get a further
     one: where the ingress network comes back, for instance."""
     for key, before in old.tasks.rows.items():

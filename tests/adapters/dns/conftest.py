@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.dns import NameServers
-from swarmpy.adapters.dns.upstream import Upstream
-from swarmpy.model.dataplane import Answer
+from swarmpy.adapters.dns import NetworkDnsServers
+from swarmpy.adapters.dns.upstream import Forwarder
+from swarmpy.model.dataplane import DnsAnswer
 from tests.adapters.dns.servers import OWN, PORT, Table, address
 
 
 @pytest.fixture
 def table() -> Table:
     return Table(
-        web=Answer(addresses=("10.0.1.2",)),
-        many=Answer(addresses=tuple(f"10.0.2.{number}" for number in range(1, 9))),
-        gone=Answer(refused=True),
-        **{"probe.test": Answer(addresses=("10.9.9.9",))},
+        web=DnsAnswer(addresses=("10.0.1.2",)),
+        many=DnsAnswer(addresses=tuple(f"10.0.2.{number}" for number in range(1, 9))),
+        gone=DnsAnswer(refused=True),
+        **{"probe.test": DnsAnswer(addresses=("10.9.9.9",))},
     )
 
 
@@ -29,19 +29,19 @@ def resolv_conf(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def upstream() -> Upstream:
-    return Upstream(port=PORT, deadline=4.0, stagger=0.2)
+def upstream() -> Forwarder:
+    return Forwarder(port=PORT, deadline=4.0, stagger=0.2)
 
 
 @pytest.fixture
-async def names(table: Table, resolv_conf: Path, upstream: Upstream) -> AsyncIterator[NameServers]:
-    names = NameServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream)
+async def names(table: Table, resolv_conf: Path, upstream: Forwarder) -> AsyncIterator[NetworkDnsServers]:
+    names = NetworkDnsServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream)
     yield names
     await names.stop()
 
 
 @pytest.fixture
-async def server(names: NameServers) -> str:
+async def server(names: NetworkDnsServers) -> str:
     where = address()
     await names.serve("net1", OWN, [where])
     return where

@@ -16,7 +16,7 @@ import dns.message
 import dns.rdata
 import dns.rdatatype
 
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 
 PORT = 5300
 OWN = "/proc/self/ns/net"
@@ -32,14 +32,14 @@ def address() -> str:
 class Table:
     """What `resolve` knows, by name; an exception is raised. Remembers what it was asked."""
 
-    def __init__(self, **answers: Answer) -> None:
-        self.answers: dict[str, Answer | Exception] = dict(answers)
-        self.asked: list[Question] = []
-        self.default = Answer(forward=True)
+    def __init__(self, **answers: DnsAnswer) -> None:
+        self.answers: dict[str, DnsAnswer | Exception] = dict(answers)
+        self.asked: list[DnsQuery] = []
+        self.default = DnsAnswer(forward=True)
 
-    def __call__(self, question: Question) -> Answer:
-        self.asked.append(question)
-        found = self.answers.get(question.name, self.default)
+    def __call__(self, query: DnsQuery) -> DnsAnswer:
+        self.asked.append(query)
+        found = self.answers.get(query.name, self.default)
         if isinstance(found, Exception):
             raise found
         return found

@@ -11,10 +11,10 @@ import time
 import dns.message
 import pytest
 
-from swarmpy.adapters.dns import Limits, NameServers
-from swarmpy.adapters.dns.cache import Allowance, Memory
-from swarmpy.adapters.dns.resolver import Ours
-from swarmpy.model.dataplane import Answer
+from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
+from swarmpy.adapters.dns.cache import ClientRateLimiter, ResponseCache
+from swarmpy.adapters.dns.resolver import LocalReply
+from swarmpy.model.dataplane import DnsAnswer
 from tests.adapters.dns.servers import OWN, PORT, address, ask, texts
 
 WEB = dns.message.make_query("web", "A", id=7).to_wire()
@@ -22,8 +22,8 @@ WEB = dns.message.make_query("web", "A", id=7).to_wire()
 
 @pytest.fixture
 async def strict(table):
-    limits = Limits(rate=2000, burst=400, connections=6, connections_client=4, idle=30)
-    names = NameServers(table, port=PORT, limits=limits)
+    limits = DnsLimits(rate=2000, burst=400, connections=6, connections_per_client=4, idle_timeout=30)
+    names = NetworkDnsServers(table, port=PORT, limits=limits)
     where = address()
     await names.serve("n", OWN, [where])
     yield where
@@ -74,7 +74,7 @@ async def test_junk_ends_that_connection_only(server, junk, caplog) -> None:
 
 
 async def test_who_says_nothing_is_hung_up_on(names, server) -> None:
-    names._served["net1"].zone._limits = Limits(idle=0.2)
+    names._served["net1"].zone._limits = DnsLimits(idle_timeout=0.2)
     for start in (b"", b"\0", len(WEB).to_bytes(2) + WEB[:9]):
         reader, writer = await connect(server)
         writer.write(start)
@@ -83,8 +83,8 @@ async def test_who_says_nothing_is_hung_up_on(names, server) -> None:
 
 
 async def test_who_does_not_read_is_hung_up_on(table) -> None:
-    table.answers["big"] = Answer(addresses=tuple(f"10.{n >> 8}.{n & 255}.7" for n in range(4000)))
-    names = NameServers(table, port=PORT, limits=Limits(idle=0.4))
+    table.answers["big"] = DnsAnswer(addresses=tuple(f"10.{n >> 8}.{n & 255}.7" for n in range(4000)))
+    names = NetworkDnsServers(table, port=PORT, limits=DnsLimits(idle_timeout=0.4))
     where = address()
     await names.serve("n", OWN, [where])
     query = dns.message.make_query("big", "A").to_wire()
@@ -151,7 +151,7 @@ async def test_connections_are_bounded_and_shared(strict) -> None:
 
 @pytest.mark.parametrize("made_up", [False, True], ids=["one name", "made up names"])
 async def test_a_flood_does_not_starve_others(strict, table, made_up) -> None:
-    table.default = Answer(refused=True)
+    table.default = DnsAnswer(refused=True)
     greedy, modest = address(), address()
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_datagram_endpoint(
@@ -170,9 +170,9 @@ async def test_a_flood_does_not_starve_others(strict, table, made_up) -> None:
             await asyncio.sleep(0)
 
     task = asyncio.create_task(flood())
-    began = time.monotonic()
+    started = time.monotonic()
     longest = 0
-    while time.monotonic() - began < 0.7:
+    while time.monotonic() - started < 0.7:
         before = sent
         assert texts(await ask(strict, "web", source=modest)) == ["10.0.1.2"]
         longest = max(longest, sent - before)
@@ -181,30 +181,30 @@ async def test_a_flood_does_not_starve_others(strict, table, made_up) -> None:
     await task
     transport.close()
     assert longest < 5000, "the flood sent this many queries while one of another client waited"
-    answered = len([question for question in table.asked if question.client == greedy])
-    assert answered <= 400 / 20 + 2000 / 20 * (time.monotonic() - began) + 1
+    answered = len([query for query in table.asked if query.client == greedy])
+    assert answered <= 400 / 20 + 2000 / 20 * (time.monotonic() - started) + 1
     assert sent > 10 * answered
 
 
 def test_an_allowance_fills_again_and_is_each_clients_own() -> None:
-    allowance = Allowance(rate=10, burst=20)
-    assert [allowance.take("a", 10, 0.0) for _ in range(3)] == [True, True, False]
-    assert allowance.take("b", 20, 0.0)
-    assert not allowance.take("a", 10, 0.9)
-    assert allowance.take("a", 10, 1.1)
-    assert [allowance.take("a", 20, 1000.0) for _ in range(2)] == [True, False]
+    allowance = ClientRateLimiter(rate=10, burst=20)
+    assert [allowance.allow("a", 10, 0.0) for _ in range(3)] == [True, True, False]
+    assert allowance.allow("b", 20, 0.0)
+    assert not allowance.allow("a", 10, 0.9)
+    assert allowance.allow("a", 10, 1.1)
+    assert [allowance.allow("a", 20, 1000.0) for _ in range(2)] == [True, False]
     for number in range(10_000):
-        allowance.take(f"c{number}", 1, 1000.0)
+        allowance.allow(f"c{number}", 1, 1000.0)
     assert len(allowance._buckets) <= 4096
 
 
 def test_memory_is_bounded() -> None:
-    memory = Memory(size=20_000)
+    memory = ResponseCache(max_bytes=20_000)
     for number in range(1000):
-        memory.keep(("c", b"%d" % number), Ours((b"x" * 100,), lasting=True))
-        assert len(memory.kept) <= 40
-        assert ("c", b"%d" % number) in memory.kept
-    memory.forget()
-    memory.keep(("c", b"once"), Ours((b"x",)))
-    memory.keep(("c", b"y" * 1000), Ours((b"x",), lasting=True))
-    assert not memory.kept
+        memory.put(("c", b"%d" % number), LocalReply((b"x" * 100,), cacheable=True))
+        assert len(memory.entries) <= 40
+        assert ("c", b"%d" % number) in memory.entries
+    memory.clear()
+    memory.put(("c", b"once"), LocalReply((b"x",)))
+    memory.put(("c", b"y" * 1000), LocalReply((b"x",), cacheable=True))
+    assert not memory.entries

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 
 from swarmpy.adapters.dns import packets as wire
 from swarmpy.adapters.dns import resolver
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 
 ANSWERS = {
-    "web": Answer(addresses=tuple(f"10.0.0.{number}" for number in range(40))),
-    "ptr": Answer(name="web.test"),
-    "away": Answer(forward=True),
+    "web": DnsAnswer(addresses=tuple(f"10.0.0.{number}" for number in range(40))),
+    "ptr": DnsAnswer(name="web.test"),
+    "away": DnsAnswer(forward=True),
 }
 SEEDS = [
     dns.message.make_query("web", "A", use_edns=0, payload=4096).to_wire(),
@@ -37,9 +37,9 @@ RCODES = {
 }
 
 
-def resolve(question: Question) -> Answer:
-    assert question.name == question.name.lower()
-    return ANSWERS.get(question.name, Answer(refused=True))
+def resolve(query: DnsQuery) -> DnsAnswer:
+    assert query.name == query.name.lower()
+    return ANSWERS.get(query.name, DnsAnswer(refused=True))
 
 
 @st.composite
@@ -73,11 +73,11 @@ PACKETS = mutated() | st.binary(max_size=600) | st.builds(headed, st.binary(max_
 @settings(max_examples=300, deadline=None)
 @given(PACKETS, st.booleans())
 def test_any_packet(packet: bytes, tcp: bool) -> None:
-    said = resolver.decide(packet, "n", "10.0.0.1", resolve, tcp=tcp)
+    said = resolver.handle_query(packet, "n", "10.0.0.1", resolve, tcp=tcp)
     if said is None:
         assert len(packet) < 12 or packet[2] & 0x80
         return
-    if isinstance(said, resolver.Ask):
+    if isinstance(said, resolver.ForwardRequest):
         assert said.query.name == "away"
         return
     for body in said.bodies:
@@ -86,17 +86,17 @@ def test_any_packet(packet: bytes, tcp: bool) -> None:
         assert len(body) + 2 <= (65535 if tcp else 1232)
         assert reply.rcode() in RCODES
         if reply.question:
-            question = wire.decode(packet).question
-            assert body[10 : 10 + len(question)] == question
+            query = wire.decode(packet).raw_question
+            assert body[10 : 10 + len(query)] == query
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=100) | mutated(), st.binary(max_size=60))
 def test_any_reply_of_another_server(reply: bytes, tail: bytes) -> None:
-    question = SEEDS[1][12:]
-    for packet in (reply, b"\1\2\x81\x80\0\1" + reply, b"\1\2\x81\x80\0\1\0\0\0\0\0\0" + question + tail):
-        right = wire.answers(packet, b"\1\2", question)
-        assert not right or packet[12 : 12 + len(question)].lower() == question.lower()
+    query = SEEDS[1][12:]
+    for packet in (reply, b"\1\2\x81\x80\0\1" + reply, b"\1\2\x81\x80\0\1\0\0\0\0\0\0" + query + tail):
+        right = wire.is_reply_to(packet, b"\1\2", query)
+        assert not right or packet[12 : 12 + len(query)].lower() == query.lower()
 
 
 @pytest.mark.parametrize("size", [512, 2048, 65535])
@@ -114,7 +114,7 @@ def test_no_packet_is_much_work(size: int) -> None:
     for packet in packets:
         best = 10.0
         for _ in range(3):
-            began = time.process_time()
-            resolver.decide(packet, "n", "c", resolve, tcp=True)
-            best = min(best, time.process_time() - began)
+            started = time.process_time()
+            resolver.handle_query(packet, "n", "c", resolve, tcp=True)
+            best = min(best, time.process_time() - started)
         assert best < 0.1

@@ -14,10 +14,10 @@ from queue import Queue
 
 import pytest
 
-from swarmpy.adapters.dns import NameServers, sockets
-from swarmpy.adapters.dns.sockets import identity
-from swarmpy.model.dataplane import Answer
-from swarmpy.ports.network import FabricError
+from swarmpy.adapters.dns import NetworkDnsServers, sockets
+from swarmpy.adapters.dns.sockets import namespace_id
+from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.ports.network import NetworkError
 from tests.adapters.dns.servers import OWN, PORT, Table, address, ask, texts
 
 ASK = """
@@ -77,15 +77,15 @@ def nets() -> Iterator[list[Net]]:
 @pytest.mark.root
 async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     one, two = nets
-    own = identity("/proc/thread-self/ns/net")
-    names = NameServers(table)
+    own = namespace_id("/proc/thread-self/ns/net")
+    names = NetworkDnsServers(table)
     # The IPv6 address comes after the server: it may be bound before it is there.
     for net in nets:
         await names.serve(net.name, net.path, ["10.66.0.1", "fd66::1"])
         run("ip", "-n", net.name, "addr", "add", "fd66::1/64", "dev", "br0", "nodad")
     assert await one.ask("web", "10.66.0.1", "fd66::1") == ["['10.0.1.2']"] * 4
     assert await two.ask("web", "10.66.0.1") == ["['10.0.1.2']"] * 2
-    asked = {(question.network_id, question.client) for question in table.asked}
+    asked = {(query.network_id, query.client) for query in table.asked}
     assert asked == {(one.name, "10.66.0.9"), (one.name, "fd66::9"), (two.name, "10.66.0.9")}
     await names.withdraw(one.name)
     await names.withdraw(one.name)
@@ -93,7 +93,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     assert await one.ask("web", "10.66.0.1") == ["['10.0.1.2']"] * 2
     # No thread of the process was left behind in a foreign namespace.
     tasks = [f"/proc/self/task/{thread.native_id}/ns/net" for thread in threading.enumerate()]
-    assert {identity(path) for path in tasks} == {own}
+    assert {namespace_id(path) for path in tasks} == {own}
     assert not [thread for thread in threading.enumerate() if thread.name == "namespace"]
     await names.stop()
 
@@ -101,7 +101,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
 @pytest.mark.root
 async def test_a_namespace_that_was_made_again_is_served_again(nets, table) -> None:
     one, two = nets
-    names = NameServers(table)
+    names = NetworkDnsServers(table)
     path = Path(f"/run/netns/{one.name}x")
     path.touch()
     run("mount", "--bind", one.path, str(path))
@@ -130,14 +130,16 @@ async def test_serving_again_at_the_same_place_changes_nothing(names, server, ta
 
 
 async def test_what_cannot_be_served_is_a_sentence(names, server, table) -> None:
-    second = NameServers(table, port=PORT)
-    with pytest.raises(FabricError, match=f"no name server at {server} port {PORT} .*another server listens"):
+    second = NetworkDnsServers(table, port=PORT)
+    with pytest.raises(
+        NetworkError, match=f"no name server at {server} port {PORT} .*another server listens"
+    ):
         await second.serve("n", OWN, [address(), server])
-    with pytest.raises(FabricError, match="No such file"):
+    with pytest.raises(NetworkError, match="No such file"):
         await second.serve("n", "/run/netns/there-is-none", ["10.0.0.1"])
-    with pytest.raises(FabricError, match="does not appear to be an IPv4 or IPv6 address"):
+    with pytest.raises(NetworkError, match="does not appear to be an IPv4 or IPv6 address"):
         await second.serve("n", OWN, ["nonsense"])
-    with pytest.raises(FabricError, match="cannot be entered"):
+    with pytest.raises(NetworkError, match="cannot be entered"):
         await second.serve("n", "/etc/passwd", [address()])
     assert not second._served
     # The failure left nothing bound, and the place can be had by who comes next.
@@ -148,7 +150,7 @@ async def test_what_cannot_be_served_is_a_sentence(names, server, table) -> None
 
 
 async def test_a_namespace_that_went_is_no_longer_served(names, server, tmp_path) -> None:
-    with pytest.raises(FabricError):
+    with pytest.raises(NetworkError):
         await names.serve("net1", str(tmp_path / "gone"), [server])
     with pytest.raises(ConnectionRefusedError):
         await ask(server, "web", tcp=True)
@@ -157,19 +159,19 @@ async def test_a_namespace_that_went_is_no_longer_served(names, server, tmp_path
 async def test_who_gives_up_binding_leaves_nothing_bound(table) -> None:
     where = address()
     for turns in range(4):  # before, while and after the thread works
-        names = NameServers(table, port=PORT)
+        names = NetworkDnsServers(table, port=PORT)
         serving = asyncio.create_task(names.serve("n", OWN, [where]))
         for _ in range(turns):
             await asyncio.sleep(0)
         serving.cancel()
         await asyncio.gather(serving, return_exceptions=True)
         await names.stop()
-    again = NameServers(table, port=PORT)
+    again = NetworkDnsServers(table, port=PORT)
     async with asyncio.timeout(10):
         while True:
             try:
                 await again.serve("n", OWN, [where])
-            except FabricError:
+            except NetworkError:
                 await asyncio.sleep(0.01)  # the thread that nobody waits for is about to end
             else:
                 break
@@ -179,16 +181,21 @@ async def test_who_gives_up_binding_leaves_nothing_bound(table) -> None:
 
 def test_who_gives_up_binding_and_ends_leaves_nothing_open(monkeypatch) -> None:
     """The thread that binds outlives the loop that asked it to."""
-    begun, ended, made, bind = threading.Event(), threading.Event(), Queue[sockets.Pair](), sockets._bind
+    begun, ended, made, bind = (
+        threading.Event(),
+        threading.Event(),
+        Queue[sockets.ListenSockets](),
+        sockets._bind,
+    )
 
-    def slow(where: str, port: int) -> sockets.Pair:
+    def slow(where: str, port: int) -> sockets.ListenSockets:
         begun.set()
         assert ended.wait(30)
         made.put(pair := bind(where, port))
         return pair
 
     async def give_up() -> None:
-        binding = asyncio.create_task(sockets.bound(OWN, [address()], PORT))
+        binding = asyncio.create_task(sockets.bind_sockets(OWN, [address()], PORT))
         await asyncio.to_thread(begun.wait)
         binding.cancel()
         await asyncio.gather(binding, return_exceptions=True)
@@ -198,9 +205,9 @@ def test_who_gives_up_binding_and_ends_leaves_nothing_open(monkeypatch) -> None:
     loop.run_until_complete(give_up())
     loop.close()
     ended.set()
-    pair, patience = made.get(timeout=30), time.monotonic() + 10
+    pair, timeout = made.get(timeout=30), time.monotonic() + 10
     while (pair.udp.fileno(), pair.tcp.fileno()) != (-1, -1):
-        assert time.monotonic() < patience, "they stay open"
+        assert time.monotonic() < timeout, "they stay open"
         time.sleep(0.01)
 
 
@@ -210,7 +217,9 @@ async def test_after_stop_nothing_is_open(table, resolv_conf) -> None:
 
     await asyncio.sleep(0)
     before = fds()
-    names = NameServers(Table(web=Answer(addresses=("10.0.0.1",))), resolv_conf=resolv_conf, port=PORT)
+    names = NetworkDnsServers(
+        Table(web=DnsAnswer(addresses=("10.0.0.1",))), resolv_conf=resolv_conf, port=PORT
+    )
     for number in range(10):
         where = address()
         await names.serve(f"n{number}", OWN, [where])

@@ -14,7 +14,7 @@ import dns.opcode
 import dns.rcode
 import pytest
 
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from tests.adapters.dns.servers import OWN, PORT, address, ask, exchange, texts
 
 
@@ -25,7 +25,7 @@ async def test_a_name(server, table, tcp) -> None:
     assert reply.answer[0].ttl == 600
     assert reply.flags & (dns.flags.QR | dns.flags.AA | dns.flags.RA | dns.flags.RD)
     assert not reply.flags & dns.flags.TC
-    assert table.asked == [Question("net1", "127.0.0.1", "web", "A")]
+    assert table.asked == [DnsQuery("net1", "127.0.0.1", "web", "A")]
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["first", "remembered"])
@@ -35,7 +35,7 @@ async def test_the_question_comes_back_as_it_was_asked(server, table, again) -> 
         reply = await exchange(server, query.to_wire())
     assert reply is not None
     assert reply[12:17] == b"\x03wEb\0"
-    assert {question.name for question in table.asked} == {"web", "probe.test"}
+    assert {query.name for query in table.asked} == {"web", "probe.test"}
 
 
 async def test_a_known_name_without_such_a_type_is_empty(server) -> None:
@@ -47,14 +47,14 @@ async def test_a_known_name_without_such_a_type_is_empty(server) -> None:
 
 
 async def test_six_and_four(server, table) -> None:
-    table.answers["both"] = Answer(addresses=("10.0.1.9", "fd00::9"))
+    table.answers["both"] = DnsAnswer(addresses=("10.0.1.9", "fd00::9"))
     assert texts(await ask(server, "both", "A")) == ["10.0.1.9"]
     assert texts(await ask(server, "both", "AAAA")) == ["fd00::9"]
     assert sorted(texts(await ask(server, "both", "ANY"))) == ["10.0.1.9", "fd00::9"]
 
 
 async def test_reverse(server, table) -> None:
-    table.answers["2.1.0.10.in-addr.arpa"] = Answer(name="web.1.abc.front", ttl=7)
+    table.answers["2.1.0.10.in-addr.arpa"] = DnsAnswer(name="web.1.abc.front", ttl=7)
     reply = await ask(server, "2.1.0.10.in-addr.arpa", "PTR")
     assert texts(reply) == ["web.1.abc.front."]
     assert reply.answer[0].ttl == 7
@@ -72,20 +72,20 @@ async def test_answers_take_turns_also_from_memory(server, table) -> None:
     firsts = [texts(await ask(server, "many"))[0] for _ in range(16)]
     assert len({*firsts}) == 8
     assert sorted(firsts) == sorted([*set(firsts)] * 2)  # each came first equally often
-    assert len([question for question in table.asked if question.name == "many"]) == 1
+    assert len([query for query in table.asked if query.name == "many"]) == 1
 
 
 async def test_what_changes_counts_at_once(server, table, names) -> None:
     for number in range(50):
-        table.answers["web"] = Answer(addresses=(f"10.0.3.{number}",))
-        names.changed()
+        table.answers["web"] = DnsAnswer(addresses=(f"10.0.3.{number}",))
+        names.invalidate_cache()
         for _ in range(2):
             assert texts(await ask(server, "web")) == [f"10.0.3.{number}"]
 
 
 async def test_what_was_remembered_of_another_resolver_does_not_count(server, names) -> None:
     assert texts(await ask(server, "web")) == ["10.0.1.2"]
-    names.begin(lambda question: Answer(addresses=("10.7.7.7",)))
+    names.set_resolver(lambda query: DnsAnswer(addresses=("10.7.7.7",)))
     assert texts(await ask(server, "web")) == ["10.7.7.7"]
 
 
@@ -96,11 +96,11 @@ async def test_each_client_has_its_own_answer(names, table) -> None:
     views = {one: "10.0.0.1", two: "10.0.0.2"}
     names_seen = []
 
-    def resolve(question: Question) -> Answer:
-        names_seen.append(question.network_id)
-        return Answer(addresses=(views[question.client],))
+    def resolve(query: DnsQuery) -> DnsAnswer:
+        names_seen.append(query.network_id)
+        return DnsAnswer(addresses=(views[query.client],))
 
-    names.begin(resolve)
+    names.set_resolver(resolve)
     for _ in range(3):
         for client, expected in views.items():
             assert texts(await ask(where, "web", source=client)) == [expected]
@@ -110,7 +110,7 @@ async def test_each_client_has_its_own_answer(names, table) -> None:
 @pytest.mark.parametrize("count", [29, 30, 200, 3000])
 async def test_what_does_not_fit_is_cut_and_asked_again_by_tcp(server, table, count) -> None:
     addresses = tuple(f"10.{number >> 8}.{number & 255}.7" for number in range(count))
-    table.answers["big"] = Answer(addresses=addresses)
+    table.answers["big"] = DnsAnswer(addresses=addresses)
     reply = await ask(server, "big", use_edns=-1)
     assert bool(reply.flags & dns.flags.TC) == (count > 30)
     assert len(texts(reply)) == min(count, 30)  # 512 = 12 + 9 + 30 * 16 + 11
@@ -123,7 +123,7 @@ async def test_what_does_not_fit_is_cut_and_asked_again_by_tcp(server, table, co
     ("payload", "limit"), [(0, 512), (512, 512), (900, 900), (1232, 1232), (65535, 1232)]
 )
 async def test_edns_sizes(server, table, payload, limit) -> None:
-    table.answers["big"] = Answer(addresses=tuple(f"10.1.{n}.7" for n in range(200)))
+    table.answers["big"] = DnsAnswer(addresses=tuple(f"10.1.{n}.7" for n in range(200)))
     query = dns.message.make_query("big", "A", use_edns=0, payload=payload)
     reply = await exchange(server, query.to_wire())
     assert reply is not None
@@ -148,7 +148,7 @@ async def test_options_are_not_echoed_and_not_remembered(server, table, names) -
     for number in range(5):
         cookie = dns.edns.GenericOption(10, number.to_bytes(8))
         assert texts(await ask(server, "web", use_edns=0, options=[cookie])) == ["10.0.1.2"]
-    assert not names._served["net1"].zone.memory.kept
+    assert not names._served["net1"].zone.cache.entries
 
 
 @pytest.mark.parametrize("rdclass", ["CH", "HS", "ANY"])
@@ -215,12 +215,12 @@ async def test_a_question_that_points_into_its_header(server, table) -> None:
     """The id and the flags read as the name "a": what would be echoed as the question is something else."""
     reply = await exchange(server, b"\1a\0\0" + b"\0\1\0\0\0\0\0\0" + b"\xc0\x00\0\1\0\1")
     assert reply == b"\1a\x80\x81" + b"\0" * 8
-    assert "a" not in {question.name for question in table.asked}
+    assert "a" not in {query.name for query in table.asked}
 
 
 async def test_a_resolver_that_fails_fails_that_question_only(server, table, caplog) -> None:
     table.answers["bad"] = RuntimeError("broken")
-    table.answers["worse"] = Answer(addresses=("not an address",))
+    table.answers["worse"] = DnsAnswer(addresses=("not an address",))
     with caplog.at_level(logging.ERROR):
         assert (await ask(server, "bad")).rcode() == dns.rcode.SERVFAIL
         assert (await ask(server, "worse")).rcode() == dns.rcode.SERVFAIL
@@ -229,10 +229,10 @@ async def test_a_resolver_that_fails_fails_that_question_only(server, table, cap
 
 
 async def test_the_root_and_strange_names(server, table) -> None:
-    table.default = Answer(refused=True)
+    table.default = DnsAnswer(refused=True)
     assert (await ask(server, ".", "NS")).rcode() == dns.rcode.NXDOMAIN
     assert table.asked[-1].name == ""
-    table.answers[""] = Answer(addresses=("10.0.0.1",))
+    table.answers[""] = DnsAnswer(addresses=("10.0.0.1",))
     assert texts(await ask(server, ".", "A")) == ["10.0.0.1"]
     strange = dns.name.Name([b"a.b\0\xff", b"C", b""])
     assert (await ask(server, strange)).rcode() == dns.rcode.NXDOMAIN

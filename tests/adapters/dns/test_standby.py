@@ -21,22 +21,22 @@ import dns.query
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.dns import Keeper, NameServers, handover, supervisor
-from swarmpy.adapters.dns.handover import Call, Held, Reply
-from swarmpy.adapters.dns.sockets import Pair, bound
-from swarmpy.adapters.dns.standby import StandIn
+from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor, handover, supervisor
+from swarmpy.adapters.dns.handover import Binding, Reply, Request
+from swarmpy.adapters.dns.sockets import ListenSockets, bind_sockets
+from swarmpy.adapters.dns.standby import StandbyServer
 from swarmpy.agent import journal
 from swarmpy.model import codec
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.network_tables import NetworkTable, ServiceEntry
 from tests.adapters.dns.servers import OWN, PORT, address, ask, texts
 
 DAEMON, STANDIN, LATER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 
 
-def saying(text: str) -> Callable[[Question], Answer]:
+def saying(text: str) -> Callable[[DnsQuery], DnsAnswer]:
     """What answers all with one address."""
-    return lambda question: Answer(addresses=(text,))
+    return lambda query: DnsAnswer(addresses=(text,))
 
 
 class World:
@@ -58,14 +58,16 @@ class World:
         first = connection.dup()
 
         def begin() -> None:
-            made = StandIn(self.path, self.version, lambda: (saying(self.says), self.known))
+            made = StandbyServer(self.path, self.version, lambda: (saying(self.says), self.known))
             self.running.append(self.loop.create_task(made.run(first)))
 
         self.loop.call_soon_threadsafe(begin)
 
-    def daemon(self, says: str = DAEMON, version: str = "1") -> NameServers:
+    def daemon(self, says: str = DAEMON, version: str = "1") -> NetworkDnsServers:
         self.version = version
-        return NameServers(saying(says), port=PORT, keeper=Keeper(self.path, version, self.spawn))
+        return NetworkDnsServers(
+            saying(says), port=PORT, supervisor=StandbySupervisor(self.path, version, self.spawn)
+        )
 
 
 @pytest.fixture
@@ -77,12 +79,12 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     await asyncio.gather(*made.running, return_exceptions=True)
 
 
-async def settled(names: NameServers) -> None:
+async def settled(names: NetworkDnsServers) -> None:
     """The stand-in has been told all."""
     async with asyncio.timeout(10):
-        while names._keeper._connection is None or names._keeper._renewing is not None:
+        while names._supervisor._connection is None or names._supervisor._restart_task is not None:
             await asyncio.sleep(0.01)
-        await names._keeper._ask(Call("list"))
+        await names._supervisor._request(Request("list"))
 
 
 async def says(where: str, *, tcp: bool = False) -> str:
@@ -142,11 +144,13 @@ async def test_it_answers_while_the_daemon_is_away_and_nobody_notices(world: Wor
 async def test_a_connection_is_answered_by_one_or_the_other_whenever_it_comes(turns: int) -> None:
     """However far its acceptance has come when who answers changes."""
     where = address()
-    pairs = await bound(OWN, [where], PORT)
-    servers = [NameServers(saying(text), port=PORT) for text in (DAEMON, STANDIN)]
+    pairs = await bind_sockets(OWN, [where], PORT)
+    servers = [NetworkDnsServers(saying(text), port=PORT) for text in (DAEMON, STANDIN)]
     query = dns.message.make_query("web", "A").to_wire()
     try:
-        copies = [[Pair(one.address, one.udp.dup(), one.tcp.dup()) for one in pairs] for _ in servers]
+        copies = [
+            [ListenSockets(pair.address, pair.udp.dup(), pair.tcp.dup()) for pair in pairs] for _ in servers
+        ]
         await servers[0].adopt("net1", ((0, 0), (where,)), copies[0])
         with socket.create_connection((where, PORT), 5) as client:
             client.sendall(len(query).to_bytes(2) + query)
@@ -161,8 +165,8 @@ async def test_a_connection_is_answered_by_one_or_the_other_whenever_it_comes(tu
     finally:
         for pair in pairs:
             pair.close()
-        for one in servers:
-            await one.stop()
+        for server in servers:
+            await server.stop()
 
 
 async def test_a_node_that_left_and_joins_again_has_another(
@@ -176,7 +180,7 @@ async def test_a_node_that_left_and_joins_again_has_another(
         assert len(world.running) == number + 1
         await names.wipe()
         await asyncio.wait_for(world.running[number], 5)
-    assert not [one for one in caplog.records if one.levelname == "WARNING"], "it is meant to go"
+    assert not [record for record in caplog.records if record.levelname == "WARNING"], "it is meant to go"
 
 
 async def test_a_daemon_that_begins_takes_network_after_network(world: World) -> None:
@@ -254,7 +258,7 @@ async def test_one_of_another_version_is_replaced_and_nobody_notices(world: Worl
 async def test_one_that_is_lost_or_does_not_begin_is_replaced(
     world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(supervisor, "AGAIN", 0.05)
+    monkeypatch.setattr(supervisor, "RESTART_DELAY", 0.05)
     where = address()
     world.broken = 2
     names = world.daemon()
@@ -281,17 +285,17 @@ async def test_what_cannot_be_understood_changes_nothing(world: World) -> None:
     await becomes(where, STANDIN)
 
     def nonsense() -> None:
-        for message in (b"x", b"\xc1", codec.encode(Reply()), codec.encode(Call("take")), b"y" * 1000):
+        for message in (b"x", b"\xc1", codec.encode(Reply()), codec.encode(Request("take")), b"y" * 1000):
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as made:
                 made.settimeout(5)
                 made.connect(world.path)
                 made.send(message)
                 made.recv(1000)
-        held = Held("net1", (1, 2), ("10.0.0.1",))
+        held = Binding("net1", (1, 2), ("10.0.0.1",))
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as made:
             made.settimeout(5)
             made.connect(world.path)
-            handover.send(made, Call("hold", held))  # without the sockets
+            handover.send(made, Request("hold", held))  # without the sockets
             made.recv(1000)
 
     await asyncio.to_thread(nonsense)
@@ -300,7 +304,7 @@ async def test_what_cannot_be_understood_changes_nothing(world: World) -> None:
 
 
 async def test_it_ends_where_its_place_is_another_s(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarmpy.adapters.dns.standby.LOOK", 0.05)
+    monkeypatch.setattr("swarmpy.adapters.dns.standby.PATH_CHECK_INTERVAL", 0.05)
     where = address()
     names = world.daemon()
     await names.serve("net1", OWN, [where])
@@ -338,8 +342,8 @@ asyncio.run(main())
 """
 
 
-def serving(folder: Path, where: str, text: str, version: str) -> subprocess.Popen[str]:
-    command = [sys.executable, "-c", SERVING, str(folder), str(PORT), where, text, version]
+def serving(directory: Path, where: str, text: str, version: str) -> subprocess.Popen[str]:
+    command = [sys.executable, "-c", SERVING, str(directory), str(PORT), where, text, version]
     made = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert made.stdout.readline() == "ready\n"
     return made
@@ -356,22 +360,22 @@ def answer(where: str) -> str:
     return str(reply.answer[0][0])
 
 
-def of_the_folder(folder: Path) -> list[int]:
+def of_the_folder(directory: Path) -> list[int]:
     """Stand-ins that run."""
     found = []
     for entry in Path("/proc").iterdir():
         with suppress(OSError):
             words = (entry / "cmdline").read_bytes().split(b"\0") if entry.name.isdigit() else []
-            if b"swarmpy.standin" in words and str(folder).encode() in words:
+            if b"swarmpy.standin" in words and str(directory).encode() in words:
                 found.append(int(entry.name))
     return found
 
 
-def down_to(count: int, folder: Path) -> bool:
+def down_to(count: int, directory: Path) -> bool:
     until = time.monotonic() + 10
-    while len(of_the_folder(folder)) != count and time.monotonic() < until:
+    while len(of_the_folder(directory)) != count and time.monotonic() < until:
         time.sleep(0.02)
-    return len(of_the_folder(folder)) == count
+    return len(of_the_folder(directory)) == count
 
 
 def test_a_daemon_that_is_killed_leaves_somebody_who_answers(tmp_path: Path) -> None:
@@ -379,7 +383,7 @@ def test_a_daemon_that_is_killed_leaves_somebody_who_answers(tmp_path: Path) -> 
     web = ServiceEntry(id="s", name="web", vips=(STANDIN,))
     table = NetworkTable(id="net1", name="net", vni=1, mtu=1450, subnets=(), gateways=(), services=(web,))
     disk = FileDisk(tmp_path)
-    journal.save_networks(disk, journal.KeptNetworks(tables={"net1": table}))
+    journal.save_networks(disk, journal.SavedNetworks(tables={"net1": table}))
     disk.close()
     where = address()
     try:

@@ -9,9 +9,9 @@ import dns.message
 import dns.rcode
 import pytest
 
-from swarmpy.adapters.dns import Limits, NameServers
-from swarmpy.adapters.dns.upstream import ResolvConf, Upstream
-from swarmpy.model.dataplane import Answer
+from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
+from swarmpy.adapters.dns.upstream import Forwarder, ResolvConf
+from swarmpy.model.dataplane import DnsAnswer
 from tests.adapters.dns.servers import OWN, PORT, Other, address, answering, ask, exchange, texts
 from tests.plugins.event_loops import virtual_now
 
@@ -25,8 +25,8 @@ async def others():
         return started[-1]
 
     yield start
-    for one in started:
-        await one.stop()
+    for item in started:
+        await item.stop()
 
 
 def write(resolv_conf, *servers: str) -> None:
@@ -60,7 +60,7 @@ async def test_a_changed_resolv_conf_counts_from_then_on(server, others, resolv_
 async def test_an_answer_may_name_its_servers(server, table, others, resolv_conf) -> None:
     node, special = await others(answering("192.0.2.1")), await others(answering("192.0.2.2"))
     write(resolv_conf, node.address)
-    table.answers["special.org"] = Answer(forward=True, upstream=(special.address,))
+    table.answers["special.org"] = DnsAnswer(forward=True, upstream=(special.address,))
     assert texts(await ask(server, "special.org")) == ["192.0.2.2"]
     assert not node.seen
 
@@ -83,9 +83,9 @@ async def test_a_silent_server_is_not_waited_for_alone_and_then_asked_last(
 ) -> None:
     silent, well = await others(lambda query, tcp: None), await others(answering("192.0.2.2"))
     write(resolv_conf, silent.address, well.address)
-    began = virtual_now()
+    started = virtual_now()
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
-    assert 0.15 < virtual_now() - began < 3
+    assert 0.15 < virtual_now() - started < 3
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
     assert len(silent.seen) == 1
 
@@ -108,11 +108,11 @@ async def test_after_a_poor_reply_the_next_is_asked_at_once(server, others, reso
 async def test_a_server_that_is_not_there(server, others, resolv_conf) -> None:
     well = await others(answering("192.0.2.2"))
     write(resolv_conf, address(), "not-an-address", well.address)
-    began = virtual_now()
+    started = virtual_now()
     assert texts(await ask(server, "example.org")) == ["192.0.2.2"]
     write(resolv_conf, address())
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL
-    assert virtual_now() - began < 3
+    assert virtual_now() - started < 3
 
 
 @pytest.mark.virtual_time
@@ -120,9 +120,9 @@ async def test_when_all_are_silent_the_failure_comes_in_time(server, others, res
     upstream._deadline = 1.0
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address, silent.address)
-    began = virtual_now()
+    started = virtual_now()
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL
-    assert 0.9 < virtual_now() - began < 3.5
+    assert 0.9 < virtual_now() - started < 3.5
     assert 1 <= len(silent.seen) <= 2
 
 
@@ -172,9 +172,9 @@ async def test_a_cut_reply_is_better_than_none(server, others, resolv_conf) -> N
 async def test_questions_under_way_are_bounded(table, others, resolv_conf) -> None:
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address)
-    limits = Limits(pending=8, pending_client=3)
-    upstream = Upstream(port=PORT, deadline=60, stagger=60)
-    names = NameServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
+    limits = DnsLimits(pending=8, pending_per_client=3)
+    upstream = Forwarder(port=PORT, deadline=60, stagger=60)
+    names = NetworkDnsServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
     where = address()
     await names.serve("n", OWN, [where])
     one, two = address(), address()
@@ -200,10 +200,10 @@ async def test_a_network_leaves_the_others_half_of_the_questions(table, others, 
     """One container with several addresses, or with any, took all that may be under way on its node."""
     silent, well = await others(lambda query, tcp: None), await others(answering("192.0.2.1"))
     write(resolv_conf, silent.address)
-    table.answers["good.org"] = Answer(forward=True, upstream=(well.address,))
-    upstream = Upstream(port=PORT, deadline=60, stagger=60)
-    limits = Limits(pending=12, pending_client=2)
-    names = NameServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
+    table.answers["good.org"] = DnsAnswer(forward=True, upstream=(well.address,))
+    upstream = Forwarder(port=PORT, deadline=60, stagger=60)
+    limits = DnsLimits(pending=12, pending_per_client=2)
+    names = NetworkDnsServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
     greedy, modest = address(), address()
     await names.serve("greedy", OWN, [greedy])
     await names.serve("modest", OWN, [modest])
@@ -228,11 +228,11 @@ async def test_silent_servers_of_services_leave_the_others_theirs(table, others,
     write(resolv_conf, well.address)
     for number, one in enumerate(silent):
         for count in range(3):
-            table.answers[f"s{number}x{count}.org"] = Answer(forward=True, upstream=(one.address,))
-    table.answers["named.org"] = Answer(forward=True, upstream=(well.address,))
-    upstream = Upstream(port=PORT, deadline=60, stagger=60)
-    names = NameServers(
-        table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=Limits(pending=8)
+            table.answers[f"s{number}x{count}.org"] = DnsAnswer(forward=True, upstream=(one.address,))
+    table.answers["named.org"] = DnsAnswer(forward=True, upstream=(well.address,))
+    upstream = Forwarder(port=PORT, deadline=60, stagger=60)
+    names = NetworkDnsServers(
+        table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=DnsLimits(pending=8)
     )
     places = [address() for _ in silent]
     for number, where in enumerate(places):
@@ -260,7 +260,9 @@ async def test_silent_servers_of_services_leave_the_others_theirs(table, others,
 async def test_stopping_does_not_wait_for_others(table, others, resolv_conf) -> None:
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address)
-    names = NameServers(table, resolv_conf=resolv_conf, port=PORT, upstream=Upstream(port=PORT, deadline=60))
+    names = NetworkDnsServers(
+        table, resolv_conf=resolv_conf, port=PORT, upstream=Forwarder(port=PORT, deadline=60)
+    )
     where = address()
     await names.serve("n", OWN, [where])
     asking = asyncio.create_task(exchange(where, dns.message.make_query("a.org", "A").to_wire()))

@@ -14,15 +14,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.adapters.balancer_fallback import FirstThatWorks, Successor
-from swarmpy.adapters.ipvs import IpvsBalancer, diff, kernel, sweep
-from swarmpy.adapters.ipvs.diff import EMPTY, MARK, Server, Service, Step, Verb
-from swarmpy.adapters.ipvs.fwmark_nftables import NftMarks
+from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer
+from swarmpy.adapters.ipvs import IpvsBalancer, diff, drain_ipvs, kernel
+from swarmpy.adapters.ipvs.diff import MARK, NO_BACKENDS, Command, CommandType, RealServer, Service
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import routes
-from swarmpy.adapters.linux.netns import apart, inside
+from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.daemon import BALANCERS, parser
-from swarmpy.ports import FabricError, Return, SandboxTable, VirtualService
+from swarmpy.ports import NetworkError, Return, SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, call, datagrams, without_syn_retransmits
 
 pytestmark = pytest.mark.root
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.root
 VIPS = ("10.50.0.2", "10.50.0.3", "fd50::2")
 vips = st.dictionaries(st.sampled_from(VIPS), st.sets(st.integers(1, 4)), max_size=3).map(
     lambda found: {
-        vip: tuple(f"fd50::1{one}" if ":" in vip else f"10.50.0.1{one}" for one in sorted(chosen))
+        vip: tuple(f"fd50::1{item}" if ":" in vip else f"10.50.0.1{item}" for item in sorted(chosen))
         for vip, chosen in found.items()
     }
 )
@@ -40,71 +40,77 @@ class Kernel:
     """IPVS as it takes commands: errors where the real one refuses."""
 
     def __init__(self) -> None:
-        self.services: dict[int, dict[str, Server]] = {}
+        self.services: dict[int, dict[str, RealServer]] = {}
 
     def seen(self) -> dict[int, Service]:
         return {mark: Service(dict(servers)) for mark, servers in self.services.items()}
 
-    def do(self, step: Step, busy: int = 0) -> None:
-        match step.verb:
-            case Verb.ADD_SERVICE:
+    def do(self, step: Command, busy: int = 0) -> None:
+        match step.kind:
+            case CommandType.ADD_SERVICE:
                 assert step.mark not in self.services
                 self.services[step.mark] = {}
-            case Verb.REMOVE_SERVICE:
+            case CommandType.REMOVE_SERVICE:
                 del self.services[step.mark]
-            case Verb.ADD_SERVER:
+            case CommandType.ADD_SERVER:
                 assert step.server not in self.services[step.mark]
-                self.services[step.mark][step.server] = Server(step.weight, busy)
-            case Verb.SET_SERVER:
+                self.services[step.mark][step.server] = RealServer(step.weight, busy)
+            case CommandType.SET_SERVER:
                 held = self.services[step.mark][step.server]
-                self.services[step.mark][step.server] = Server(step.weight, held.busy)
-            case Verb.REMOVE_SERVER:
+                self.services[step.mark][step.server] = RealServer(step.weight, held.connections)
+            case CommandType.REMOVE_SERVER:
                 del self.services[step.mark][step.server]
 
 
 @given(st.lists(vips, min_size=1, max_size=4), st.integers(0, 1))
 def test_from_any_tables_to_any_other(tables: list[dict[str, tuple[str, ...]]], busy: int) -> None:
-    world, numbers = Kernel(), dict[str, int]()
+    state, numbers = Kernel(), dict[str, int]()
     for wanted in tables:
-        numbers = diff.numbered(wanted, numbers, world.seen())
+        numbers = diff.assign_numbers(wanted, numbers, state.seen())
         assert len(set(numbers.values())) == len(numbers)
         before = {
-            mark: {name for name, one in held.items() if one.weight} for mark, held in world.services.items()
+            mark: {name for name, one in held.items() if one.weight} for mark, held in state.services.items()
         }
-        for step in diff.changes(world.seen(), wanted, numbers, "place"):
-            world.do(step, busy)
+        for step in diff.plan_commands(state.seen(), wanted, numbers, "place"):
+            state.do(step, busy)
             for vip, backends in wanted.items():
                 for mark in diff.marks_of(vip, numbers[vip]):
                     both = before.get(mark, set()) & set(backends)
-                    serving = {name for name, one in world.services.get(mark, {}).items() if one.weight}
+                    serving = {name for name, one in state.services.get(mark, {}).items() if one.weight}
                     assert both <= serving, "who stays serves all the time"
                     assert serving or not (before.get(mark) and backends), "never is there nobody"
-        assert diff.serving(world.seen(), numbers) == {vip: frozenset(one) for vip, one in wanted.items()}
-        assert not list(diff.changes(world.seen(), wanted, numbers, "place")), "nothing is left to do"
+        assert diff.active_backends(state.seen(), numbers) == {
+            vip: frozenset(one) for vip, one in wanted.items()
+        }
+        assert not list(diff.plan_commands(state.seen(), wanted, numbers, "place")), "nothing is left to do"
         live = [mark for vip, one in numbers.items() for mark in diff.marks_of(vip, one)]
-        for step in diff.drained(world.seen(), live):
-            world.do(step)
-        assert diff.serving(world.seen(), numbers) == {vip: frozenset(one) for vip, one in wanted.items()}
+        for step in diff.remove_drained(state.seen(), live):
+            state.do(step)
+        assert diff.active_backends(state.seen(), numbers) == {
+            vip: frozenset(one) for vip, one in wanted.items()
+        }
         if not busy:
-            assert set(world.services) == set(live), "what is idle does not stay"
-            assert all(one.weight for held in world.services.values() for one in held.values())
+            assert set(state.services) == set(live), "what is idle does not stay"
+            assert all(item.weight for held in state.services.values() for item in held.values())
 
 
 def test_what_has_connections_drains_and_datagrams_move_at_once() -> None:
     connections, datagrams = diff.marks_of(VIPS[0], 1)
-    busy = {mark: Service({"10.50.0.11": Server(1, 3)}) for mark in (connections, datagrams)}
-    assert list(diff.changes(busy, {VIPS[0]: ()}, {VIPS[0]: 1}, "")) == [
-        Step(Verb.SET_SERVER, connections, "10.50.0.11", 0),
-        Step(Verb.REMOVE_SERVER, datagrams, "10.50.0.11"),
+    busy = {mark: Service({"10.50.0.11": RealServer(1, 3)}) for mark in (connections, datagrams)}
+    assert list(diff.plan_commands(busy, {VIPS[0]: ()}, {VIPS[0]: 1}, "")) == [
+        Command(CommandType.SET_SERVER, connections, "10.50.0.11", 0),
+        Command(CommandType.REMOVE_SERVER, datagrams, "10.50.0.11"),
     ]
-    draining = {connections: Service({"10.50.0.11": Server(0, 1), "10.50.0.12": Server(0, 0)})}
-    assert list(diff.drained(draining, ())) == [Step(Verb.REMOVE_SERVER, connections, "10.50.0.12")]
-    assert diff.numbered((VIPS[1],), {}, draining) == {VIPS[1]: 2}, "its number is not given to another"
+    draining = {connections: Service({"10.50.0.11": RealServer(0, 1), "10.50.0.12": RealServer(0, 0)})}
+    assert list(diff.remove_drained(draining, ())) == [
+        Command(CommandType.REMOVE_SERVER, connections, "10.50.0.12")
+    ]
+    assert diff.assign_numbers((VIPS[1],), {}, draining) == {VIPS[1]: 2}, "its number is not given to another"
 
 
 @pytest.mark.parametrize("bad", ["10.0.0.1; x", "", "web", "fd50::1"])
 def test_only_addresses_of_one_version(bad: str) -> None:
-    with pytest.raises(FabricError, match=r"no address that can be balanced|other IP version"):
+    with pytest.raises(NetworkError, match=r"no address that can be balanced|other IP version"):
         diff.backends_of(SandboxTable(services=(VirtualService("10.50.0.2", (bad,)),)))
 
 
@@ -115,26 +121,26 @@ def test_packets_find_their_way_where_version_6_is_switched_off() -> None:
     """As the Engine does it in containers whose networks have none. The kernel then refuses its routes."""
 
     def switch(value: str) -> None:
-        routes.set_switch("ipv6/conf/all/disable_ipv6", value)
+        routes.write_sysctl("ipv6/conf/all/disable_ipv6", value)
 
     def work() -> None:
         switch("1")
-        kernel.set_ways()
-        assert kernel.has_ways()
+        kernel.add_routing()
+        assert kernel.has_routing()
         switch("0")
-        assert not kernel.has_ways(), "a network with version 6 came: that is drift"
-        kernel.set_ways()
-        assert kernel.has_ways()
+        assert not kernel.has_routing(), "a network with version 6 came: that is drift"
+        kernel.add_routing()
+        assert kernel.has_routing()
         switch("1")
-        assert kernel.has_ways()
-        kernel.clear_ways()
-        assert not kernel.has_ways()
+        assert kernel.has_routing()
+        kernel.clear_routing()
+        assert not kernel.has_routing()
         switch("0")
-        kernel.set_ways()
-        kernel.clear_ways()
-        assert not kernel.has_ways()
+        kernel.add_routing()
+        kernel.clear_routing()
+        assert not kernel.has_routing()
 
-    apart(work)
+    run_in_new_netns(work)
 
 
 # ---------------------------------------------------------------- marks by nftables
@@ -161,12 +167,12 @@ def table(*backends: str, vip: str = VIPS[0]) -> SandboxTable:
 
 def write(space: str, wanted: SandboxTable, numbers: dict[str, int]) -> str:
     def work() -> str:
-        marks = NftMarks()
+        marks = NftMarker()
         marks.write(space, wanted, numbers, marks.read(space))
-        assert NftMarks().read(space).numbers == numbers
-        return NftMarks().read(space).label
+        assert NftMarker().read(space).numbers == numbers
+        return NftMarker().read(space).label
 
-    return inside(space, work)
+    return run_in_netns(space, work)
 
 
 COUNTING = """table inet count {
@@ -183,16 +189,16 @@ COUNTING = """table inet count {
 def test_packets_to_a_virtual_address_get_its_mark_and_no_others(lab: Lab) -> None:
     wanted = SandboxTable(services=(*table("10.50.0.11").services, *table("fd50::11", vip=VIPS[2]).services))
     print_of = write(lab.client, wanted, {VIPS[0]: 1, VIPS[2]: 2})
-    assert print_of == NftMarks().label(wanted)
-    inside(lab.client, libnftables.run, COUNTING)
+    assert print_of == NftMarker().label(wanted)
+    run_in_netns(lab.client, libnftables.run, COUNTING)
     for address in ("10.50.0.2", "fd50::2", "10.50.0.11"):
         with datagrams(lab.client, address, 80) as made:
             made.send(b"x")
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        with inside(lab.client, socket.socket, family, socket.SOCK_STREAM) as made:
+        with run_in_netns(lab.client, socket.socket, family, socket.SOCK_STREAM) as made:
             made.setblocking(False)
             made.connect_ex((address, 80))
-    shown = inside(lab.client, libnftables.run, "list table inet count\n")
+    shown = run_in_netns(lab.client, libnftables.run, "list table inet count\n")
     assert all(int(count) >= 1 for count in re.findall(r"packets (\d+)", shown)), shown
     assert len(re.findall(r"packets", shown)) == 4
     assert call(lab.client, "10.50.0.11", 80)[0] == "other"
@@ -200,7 +206,7 @@ def test_packets_to_a_virtual_address_get_its_mark_and_no_others(lab: Lab) -> No
 
 def test_what_nobody_serves_is_refused_at_once_and_pings_are_answered(lab: Lab) -> None:
     wanted = SandboxTable(services=(*table().services, *table(vip=VIPS[2]).services))
-    write(lab.client, wanted, {VIPS[0]: 1 | EMPTY, VIPS[2]: 2 | EMPTY})
+    write(lab.client, wanted, {VIPS[0]: 1 | NO_BACKENDS, VIPS[2]: 2 | NO_BACKENDS})
     for vip in (VIPS[0], VIPS[2]):
         with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
             call(lab.client, vip, 80)
@@ -211,7 +217,7 @@ def test_what_nobody_serves_is_refused_at_once_and_pings_are_answered(lab: Lab) 
                 made.recv(100)
     write(lab.client, table("10.50.0.11", vip="10.50.0.3"), {"10.50.0.3": 1})
     ping = ["busybox", "ping", "-c1", "-W3", "10.50.0.3"]
-    done = inside(lab.client, lambda: subprocess.run(ping, capture_output=True, text=True, check=False))
+    done = run_in_netns(lab.client, lambda: subprocess.run(ping, capture_output=True, text=True, check=False))
     assert "1 packets received" in done.stdout
 
 
@@ -222,23 +228,23 @@ def test_addresses_come_and_go_and_damage_is_seen(lab: Lab) -> None:
     assert write(lab.client, table("10.50.0.11"), {VIPS[0]: 1}) == first
     for damage in ("flush chain inet swarmpy marking", "flush map inet swarmpy vip4",
                    "add rule inet swarmpy m4.1.10.50.0.2 drop", "delete table inet swarmpy"):  # fmt: skip
-        inside(lab.client, libnftables.run, damage + "\n")
-        assert inside(lab.client, lambda: NftMarks().read(lab.client).label) == ""
+        run_in_netns(lab.client, libnftables.run, damage + "\n")
+        assert run_in_netns(lab.client, lambda: NftMarker().read(lab.client).label) == ""
         assert write(lab.client, table("10.50.0.11"), {VIPS[0]: 1}) == first
-    inside(lab.client, lambda: NftMarks().clear(lab.client))
-    assert inside(lab.client, libnftables.run, "list ruleset\n") == ""
+    run_in_netns(lab.client, lambda: NftMarker().clear(lab.client))
+    assert run_in_netns(lab.client, libnftables.run, "list ruleset\n") == ""
 
 
 def test_returns_stand_beside_the_marks(lab: Lab) -> None:
     wanted = SandboxTable(
         table("10.50.0.11").services, "10.50.0.21", (Return(1, "02:00:00:00:00:01", "10.50.0.6"),)
     )
-    assert write(lab.client, wanted, {VIPS[0]: 1}) == NftMarks().label(wanted)
-    shown = inside(lab.client, libnftables.run, "list ruleset\n")
+    assert write(lab.client, wanted, {VIPS[0]: 1}) == NftMarker().label(wanted)
+    shown = run_in_netns(lab.client, libnftables.run, "list ruleset\n")
     assert "02:00:00:00:00:01" in shown
     assert "back_route" in shown
     write(lab.client, table("10.50.0.11"), {VIPS[0]: 1})
-    assert "back_route" not in inside(lab.client, libnftables.run, "list ruleset\n")
+    assert "back_route" not in run_in_netns(lab.client, libnftables.run, "list ruleset\n")
 
 
 async def test_one_balancer_takes_over_from_the_other(lab: Lab) -> None:
@@ -247,12 +253,12 @@ async def test_one_balancer_takes_over_from_the_other(lab: Lab) -> None:
     print_of = await balancer.apply(lab.client, wanted, None)
     assert call(lab.client, "10.50.0.3", 80)[0] == "other"
     write(lab.client, wanted, {"10.50.0.3": 1})
-    assert "dnat" not in inside(lab.client, libnftables.run, "list ruleset\n")
+    assert "dnat" not in run_in_netns(lab.client, libnftables.run, "list ruleset\n")
     for before in (wanted, None):
         write(lab.client, wanted, {"10.50.0.3": 1})
         assert await NftBalancer().observe(lab.client) != print_of
         assert await NftBalancer().apply(lab.client, wanted, before) == print_of
-        assert "marking" not in inside(lab.client, libnftables.run, "list ruleset\n")
+        assert "marking" not in run_in_netns(lab.client, libnftables.run, "list ruleset\n")
         assert call(lab.client, "10.50.0.3", 80)[0] == "other"
 
 
@@ -270,7 +276,7 @@ class Candidate(NftBalancer):
 
 
 async def test_the_first_that_works_is_chosen_and_stays(lab: Lab) -> None:
-    chosen = FirstThatWorks(Candidate("nftables", False), Candidate("ipvs", True))
+    chosen = FallbackBalancer(Candidate("nftables", False), Candidate("ipvs", True))
     assert all(await asyncio.gather(chosen.probe(), chosen.probe()))
     assert chosen.name == "ipvs"
     await chosen.apply(lab.client, table("10.50.0.11"), None)
@@ -280,10 +286,10 @@ async def test_the_first_that_works_is_chosen_and_stays(lab: Lab) -> None:
 
 
 async def test_none_that_works_is_said_and_tried_again(caplog: pytest.LogCaptureFixture) -> None:
-    chosen = FirstThatWorks(Candidate("nftables", False, False, True), Candidate("ipvs", False, False))
+    chosen = FallbackBalancer(Candidate("nftables", False, False, True), Candidate("ipvs", False, False))
     assert not await chosen.probe()
     assert "neither nftables nor ipvs works; why is in this node's log" in caplog.text
-    with pytest.raises(FabricError, match="cannot be balanced here"):
+    with pytest.raises(NetworkError, match="cannot be balanced here"):
         await chosen.observe("/run/netns/x")
     assert await chosen.probe()
     assert chosen.name == "nftables"
@@ -308,10 +314,10 @@ async def test_who_takes_over_looks_until_nothing_is_left_and_again_after_an_err
         looks.append(tuple(vips))
         said = found.pop(0)
         if isinstance(said, str):
-            raise FabricError(said)
+            raise NetworkError(said)
         return said
 
-    made = Successor(NftBalancer(), swept)
+    made = MigratingBalancer(NftBalancer(), swept)
     wanted = table("10.50.0.11")
     print_of = await made.apply(lab.client, wanted, None)
     assert "keeps what another balancer left there: no answer" in caplog.text
@@ -325,14 +331,14 @@ async def test_who_takes_over_looks_until_nothing_is_left_and_again_after_an_err
 
 def test_nobody_loads_ipvs_to_find_that_it_left_nothing(lab: Lab) -> None:
     had = Path("/proc/net/ip_vs").exists()
-    assert not inside(lab.client, sweep)
+    assert not run_in_netns(lab.client, drain_ipvs)
     assert Path("/proc/net/ip_vs").exists() == had
 
 
 async def test_a_kernel_without_ipvs_is_named(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
-    monkeypatch.setattr(kernel, "_TABLE", tmp_path / "none")
+    monkeypatch.setattr(kernel, "_PROC_IP_VS", tmp_path / "none")
     assert not await IpvsBalancer().probe()
     assert "the kernel has no IPVS" in caplog.text
     assert "--balancer nftables" in caplog.text
@@ -341,4 +347,4 @@ async def test_a_kernel_without_ipvs_is_named(
 def test_the_marks_are_not_those_of_returns() -> None:
     from swarmpy.adapters.nftables import balancer_rules
 
-    assert balancer_rules.MARK & balancer_rules.MARKS != MARK & diff.MASK
+    assert balancer_rules.MARK & balancer_rules.MARK_MASK != MARK & diff.MASK

@@ -11,10 +11,10 @@ from typing import ClassVar, Self
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer, diff, kernel
-from swarmpy.adapters.ipvs.diff import Server, Service, Verb
-from swarmpy.adapters.ipvs.fwmark import Held
+from swarmpy.adapters.ipvs.diff import CommandType, RealServer, Service
+from swarmpy.adapters.ipvs.fwmark import MarkState
 from swarmpy.adapters.linux import conntrack, netlink
-from swarmpy.ports import FabricError, SandboxTable, VirtualService
+from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 VIPS = ("10.50.0.2", "10.50.0.3")
 
@@ -41,13 +41,13 @@ def test_large_tables_cost_no_more_than_they_are_long() -> None:
 
         __hash__ = str.__hash__
 
-    wanted = {f"10.50.{one >> 8}.{one & 255}": ("10.60.0.1",) for one in range(1000)}
+    wanted = {f"10.50.{item >> 8}.{item & 255}": ("10.60.0.1",) for item in range(1000)}
     numbers: dict[str, int] = {vip: Number(place) for place, vip in enumerate(wanted, 1)}
-    staying, going = diff.parted(diff.changes({}, wanted, numbers, ""), numbers)
+    staying, going = diff.partition_commands(diff.plan_commands({}, wanted, numbers, ""), numbers)
     assert (len(staying), going) == (4000, [])
-    servers = [f"10.60.{one >> 8}.{one & 255}" for one in range(1000)]
-    held = dict.fromkeys(diff.marks_of(VIPS[0], 1), Service(dict.fromkeys(servers, Server(1, 0))))
-    assert not list(diff.changes(held, {VIPS[0]: tuple(map(Name, servers))}, {VIPS[0]: 1}, ""))
+    servers = [f"10.60.{item >> 8}.{item & 255}" for item in range(1000)]
+    held = dict.fromkeys(diff.marks_of(VIPS[0], 1), Service(dict.fromkeys(servers, RealServer(1, 0))))
+    assert not list(diff.plan_commands(held, {VIPS[0]: tuple(map(Name, servers))}, {VIPS[0]: 1}, ""))
     assert compared < 20_000
 
 
@@ -83,14 +83,14 @@ class Forgetful:
         assert errno.ESRCH in ignore
         return None
 
-    def execute(self, messages: Sequence[netlink.Message], what: str, **_: object) -> None:
-        for one in messages:
-            [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(one.body[4:])[1])[5])
-            if one.body[0] == Verb.ADD_SERVICE:
+    def execute(self, messages: Sequence[netlink.Message], operation: str, **_: object) -> None:
+        for message in messages:
+            [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(message.body[4:])[1])[5])
+            if message.body[0] == CommandType.ADD_SERVICE:
                 if mark in self.held:
-                    raise FabricError(f"the kernel refused {what}: File exists")
+                    raise NetworkError(f"the kernel refused {operation}: File exists")
                 self.held[mark] = True
-            elif one.body[0] == Verb.REMOVE_SERVICE:
+            elif message.body[0] == CommandType.REMOVE_SERVICE:
                 del self.held[mark]
 
 
@@ -100,13 +100,13 @@ class Marked:
     def __init__(self, numbers: dict[str, int]) -> None:
         self.numbers = numbers
 
-    def read(self, _sandbox: str) -> Held:
-        return Held(self.numbers, "label")
+    def read(self, _sandbox: str) -> MarkState:
+        return MarkState(self.numbers, "label")
 
     def label(self, _table: SandboxTable) -> str:
         return "label"
 
-    def write(self, _sandbox: str, _table: SandboxTable, numbers: dict[str, int], _held: Held) -> None:
+    def write(self, _sandbox: str, _table: SandboxTable, numbers: dict[str, int], _held: MarkState) -> None:
         self.numbers = numbers
 
     def clear(self, _sandbox: str) -> None:
@@ -122,17 +122,17 @@ def test_services_that_the_kernels_list_leaves_out_are_not_thought_gone(
     known = [mark for vip, number in marks.numbers.items() for mark in diff.marks_of(vip, number)]
     monkeypatch.setattr(Forgetful, "held", {mark: place % 2 == 0 for place, mark in enumerate(known)})
     monkeypatch.setattr(kernel, "Netlink", Forgetful)
-    monkeypatch.setattr(kernel, "_family", lambda: 30)
-    monkeypatch.setattr(kernel, "set_up", lambda: None)
-    monkeypatch.setattr(kernel, "is_set_up", lambda: True)
-    monkeypatch.setattr(kernel, "clear_ways", lambda: None)
-    monkeypatch.setattr(balancer, "_way", lambda: marks)
-    monkeypatch.setattr(conntrack, "cut", lambda _choose: None)
+    monkeypatch.setattr(kernel, "_genl_family", lambda: 30)
+    monkeypatch.setattr(kernel, "configure", lambda: None)
+    monkeypatch.setattr(kernel, "is_configured", lambda: True)
+    monkeypatch.setattr(kernel, "clear_routing", lambda: None)
+    monkeypatch.setattr(balancer, "_marker", lambda: marks)
+    monkeypatch.setattr(conntrack, "delete_flows", lambda _choose: None)
     table = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in VIPS))
-    assert balancer._apply("", table) == balancer._seen("") != ""
+    assert balancer._apply("", table) == balancer._observe("") != ""
     Forgetful.held[draining] = False  # what nobody is sent to any more, but has open connections
     more = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in (*VIPS, "10.50.0.4")))
-    assert balancer._apply("", more) == balancer._seen("")
-    assert diff.unflagged(marks.numbers)["10.50.0.4"] == 4, "a number that is in use is not given away"
+    assert balancer._apply("", more) == balancer._observe("")
+    assert diff.without_flags(marks.numbers)["10.50.0.4"] == 4, "a number that is in use is not given away"
     balancer._clear("")
     assert Forgetful.held.keys() <= {draining}

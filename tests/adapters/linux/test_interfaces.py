@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.adapters.linux.interfaces import address_towards, has_address
+from swarmpy.adapters.linux.interfaces import has_address, source_address_for
 
 
 @pytest.mark.parametrize(
@@ -16,4 +16,4 @@ def test_the_machines_own_addresses_are_told_from_others(address: str, own: bool
 
 @pytest.mark.parametrize(("host", "own"), [("127.0.0.9", "127.0.0.1"), ("::1", "::1"), ("no such name", "")])
 def test_what_another_machine_sees(host: str, own: str) -> None:
-    assert address_towards(host) == own
+    assert source_address_for(host) == own

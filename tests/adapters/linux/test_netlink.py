@@ -11,9 +11,9 @@ import pytest
 from swarmpy.adapters.linux import netlink
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import Message, Netlink, NetlinkError
-from swarmpy.adapters.linux.netns import apart
+from swarmpy.adapters.linux.netns import run_in_new_netns
 from swarmpy.adapters.overlay import links
-from swarmpy.ports import FabricError
+from swarmpy.ports import NetworkError
 
 RTM_NEWLINK, RTM_GETLINK = 16, 18
 MISSING_INDEX = 9999
@@ -41,7 +41,7 @@ def test_bulk_continues_after_errors_and_across_batches() -> None:
             assert [error.errno for error in kernel.bulk(messages)] == [errno.ENODEV] * 225
             assert len(links.addresses(kernel)) == 225
 
-    apart(run)
+    run_in_new_netns(run)
 
 
 @pytest.mark.root
@@ -59,10 +59,10 @@ def test_raw_and_pyroute2_requests_fail_alike() -> None:
 
     descriptors = len(os.listdir("/proc/self/fd"))
     for change in (raw, wrapped):
-        apart(change, (errno.ENODEV,))
+        run_in_new_netns(change, (errno.ENODEV,))
         with pytest.raises(NetlinkError, match="the kernel refused a change: No such device") as raised:
-            apart(change, (errno.EEXIST,))
-        assert isinstance(raised.value, FabricError)
+            run_in_new_netns(change, (errno.EEXIST,))
+        assert isinstance(raised.value, NetworkError)
         assert raised.value.errno == errno.ENODEV
     assert len(os.listdir("/proc/self/fd")) <= descriptors
 
@@ -71,7 +71,7 @@ def test_raw_and_pyroute2_requests_fail_alike() -> None:
 def test_errors_include_the_extended_ack_message() -> None:
     def run() -> None:
         with Netlink() as kernel:
-            kernel.execute([links.add_address(1, "10.0.0.1/32"), links.drop_address(1, "10.0.0.2/32")])
+            kernel.execute([links.add_address(1, "10.0.0.1/32"), links.delete_address(1, "10.0.0.2/32")])
 
     with pytest.raises(NetlinkError, match=r"\(.*Address not found\)"):
-        apart(run)
+        run_in_new_netns(run)

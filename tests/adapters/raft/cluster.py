@@ -7,8 +7,8 @@ import dataclasses
 from typing import Any
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
-from swarmpy.pki.encryption import PlainSealer
-from swarmpy.ports import Disk, LogRole, Member
+from swarmpy.pki.encryption import PlaintextEncryptor
+from swarmpy.ports import Disk, RaftMember, RaftRole
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, ListMachine, MemDisk, Network
 
 FAST = RaftSettings()
@@ -22,7 +22,7 @@ class Cluster:
         self.disks: dict[str, MemDisk] = {}
         self.machines: dict[str, ListMachine] = {}
         self.logs: dict[str, RaftLog] = {}
-        self.founders = [Member(n, f"{n}:2377") for n in names]
+        self.founders = [RaftMember(n, f"{n}:2377") for n in names]
         self.starts = 0
 
     async def boot(self) -> Cluster:
@@ -31,7 +31,7 @@ class Cluster:
         return self
 
     async def start(
-        self, name: str, bootstrap: list[Member] | None = None, bulk: Disk | None = None
+        self, name: str, bootstrap: list[RaftMember] | None = None, bulk: Disk | None = None
     ) -> RaftLog:
         self.starts += 1
         disk = self.disks.setdefault(name, MemDisk(self.seed + ord(name[0])))
@@ -44,10 +44,10 @@ class Cluster:
             FakeClock(),
             FakeEntropy(self.seed * 1000 + self.starts),
             machine,
-            PlainSealer(),
+            PlaintextEncryptor(),
             bootstrap_members=bootstrap,
             settings=self.settings,
-            bulk=bulk,
+            snapshot_disk=bulk,
         )
         self.logs[name] = log
         await log.start()
@@ -60,9 +60,9 @@ class Cluster:
         driver = log._driver
         if driver is not None:
             driver._stopping = True
-            tasks = [driver._loop_task, *driver._background, *driver.transport._serving]
+            tasks = [driver._loop_task, *driver._background, *driver.transport._tasks]
             for link in driver.transport._links.values():
-                tasks += [link.dialler, link.sender]
+                tasks += [link.dialer, link.sender]
             for task in tasks:
                 if task is not None:
                     task.cancel()
@@ -71,7 +71,7 @@ class Cluster:
 
     def leader(self) -> RaftLog | None:
         """The leader of the highest term."""
-        leaders = [log for log in self.logs.values() if log.status().role is LogRole.LEADER]
+        leaders = [log for log in self.logs.values() if log.status().role is RaftRole.LEADER]
         return max(leaders, key=lambda log: log.status().term, default=None)
 
     async def wait_leader(self, timeout: float = 10.0, *, besides: str = "") -> RaftLog:

@@ -15,14 +15,14 @@ from dataclasses import dataclass
 import msgpack
 
 from swarmpy.adapters.raft.entries import REGULAR, Membership
-from swarmpy.adapters.raft.storage.journal import BASE, Entry, Journal, LogImage
+from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, Entry, Journal, LogImage
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
-from swarmpy.adapters.raft.storage.store import Recovered, Store
-from swarmpy.pki.encryption import PlainSealer
-from swarmpy.ports import Member
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.adapters.raft.storage.store import LogStore, RecoveredLog
+from swarmpy.pki.encryption import PlaintextEncryptor
+from swarmpy.ports import RaftMember
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 
-CROWD = Membership.of([Member("m1", "m1:2377")])
+CROWD = Membership.from_members([RaftMember("m1", "m1:2377")])
 
 
 class Died(BaseException):
@@ -32,7 +32,7 @@ class Died(BaseException):
 class DyingDisk(SimDisk):
     """Dies before or after its operation number `at` (counted from 1, each having both sides)."""
 
-    def __init__(self, platter: Platter, at: int | None = None) -> None:
+    def __init__(self, platter: SimStorage, at: int | None = None) -> None:
         super().__init__(platter, hook=self._count)
         self.at = at
         self.sides = 0
@@ -45,14 +45,14 @@ class DyingDisk(SimDisk):
             raise Died(self.last)
 
 
-def killed(platter: Platter) -> Platter:
+def killed(platter: SimStorage) -> SimStorage:
     """kill -9: what was written is there, durable or not."""
     return copy.deepcopy(platter)
 
 
-def power_cuts(platter: Platter, seeds: int = 4) -> Iterator[Platter]:
+def power_cuts(platter: SimStorage, seeds: int = 4) -> Iterator[SimStorage]:
     """Power cuts: the unlucky one, every subset of the names that were not durable, and torn contents."""
-    yield platter.unlucky()
+    yield platter.worst_case_copy()
     count = len(platter.pending)
     subsets = [c for n in range(count + 1) for c in itertools.combinations(range(count), n)]
     if len(subsets) > 16:
@@ -61,13 +61,13 @@ def power_cuts(platter: Platter, seeds: int = 4) -> Iterator[Platter]:
         other = copy.deepcopy(platter)
         other.pending = [other.pending[i] for i in subset]
         for op in list(other.pending):
-            other.settle(op.folder)
+            other.sync_directory(op.directory)
         other.live = dict(other.durable)
         other.power_cut()
         yield other
     for seed in range(seeds):
         other = copy.deepcopy(platter)
-        other.chance = random.Random(seed)
+        other.rng = random.Random(seed)
         other.power_cut()
         yield other
 
@@ -82,7 +82,7 @@ class View:
     """(command, term) of each entry from the first; the machine's image stands for what was trimmed."""
 
 
-FIRST = View(0, None, ((BASE[0], 0),))
+FIRST = View(0, None, ((BASE_ENTRY[0], 0),))
 """A new member's."""
 
 
@@ -95,7 +95,7 @@ def view_of(image: LogImage, snapshot: Snapshot | None) -> View:
     first = image.entries[0][1]
     log: tuple[tuple[bytes, int], ...] = ()
     if snapshot is not None:
-        log = tuple((command, term) for command, term in msgpack.unpackb(snapshot.image))
+        log = tuple((command, term) for command, term in msgpack.unpackb(snapshot.data))
         assert len(log) == snapshot.index
         assert first <= snapshot.index, "the log begins at the snapshot, or before it"
         assert snapshot.index <= image.entries[-1][1], "the log reaches the snapshot"
@@ -116,13 +116,13 @@ class Scribe:
         self.disk = disk
         self.acked = View(0, None, ())
         self.trying = FIRST
-        self.store: Store
+        self.store: LogStore
         self.journal: Journal
         self.snapshot: Snapshot | None
 
-    def open(self) -> Recovered:
+    def open(self) -> RecoveredLog:
         """Start the process on what the disk holds."""
-        self.store = Store(self.disk, "raft", PlainSealer(), "m1")
+        self.store = LogStore(self.disk, "raft", PlaintextEncryptor(), "m1")
         found = self.store.open()
         image = found.image
         if found.fresh:
@@ -133,7 +133,7 @@ class Scribe:
 
     def flush(self) -> None:
         """The barrier of one turn; then the turn's messages go out."""
-        batch = self.journal.take()
+        batch = self.journal.take_batch()
         if batch is None:
             return
         self.trying = self.view()
@@ -171,7 +171,7 @@ class Scribe:
         made = Snapshot(index, log[-1][1], CROWD, image_of(log))
         self.store.save_snapshot(index, made.to_blob())
         self.snapshot = made
-        self.journal.snapshot_stored(index, keep, 1 << 20)
+        self.journal.compact(index, keep, 1 << 20)
         self.flush()
 
     def install(self, index: int, word: bytes) -> None:

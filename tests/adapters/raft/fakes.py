@@ -14,7 +14,7 @@ from typing import Any
 
 import msgpack
 
-from swarmpy.ports import Body, Channel, ChannelHandler, Image, Peer, RefusedError, WireError
+from swarmpy.ports import Body, Channel, ChannelHandler, Peer, RemoteError, SnapshotData, TransportError
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -185,14 +185,14 @@ class MemDisk:
         inode = self.names[path]
         self.durable_data[inode] = self.files[inode]
 
-    def sync_dir(self, folder: str) -> None:
+    def sync_dir(self, directory: str) -> None:
         self._operation()
-        prefix = folder.rstrip("/") + "/"
+        prefix = directory.rstrip("/") + "/"
         for name in [n for n in self.durable_names if n.startswith(prefix)]:
             del self.durable_names[name]
         self.durable_names.update({n: i for n, i in self.names.items() if n.startswith(prefix)})
 
-    def release(self) -> None:
+    def close_files(self) -> None:
         pass
 
     def rename(self, old: str, new: str) -> None:
@@ -203,10 +203,10 @@ class MemDisk:
         self._operation()
         self.names.pop(path, None)
 
-    def mkdir(self, folder: str) -> None:
+    def mkdir(self, directory: str) -> None:
         pass
 
-    async def work(self, job: Callable[[], Any]) -> Any:
+    async def run_blocking(self, job: Callable[[], Any]) -> Any:
         async with self.lock:
             delay = self.delay()
             if delay:
@@ -232,10 +232,10 @@ class FakeChannel:
         self.last_delivery = 0.0
 
     async def send(self, body: Body) -> None:
-        if not self.offer(body):
-            raise WireError("closed")
+        if not self.try_send(body):
+            raise TransportError("closed")
 
-    def offer(self, body: Body) -> bool:
+    def try_send(self, body: Body) -> bool:
         if self.closed:
             return False
         packed = msgpack.packb(body)
@@ -247,7 +247,7 @@ class FakeChannel:
     async def recv(self) -> Body:
         while not self.inbox:
             if self.closed:
-                raise WireError("closed")
+                raise TransportError("closed")
             self.arrived.clear()
             await self.arrived.wait()
         return self.inbox.pop(0)
@@ -349,29 +349,29 @@ class FakeWire:
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
         target = address.split(":", maxsplit=1)[0]
         await asyncio.sleep(self.net.latency(self.node, target))
-        wire = self.net.wires.get(target)
+        transport = self.net.wires.get(target)
         if not self.net.can(self.node, target) or not self.net.can(target, self.node):
-            if wire is None:
-                raise WireError("connection refused")
+            if transport is None:
+                raise TransportError("connection refused")
             await asyncio.sleep(timeout)
-            raise WireError("timed out")
-        if wire is None or method not in wire.handlers or self.net.wires.get(self.node) is not self:
-            raise WireError("connection refused")
+            raise TransportError("timed out")
+        if transport is None or method not in transport.handlers or self.net.wires.get(self.node) is not self:
+            raise TransportError("connection refused")
         mine = FakeChannel(self.net, self.node, target)
         theirs = FakeChannel(self.net, target, self.node)
         mine.twin, theirs.twin = theirs, mine
         self.net.channels.append(mine)
-        task = asyncio.ensure_future(wire.handlers[method](theirs, hello))
-        wire.tasks.add(task)
+        task = asyncio.ensure_future(transport.handlers[method](theirs, hello))
+        transport.tasks.add(task)
 
         def over(done: asyncio.Task[Any]) -> None:
-            wire.tasks.discard(done)
+            transport.tasks.discard(done)
             self.net.sever(theirs)
 
         task.add_done_callback(over)
         await asyncio.sleep(0)
-        if task.done() and not task.cancelled() and isinstance(refusal := task.exception(), RefusedError):
-            raise refusal
+        if task.done() and not task.cancelled() and isinstance(error := task.exception(), RemoteError):
+            raise error
         return mine
 
     async def start(self, listen: str) -> None:
@@ -398,9 +398,9 @@ class ListMachine:
         entries = list(self.entries)
         return lambda: msgpack.packb(entries)
 
-    def load(self, image: Image) -> Callable[[], None]:
+    def load(self, snapshot: SnapshotData) -> Callable[[], None]:
         try:
-            entries = [(i, e) for i, e in msgpack.unpackb(image)]
+            entries = [(i, e) for i, e in msgpack.unpackb(snapshot)]
         except Exception as error:
             raise ValueError("not an image") from error
 

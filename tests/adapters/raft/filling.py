@@ -14,7 +14,7 @@ import subprocess
 import sys
 
 from swarmpy.adapters.raft.errors import DiskError
-from swarmpy.ports import LogError
+from swarmpy.ports import RaftError
 from tests.adapters.raft.one_member import leading, make
 
 SIZE = "3m"
@@ -22,15 +22,15 @@ BALLAST = 1 << 20
 BALLAST_PIECES = 2
 
 
-def free(folder: str) -> int:
-    return shutil.disk_usage(folder).free
+def free(directory: str) -> int:
+    return shutil.disk_usage(directory).free
 
 
-async def fill(folder: str) -> dict[str, object]:
+async def fill(directory: str) -> dict[str, object]:
     for number in range(BALLAST_PIECES):
-        with open(f"{folder}/ballast{number}", "wb") as file:
+        with open(f"{directory}/ballast{number}", "wb") as file:
             file.write(bytes(BALLAST))
-    log, machine = make(folder)
+    log, machine = make(directory)
     await log.start()
     await leading(log)
     acked: list[bytes] = []
@@ -38,23 +38,23 @@ async def fill(folder: str) -> dict[str, object]:
         word = b"%06d " % len(acked) * 150
         try:
             await log.propose(word)
-        except LogError:
+        except RaftError:
             break
         acked.append(word)
     await log.failed.wait()
     first = log.failure
     await log.stop()
-    refusals: list[str] = []
-    before = free(folder)
+    errors: list[str] = []
+    before = free(directory)
     for _ in range(3):
         try:
             await log.start()
         except DiskError as error:
-            refusals.append(str(error))
-    after = free(folder)
-    leftovers = [name for _, _, names in os.walk(folder) for name in names if name.endswith(".tmp")]
+            errors.append(str(error))
+    after = free(directory)
+    leftovers = [name for _, _, names in os.walk(directory) for name in names if name.endswith(".tmp")]
     for number in range(BALLAST_PIECES):
-        os.unlink(f"{folder}/ballast{number}")
+        os.unlink(f"{directory}/ballast{number}")
     await log.start()
     await leading(log)
     held = machine.values()
@@ -62,7 +62,7 @@ async def fill(folder: str) -> dict[str, object]:
     assert len(held) <= len(acked) + 1
     await log.propose(b"after")
     await log.stop()
-    again, second = make(folder)
+    again, second = make(directory)
     await again.start()
     await leading(again)
     assert second.values() == [*held, b"after"]
@@ -70,15 +70,15 @@ async def fill(folder: str) -> dict[str, object]:
     return {
         "acked": len(acked),
         "failure": first,
-        "refusals": refusals,
+        "refusals": errors,
         "kept_free": after - before,
         "leftovers": leftovers,
     }
 
 
-def main(folder: str) -> None:
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "full", folder], check=True)
-    print(json.dumps(asyncio.run(fill(folder))))
+def main(directory: str) -> None:
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "full", directory], check=True)
+    print(json.dumps(asyncio.run(fill(directory))))
 
 
 if __name__ == "__main__":

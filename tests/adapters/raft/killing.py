@@ -24,9 +24,9 @@ from tests.adapters.raft.one_member import leading, make
 WRITERS = 8
 
 
-async def child(folder: str, out: int, first: int, *, bulk: bool) -> None:
+async def child(directory: str, out: int, first: int, *, bulk: bool) -> None:
     """Open the log, say what it holds, and write for ever."""
-    log, machine = make(folder, bulk=bulk)
+    log, machine = make(directory, bulk=bulk)
     await log.start()
     await leading(log)
     held = [int(word) for word in machine.values()]
@@ -41,14 +41,14 @@ async def child(folder: str, out: int, first: int, *, bulk: bool) -> None:
     await asyncio.gather(*(write() for _ in range(WRITERS)))
 
 
-def spawn(folder: str, first: int, *, bulk: bool) -> tuple[int, int]:
+def spawn(directory: str, first: int, *, bulk: bool) -> tuple[int, int]:
     """(process id, the pipe to read from)."""
     back, out = os.pipe()
     process = os.fork()
     if process == 0:
         os.close(back)
         try:
-            asyncio.run(child(folder, out, first, bulk=bulk))
+            asyncio.run(child(directory, out, first, bulk=bulk))
         finally:
             os._exit(1)
     os.close(out)
@@ -84,15 +84,15 @@ def check(held: list[int], acked: set[int], sent: int) -> None:
     assert not held or max(held) < sent
 
 
-def main(folder: str, seed: int, rounds: int) -> None:
-    chance = random.Random(seed)
+def main(directory: str, seed: int, rounds: int) -> None:
+    rng = random.Random(seed)
     acked: set[int] = set()
     sent = opened = 0
     for number in range(rounds):
         early = number % 4 == 3
-        acks = chance.randint(1, 250)
-        process, back = spawn(folder, sent, bulk=number % 2 == 1)
-        moment = chance.uniform(0.0, 0.05) if early else 30.0
+        acks = rng.randint(1, 250)
+        process, back = spawn(directory, sent, bulk=number % 2 == 1)
+        moment = rng.uniform(0.0, 0.05) if early else 30.0
         lines = watch(back, 10**9 if early else acks, moment, partial(slay, process))
         if lines:
             opened += 1
@@ -101,10 +101,10 @@ def main(folder: str, seed: int, rounds: int) -> None:
         said = [int(line) for line in lines[1:]]
         acked |= set(said)
         sent = max([sent, *said]) + WRITERS + 1 + 1000  # numbers in flight are never used again
-    process, back = spawn(folder, sent, bulk=False)
+    process, back = spawn(directory, sent, bulk=False)
     lines = watch(back, 2, 30.0, partial(slay, process))
     check(json.loads(lines[0][5:]), acked, sent)
-    snapshots = len(os.listdir(os.path.join(folder, "raft/snapshot")))
+    snapshots = len(os.listdir(os.path.join(directory, "raft/snapshot")))
     print(json.dumps({"acked": len(acked), "opened": opened, "snapshots": snapshots}))
 
 

@@ -7,8 +7,8 @@ import os
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft import RaftLog, RaftSettings
-from swarmpy.pki.encryption import Sealer
-from swarmpy.ports import Member
+from swarmpy.pki.encryption import AesGcmEncryptor
+from swarmpy.ports import RaftMember
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, ListMachine, Network
 
 KEY = bytes(range(32))
@@ -28,10 +28,10 @@ def make(
         FakeClock(),
         FakeEntropy(1),
         machine,
-        Sealer(KEY),
-        bootstrap_members=[Member("a", "a:2377")],
+        AesGcmEncryptor(KEY),
+        bootstrap_members=[RaftMember("a", "a:2377")],
         settings=dataclasses.replace(SETTINGS, **settings),
-        bulk=FileDisk(folder) if bulk else None,
+        snapshot_disk=FileDisk(folder) if bulk else None,
     )
     return log, machine
 

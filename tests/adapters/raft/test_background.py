@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from swarmpy.ports import LogRole
+from swarmpy.ports import RaftRole
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
 
@@ -69,6 +69,6 @@ def test_a_state_that_cannot_be_encoded_stops_the_log() -> None:
         async with asyncio.timeout(5):
             await leader.failed.wait()
         assert "no such state" in str(leader.failure)
-        assert leader.status().role is LogRole.STOPPED
+        assert leader.status().role is RaftRole.STOPPED
 
     run_virtual(main())

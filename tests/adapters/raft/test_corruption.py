@@ -14,11 +14,11 @@ import pytest
 
 from swarmpy.adapters.raft.entries import REGULAR
 from swarmpy.adapters.raft.storage.frames import HEADER_SIZE, CorruptError
-from swarmpy.adapters.raft.storage.journal import BASE, Journal, LogImage
+from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, Journal, LogImage
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
-from swarmpy.adapters.raft.storage.store import Recovered, Store
-from swarmpy.pki.encryption import Sealer
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.adapters.raft.storage.store import LogStore, RecoveredLog
+from swarmpy.pki.encryption import AesGcmEncryptor
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from tests.adapters.raft.crashing import CROWD
 
 KEY = bytes(range(32))
@@ -26,7 +26,7 @@ SENTENCE = re.compile(r"[^\n]{40,400}")
 """One line, neither bare nor a dump."""
 
 
-def words(found: Recovered) -> list[bytes]:
+def words(found: RecoveredLog) -> list[bytes]:
     return [command[1:] for command, index, _ in found.image.entries if index > 1]
 
 
@@ -34,22 +34,22 @@ class Written:
     """A journal of `count` entries, one write each, and where each write begins in its file."""
 
     def __init__(self, count: int = 4, *, size: int = 40, node: str = "m1") -> None:
-        self.platter = Platter("damage")
+        self.platter = SimStorage("damage")
         store = self.store(node=node)
         store.open()
-        store.create(LogImage(1, node, (BASE,)))
-        journal = Journal(LogImage(1, node, (BASE,)))
+        store.create(LogImage(1, node, (BASE_ENTRY,)))
+        journal = Journal(LogImage(1, node, (BASE_ENTRY,)))
         self.starts: list[int] = []
         for number in range(count):
             self.starts.append(len(self.data))
             journal.add(REGULAR + b"%d " % number * size, number + 2, 1)
-            batch = journal.take()
+            batch = journal.take_batch()
             assert batch is not None
             store.write(batch)
         self.words = [b"%d " % number * size for number in range(count)]
 
-    def store(self, key: bytes = KEY, node: str = "m1") -> Store:
-        return Store(SimDisk(self.platter), "raft", Sealer(key), node)
+    def store(self, key: bytes = KEY, node: str = "m1") -> LogStore:
+        return LogStore(SimDisk(self.platter), "raft", AesGcmEncryptor(key), node)
 
     @property
     def path(self) -> str:
@@ -72,7 +72,7 @@ class Written:
         return self.with_data(bytes(data))
 
 
-def refused(store: Store) -> str:
+def refused(store: LogStore) -> str:
     """Opening is refused with a sentence, and the second time it is the same."""
     with pytest.raises(CorruptError) as first:
         store.open()
@@ -124,7 +124,7 @@ def test_after_a_torn_end_the_log_goes_on_in_a_file_of_its_own() -> None:
     store = torn.store()
     journal = Journal(store.open().image)
     journal.add(REGULAR + b"new", journal[-1][1] + 1, 1)
-    batch = journal.take()
+    batch = journal.take_batch()
     assert batch is not None
     store.write(batch)
     assert words(torn.store().open()) == [*written.words[:2], b"new"]
@@ -144,9 +144,9 @@ def test_any_flipped_byte_of_the_journal_is_refused() -> None:
         header = range(start, start + HEADER_SIZE)
         for offset in (*header, *range(start + HEADER_SIZE, end, 5), end - 1):
             for mask in (0x01, 0x80):
-                sentence = refused(written.flipped(offset, mask).store())
-                assert written.path in sentence, what
-                assert "join it again" in sentence
+                message = refused(written.flipped(offset, mask).store())
+                assert written.path in message, what
+                assert "join it again" in message
 
 
 def test_a_header_that_lies_about_its_length_is_refused_and_not_taken_for_a_torn_end() -> None:
@@ -187,11 +187,11 @@ def test_a_journal_cut_inside_its_base_or_emptied_is_refused() -> None:
 
 def test_a_base_of_many_frames_that_lost_its_last_ones_is_refused() -> None:
     """Cut between two frames every frame is whole: the base says how many there are."""
-    platter = Platter("long")
-    store = Store(SimDisk(platter), "raft", Sealer(KEY), "m1")
+    platter = SimStorage("long")
+    store = LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1")
     store.open()
     big = tuple((REGULAR + bytes([number]) * (3 << 20), number + 2, 1) for number in range(5))
-    store.create(LogImage(1, None, (BASE, *big)))
+    store.create(LogImage(1, None, (BASE_ENTRY, *big)))
     disk = SimDisk(platter)
     (name,) = disk.list("raft/journal")
     data = disk.read(f"raft/journal/{name}")
@@ -199,17 +199,17 @@ def test_a_base_of_many_frames_that_lost_its_last_ones_is_refused() -> None:
     assert len(cuts) >= 2
     for cut in cuts:
         disk.write(f"raft/journal/{name}", data[:cut])
-        refused(Store(SimDisk(platter), "raft", Sealer(KEY), "m1"))
+        refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
 
 
 # ---------------------------------------------------------------- files that are not ours
 
 
 def test_a_journal_under_another_key_says_that_the_key_is_wrong() -> None:
-    sentence = refused(Written(2).store(key=bytes(32)))
-    assert "sealed with a key that this node does not have" in sentence
-    assert "damaged" not in sentence
-    assert "put back" in sentence
+    message = refused(Written(2).store(key=bytes(32)))
+    assert "sealed with a key that this node does not have" in message
+    assert "damaged" not in message
+    assert "put back" in message
 
 
 def test_the_journal_of_another_manager_is_refused() -> None:
@@ -245,8 +245,8 @@ def with_snapshot() -> tuple[Written, str]:
     image = store.open().image
     store.save_snapshot(4, Snapshot(4, 1, CROWD, b"the machine" * 100).to_blob())
     journal = Journal(image)
-    journal.snapshot_stored(4, 0, 0)
-    batch = journal.take()
+    journal.compact(4, 0, 0)
+    batch = journal.take_batch()
     assert batch is not None
     store.write(batch)
     return written, "raft/snapshot/0000000000000004.img"
@@ -257,9 +257,9 @@ def test_any_flipped_byte_of_a_snapshot_is_refused() -> None:
     data = SimDisk(written.platter).read(path)
     for offset in (*range(HEADER_SIZE), *range(HEADER_SIZE, len(data), 11), len(data) - 1):
         platter = copy.deepcopy(written.platter)
-        platter.rot(path, offset)
-        sentence = refused(Store(SimDisk(platter), "raft", Sealer(KEY), "m1"))
-        assert path in sentence
+        platter.flip_bits(path, offset)
+        message = refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
+        assert path in message
 
 
 def test_a_snapshot_cut_anywhere_emptied_or_missing_is_refused() -> None:
@@ -268,7 +268,7 @@ def test_a_snapshot_cut_anywhere_emptied_or_missing_is_refused() -> None:
     for size in (0, 1, 24, 512, len(data) // 2, len(data) - 1):
         platter = copy.deepcopy(written.platter)
         SimDisk(platter).write(path, data[:size])
-        assert path in refused(Store(SimDisk(platter), "raft", Sealer(KEY), "m1"))
+        assert path in refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).unlink(path)
     assert "snapshot 4 that the journal relies on is missing" in refused(written.store())
 
@@ -276,11 +276,11 @@ def test_a_snapshot_cut_anywhere_emptied_or_missing_is_refused() -> None:
 def test_the_snapshot_of_another_index_or_manager_in_its_place_is_refused() -> None:
     written, path = with_snapshot()
     other, _ = with_snapshot()
-    stranger = Store(SimDisk(other.platter), "raft", Sealer(KEY), "m2")
-    stranger.save_snapshot(4, Snapshot(4, 1, CROWD, b"another machine").to_blob())
+    unauthenticated = LogStore(SimDisk(other.platter), "raft", AesGcmEncryptor(KEY), "m2")
+    unauthenticated.save_snapshot(4, Snapshot(4, 1, CROWD, b"another machine").to_blob())
     foreign = copy.deepcopy(written.platter)
     SimDisk(foreign).write(path, SimDisk(other.platter).read(path))
-    assert "another manager" in refused(Store(SimDisk(foreign), "raft", Sealer(KEY), "m1"))
+    assert "another manager" in refused(LogStore(SimDisk(foreign), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).rename(path, "raft/snapshot/0000000000000005.img")
     assert "of another name" in refused(written.store())
 
@@ -297,7 +297,7 @@ def test_a_snapshot_that_is_replaced_while_it_is_looked_for_is_no_damage() -> No
                 self.unlink(path)
             return super().read(wanted)
 
-    store = Store(Overtaken(written.platter), "raft", Sealer(KEY), "m1")
+    store = LogStore(Overtaken(written.platter), "raft", AesGcmEncryptor(KEY), "m1")
     assert store.read_blob() == (5, newer.to_blob())
 
 

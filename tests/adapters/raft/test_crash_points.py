@@ -11,7 +11,7 @@ from functools import cache
 
 import pytest
 
-from swarmpy.sim.fakes.disk import Platter
+from swarmpy.sim.fakes.disk import SimStorage
 from tests.adapters.raft.crashing import SCRIPT, Died, DyingDisk, Scribe, View, killed, power_cuts
 
 
@@ -29,7 +29,7 @@ def play(disk: DyingDisk) -> Scribe:
 @cache
 def sides() -> int:
     """How many places to die there are."""
-    disk = DyingDisk(Platter("count"))
+    disk = DyingDisk(SimStorage("count"))
     play(disk)
     return disk.sides
 
@@ -45,7 +45,7 @@ def check(before: Scribe, after: View, *, where: str) -> None:
     assert after.term >= acked.term, where
 
 
-def reopen(platter: Platter, before: Scribe, *, where: str) -> None:
+def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
     """Open, check, and see that the log goes on: a write, a vote, and a power cut at the worst moment."""
     scribe = Scribe(DyingDisk(platter))
     found = scribe.open()
@@ -55,7 +55,7 @@ def reopen(platter: Platter, before: Scribe, *, where: str) -> None:
         assert before.acked.log == (), f"{where}: all is gone"
     scribe.elect(scribe.view().term + 1, "m1")
     scribe.append(b"goes on")
-    again = Scribe(DyingDisk(platter.unlucky()))
+    again = Scribe(DyingDisk(platter.worst_case_copy()))
     again.open()
     assert again.view() == scribe.acked, f"{where}: and then lost after a second power cut"
 
@@ -64,7 +64,7 @@ def reopen(platter: Platter, before: Scribe, *, where: str) -> None:
 def test_dying_at_any_disk_operation_loses_nothing(part: int) -> None:
     seen: set[str] = set()
     for at in range(1 + part, sides() + 1, 4):
-        disk = DyingDisk(platter := Platter("crash"), at)
+        disk = DyingDisk(platter := SimStorage("crash"), at)
         before = play(disk)
         assert disk.sides == at
         seen.add(disk.last.split()[1])
@@ -77,13 +77,13 @@ def test_a_snapshot_whose_name_is_not_durable_is_made_durable_before_the_log_rel
     """The process dies between the rename of a snapshot and the sync of its folder, is started again, and
     then the machine loses power."""
     for at in range(1, sides() + 1):
-        disk = DyingDisk(platter := Platter("crash"), at)
+        disk = DyingDisk(platter := SimStorage("crash"), at)
         before = play(disk)
         if not disk.last.startswith("before sync_dir raft/snapshot"):
             continue
         second = Scribe(DyingDisk(again := killed(platter)))
         second.open()
-        third = Scribe(DyingDisk(again.unlucky()))
+        third = Scribe(DyingDisk(again.worst_case_copy()))
         third.open()
         check(before, third.view(), where=f"died {disk.last!r}")
 
@@ -91,7 +91,7 @@ def test_a_snapshot_whose_name_is_not_durable_is_made_durable_before_the_log_rel
 def test_dying_again_while_coming_back_loses_nothing() -> None:
     """The second death is at every operation of the recovery, for a sample of first deaths."""
     for at in range(1, sides() + 1, 13):
-        first = DyingDisk(platter := Platter("crash"), at)
+        first = DyingDisk(platter := SimStorage("crash"), at)
         before = play(first)
         for second_at in range(1, 40):
             second = DyingDisk(again := killed(platter), second_at)

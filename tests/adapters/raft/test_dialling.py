@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import Member
+from swarmpy.ports import RaftMember
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import FakeWire, run_virtual
 
@@ -33,7 +33,7 @@ def test_a_member_whose_log_stopped_is_dialled_about_once_a_second(monkeypatch: 
         await asyncio.sleep(20)
         assert 20 < dialled["c:2377"] < 60, "by two members"
         for name in "ab":
-            assert cluster.logs[name].status().silence["c"] < 5, "its machine is there"
+            assert cluster.logs[name].status().since_last_contact["c"] < 5, "its machine is there"
         await log.start()
         await cluster.settle()
 
@@ -48,7 +48,7 @@ def test_seats_that_are_given_up_are_forgotten() -> None:
         leader = await cluster.wait_leader()
         for name in "bcdefg":
             await cluster.start(name)
-            await leader.add_member(Member(name, f"{name}:2377"))
+            await leader.add_member(RaftMember(name, f"{name}:2377"))
             await leader.remove_member(name)
             await cluster.kill(name)
         await asyncio.sleep(5)

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.ports import Body, LogRole
+from swarmpy.ports import Body, RaftRole
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
 from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, with_a_straggler
@@ -22,9 +22,9 @@ class Held:
         self._disk = disk
         self.go = asyncio.Event()
 
-    async def work(self, job: Callable[[], Any]) -> Any:
+    async def run_blocking(self, job: Callable[[], Any]) -> Any:
         await self.go.wait()
-        return await self._disk.work(job)
+        return await self._disk.run_blocking(job)
 
 
 def test_a_snapshot_that_is_ready_after_its_leader_began_anew_stops_nobody() -> None:
@@ -34,17 +34,17 @@ def test_a_snapshot_that_is_ready_after_its_leader_began_anew_stops_nobody() -> 
         straggler = await cluster.start(lost)
         driver = straggler._driver
         assert driver is not None
-        held = Held(driver._bulk)
-        driver._bulk = held  # type: ignore[assignment]
+        held = Held(driver._snapshot_disk)
+        driver._snapshot_disk = held  # type: ignore[assignment]
         async with asyncio.timeout(20):
-            while driver.core._preparing is None:
+            while driver.core._preparing_key is None:
                 await asyncio.sleep(0.01)
         await cluster.kill(next(name for name in "abc" if name not in (leader, lost)))
         await cluster.kill(leader)
         log = await cluster.start(leader)
         await cluster.wait_leader()
         await asyncio.sleep(1)
-        assert log.status().role is LogRole.LEADER
+        assert log.status().role is RaftRole.LEADER
         held.go.set()
         await caught_up(cluster, lost)
         assert log.failure is None
@@ -65,7 +65,7 @@ def test_a_member_that_lost_its_part_of_a_snapshot_unheard_gets_it_anew() -> Non
             driver = cluster.logs[lost]._driver
             if not forgot and sent > 6 * MB and driver is not None:
                 forgot = True
-                driver.core._incoming, driver.core._received = None, bytearray()
+                driver.core._incoming_key, driver.core._receive_buffer = None, bytearray()
 
         tap.on_piece = forget
         await cluster.start(lost)

@@ -9,18 +9,18 @@ import pytest
 
 from swarmpy.adapters.raft import MembershipError, RaftSettings
 from swarmpy.adapters.raft.consensus.core import Core
-from swarmpy.adapters.raft.consensus.pinned import Surroundings
+from swarmpy.adapters.raft.consensus.pinned import CoreEnvironment
 from swarmpy.adapters.raft.consensus.state import LEADER
 from swarmpy.adapters.raft.storage.journal import Journal
-from swarmpy.adapters.raft.storage.store import first_image
+from swarmpy.adapters.raft.storage.store import initial_image
 from swarmpy.ports import (
     AmbiguousError,
-    LogError,
-    LogRole,
-    Member,
+    MemberRemovedError,
     NoQuorumError,
     NotLeaderError,
-    SeatSpentError,
+    RaftError,
+    RaftMember,
+    RaftRole,
 )
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import ListMachine, run_virtual
@@ -86,7 +86,7 @@ def test_a_leader_that_stood_still_reads_what_came_before_it_judges_the_others()
         for _ in range(10):
             leader._clock.drift += 1.5  # type: ignore[attr-defined]
             await asyncio.sleep(0.7)
-            assert (leader.status().role, leader.status().term) == (LogRole.LEADER, term)
+            assert (leader.status().role, leader.status().term) == (RaftRole.LEADER, term)
 
     run_virtual(main())
 
@@ -99,7 +99,7 @@ def test_a_leader_that_is_cut_off_gives_up_however_often_it_stands_still() -> No
         cluster.net.cut({leader.self_id}, set(cluster.logs) - {leader.self_id})
         clock = leader._clock
         begin = clock.monotonic()
-        while leader.status().role is LogRole.LEADER:
+        while leader.status().role is RaftRole.LEADER:
             clock.drift += 0.4  # type: ignore[attr-defined]
             await asyncio.sleep(0.1)
             assert clock.monotonic() < begin + 3.2
@@ -141,12 +141,12 @@ def test_a_leader_with_a_slow_disk_that_is_cut_off_gives_up(one_way: bool) -> No
 
         async def write() -> None:
             while True:
-                with suppress(LogError):
+                with suppress(RaftError):
                     await leader.propose(b"y", timeout=0.3)
                 await asyncio.sleep(0.01)
 
         writing, begin = asyncio.create_task(write()), now()
-        while leader.status().role is LogRole.LEADER:
+        while leader.status().role is RaftRole.LEADER:
             assert now() < begin + 2.7
             await asyncio.sleep(0.1)
         writing.cancel()
@@ -177,7 +177,7 @@ def test_a_follower_refuses_and_names_the_leader() -> None:
         await leader.propose(b"x")
         await cluster.settle()
         follower = next(log for log in cluster.logs.values() if log is not leader)
-        for call in (follower.propose(b"y"), follower.read_index(), follower.transfer()):
+        for call in (follower.propose(b"y"), follower.read_index(), follower.transfer_leadership()):
             with pytest.raises(NotLeaderError) as error:
                 await call
             assert error.value.leader == leader.self_id
@@ -200,7 +200,7 @@ def test_without_a_majority_proposals_are_ambiguous_and_reads_fail() -> None:
         )
         assert isinstance(results[0], AmbiguousError)
         assert isinstance(results[1], NotLeaderError | NoQuorumError)
-        assert leader.status().role is not LogRole.LEADER
+        assert leader.status().role is not RaftRole.LEADER
 
     run_virtual(main())
 
@@ -269,7 +269,7 @@ def test_the_silence_of_a_dead_leader_does_not_begin_with_the_next_term() -> Non
         died = asyncio.get_running_loop().time()
         second = await cluster.wait_leader()
         await asyncio.sleep(2)
-        silence = second.status().silence
+        silence = second.status().since_last_contact
         passed = asyncio.get_running_loop().time() - died
         assert passed <= silence[first.self_id] < passed + 0.5
         (other,) = set("abc") - {first.self_id, second.self_id}
@@ -289,8 +289,8 @@ def test_a_member_joins_catches_up_and_votes() -> None:
             await leader.propose(b"%d" % number)
         for name in "bc":
             joiner = await cluster.start(name)
-            assert joiner.status().role is LogRole.LEARNER
-            await leader.add_member(Member(name, f"{name}:2377"))
+            assert joiner.status().role is RaftRole.LEARNER
+            await leader.add_member(RaftMember(name, f"{name}:2377"))
         assert [m.voter for m in leader.status().members] == [True] * 3
         await cluster.settle()
         await cluster.kill("a")
@@ -305,10 +305,10 @@ def test_an_unreachable_joiner_stays_a_learner_and_harms_nobody() -> None:
         cluster = await Cluster("a").boot()
         leader = await cluster.wait_leader()
         with pytest.raises(NoQuorumError, match="catch up"):
-            await leader.add_member(Member("b", "b:2377"), timeout=3)
+            await leader.add_member(RaftMember("b", "b:2377"), timeout=3)
         await leader.propose(b"still works")
         await cluster.start("b")
-        await leader.add_member(Member("b", "b:2377"))
+        await leader.add_member(RaftMember("b", "b:2377"))
         await leader.propose(b"with two")
 
     run_virtual(main())
@@ -324,9 +324,9 @@ def test_a_removed_member_learns_it_and_its_id_is_spent() -> None:
             await leader.remove_member(leader.self_id)
         await leader.remove_member(gone)
         await asyncio.sleep(1)
-        assert cluster.logs[gone].status().role is LogRole.REMOVED
-        with pytest.raises(SeatSpentError, match="never used again"):
-            await leader.add_member(Member(gone, f"{gone}:2377"))
+        assert cluster.logs[gone].status().role is RaftRole.REMOVED
+        with pytest.raises(MemberRemovedError, match="never used again"):
+            await leader.add_member(RaftMember(gone, f"{gone}:2377"))
         assert away in leader.status().reachable
 
     run_virtual(main())
@@ -343,7 +343,7 @@ def test_a_member_removed_while_away_learns_it_when_it_returns() -> None:
         term = leader.status().term
         await cluster.start(gone)
         await asyncio.sleep(5)
-        assert cluster.logs[gone].status().role is LogRole.REMOVED
+        assert cluster.logs[gone].status().role is RaftRole.REMOVED
         assert leader.status().term == term
 
     run_virtual(main())
@@ -372,7 +372,7 @@ def test_leadership_is_handed_over_and_the_old_leader_can_be_removed() -> None:
         leader = await cluster.wait_leader()
         await leader.propose(b"x")
         begin = now()
-        await leader.transfer()
+        await leader.transfer_leadership()
         assert now() - begin < 0.5
         after = await cluster.wait_leader(besides=leader.self_id)
         await after.propose(b"y")
@@ -387,7 +387,7 @@ def test_proposals_during_a_transfer_are_never_lost_or_doubted_without_need() ->
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
         await leader.propose(b"x")
-        transfer = asyncio.ensure_future(leader.transfer())
+        transfer = asyncio.ensure_future(leader.transfer_leadership())
         await asyncio.sleep(0)
         results = await asyncio.gather(*(leader.propose(b"%d" % n) for n in range(5)), return_exceptions=True)
         await transfer
@@ -405,8 +405,8 @@ def test_a_long_absent_member_hears_a_leader_it_does_not_know() -> None:
         await cluster.settle()
         await cluster.kill(away)
         await cluster.start("d")
-        await leader.add_member(Member("d", "d:2377"))
-        await leader.transfer("d")
+        await leader.add_member(RaftMember("d", "d:2377"))
+        await leader.transfer_leadership("d")
         await (await cluster.wait_leader(besides=leader.self_id)).propose(b"y")
         await cluster.start(away)
         await cluster.settle()
@@ -425,17 +425,17 @@ def test_recover_alone_keeps_everything_and_spends_the_other_ids() -> None:
             await cluster.kill(name)
         log = await cluster.start("a")
         await log.stop()
-        await log.recover_alone()
+        await log.force_new_cluster()
         await log.start()
         leader = await cluster.wait_leader()
         await leader.propose(b"alone")
         assert cluster.machines["a"].values() == [b"%d" % n for n in range(10)] + [b"alone"]
-        with pytest.raises(SeatSpentError):
-            await leader.add_member(Member("b", "b:2377"))
+        with pytest.raises(MemberRemovedError):
+            await leader.add_member(RaftMember("b", "b:2377"))
         for name in "bc":
             await cluster.start(name)
         await asyncio.sleep(5)
-        assert leader.status().role is LogRole.LEADER
+        assert leader.status().role is RaftRole.LEADER
 
     run_virtual(main())
 
@@ -450,25 +450,25 @@ def test_two_histories_of_one_cluster_are_never_mixed() -> None:
         await cluster.kill("c")
         leader = await cluster.wait_leader()
         await cluster.start("d")
-        await leader.add_member(Member("d", "d:2377"))
-        await leader.transfer("d")
+        await leader.add_member(RaftMember("d", "d:2377"))
+        await leader.transfer_leadership("d")
         await (await cluster.wait_leader(besides=leader.self_id)).propose(b"without c")
         await cluster.settle()
         for name in "abd":
             await cluster.kill(name)
         log = await cluster.start("c")
         await log.stop()
-        await log.recover_alone()
+        await log.force_new_cluster()
         await log.start()
         await (await cluster.wait_leader()).propose(b"alone")
-        assert log.lineage, "it is another history"
+        assert log.epoch, "it is another history"
         for name in "abd":
             await cluster.start(name)
         await asyncio.sleep(30)
-        assert log.status().role is LogRole.LEADER
+        assert log.status().role is RaftRole.LEADER
         assert cluster.machines["c"].values() == [b"common", b"alone"]
         assert b"alone" not in cluster.machines["d"].values()
-        assert cluster.logs["d"].lineage == 0
+        assert cluster.logs["d"].epoch == 0
 
     run_virtual(main())
 
@@ -479,25 +479,25 @@ def test_a_newcomer_may_be_cut_off_in_the_middle_of_old_history(missing: int, re
     """What it has is of the history before, and it took itself for a member of that: it was heard no more."""
 
     async def main() -> None:
-        cluster = await Cluster("abc", batch=200).boot()
+        cluster = await Cluster("abc", batch_bytes=200).boot()
         for number in range(100):
             await cluster.propose(b"%99d" % number)
         for name in "abc":
             await cluster.kill(name)
         log = await cluster.start("c")
         await log.stop()
-        await log.recover_alone()
+        await log.force_new_cluster()
         await log.start()
         await (await cluster.wait_leader()).propose(b"alone")
         newcomer = await cluster.start("d")
-        adding = asyncio.create_task(log.add_member(Member("d", "d:2377"), timeout=60))
+        adding = asyncio.create_task(log.add_member(RaftMember("d", "d:2377"), timeout=60))
         await newcomer.wait_applied(100 - missing)
         if restarts:
             await cluster.kill("d")
             await cluster.start("d")
         else:
             assert log._driver is not None
-            log._driver.transport.drop("d")
+            log._driver.transport.disconnect("d")
         await adding
         await cluster.settle()
         assert cluster.machines["d"].values() == cluster.machines["c"].values()
@@ -515,13 +515,13 @@ def test_a_leader_whose_disk_hangs_gives_way_and_comes_back() -> None:
         stuck = await cluster.wait_leader()
         disk = cluster.disks[stuck.self_id]
         disk.delay = lambda: 60.0
-        with suppress(LogError):
+        with suppress(RaftError):
             await stuck.propose(b"lost", timeout=1)
         await asyncio.sleep(20)
-        assert stuck.status().role is LogRole.STOPPED
+        assert stuck.status().role is RaftRole.STOPPED
         assert "a write takes more than 15 seconds" in (stuck.failure or "")
         others = [log for log in cluster.logs.values() if log is not stuck]
-        leader = next(log for log in others if log.status().role is LogRole.LEADER)
+        leader = next(log for log in others if log.status().role is RaftRole.LEADER)
         index, _ = await leader.propose(b"after")
         disk.delay = lambda: 0.0
         await stuck.stop()
@@ -542,7 +542,7 @@ def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: 
         cluster = await Cluster(founders).boot()
         leader = await cluster.wait_leader()
         await cluster.start("x")
-        await leader.add_member(Member("x", "x:2377", voter=False))
+        await leader.add_member(RaftMember("x", "x:2377", voter=False))
         await cluster.settle()
         disk = cluster.disks[leader.self_id]
         disk.delay = lambda: 0.3
@@ -552,11 +552,11 @@ def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: 
         removing = asyncio.ensure_future(leader.remove_member("x"))
         await asyncio.sleep(0.01)
         removing.cancel()
-        with suppress(LogError):
-            await leader.add_member(Member("x", "x:2377"))
+        with suppress(RaftError):
+            await leader.add_member(RaftMember("x", "x:2377"))
         await writing
         await asyncio.sleep(20)
-        assert "x" not in {one.id for one in leader.status().members}
+        assert "x" not in {member.id for member in leader.status().members}
         await cluster.propose(b"z", timeout=5)
 
     run_virtual(main())
@@ -564,8 +564,8 @@ def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: 
 
 def test_late_pre_votes_are_no_licence_to_campaign_without_them() -> None:
     now_is = [100.0]
-    founders = [Member(name, f"{name}:1") for name in "abc"]
-    around = Surroundings(lambda: now_is[0], lambda: 0.5, Journal(first_image(founders)))
+    founders = [RaftMember(name, f"{name}:1") for name in "abc"]
+    around = CoreEnvironment(lambda: now_is[0], lambda: 0.5, Journal(initial_image(founders)))
 
     def vote(core: Core, voter: str, term: int, *, pre: bool) -> None:
         core.receive(voter, {"type": "response_vote", "term": term, "pre": pre, "granted": True})

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any
 
 from swarmpy.adapters.raft.consensus.pinned import RaftNode
-from swarmpy.adapters.raft.consensus.snapshot_transfer import Arrived
+from swarmpy.adapters.raft.consensus.snapshot_transfer import ReceivedSnapshot
 from swarmpy.adapters.raft.driver import Driver
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
-from swarmpy.ports import LogRole
+from swarmpy.ports import RaftRole
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import MemDisk, run_virtual
 from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, now, with_a_straggler
@@ -27,7 +27,7 @@ class Slow:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._disk, name)
 
-    async def work(self, job: Callable[[], Any]) -> Any:
+    async def run_blocking(self, job: Callable[[], Any]) -> Any:
         await asyncio.sleep(self._seconds)
         return job()
 
@@ -41,7 +41,7 @@ def driver_of(cluster: Cluster, name: str) -> Driver:
 async def preparing(cluster: Cluster, name: str) -> None:
     """Wait until this member has a whole snapshot and makes it ready."""
     async with asyncio.timeout(10):
-        while driver_of(cluster, name).core._preparing is None:
+        while driver_of(cluster, name).core._preparing_key is None:
             await asyncio.sleep(0.01)
 
 
@@ -56,9 +56,9 @@ def test_a_member_answers_while_it_makes_a_snapshot_ready() -> None:
             assert lost in cluster.logs[leader].status().reachable
             assert cluster.logs[lost].status().leader == leader
             await asyncio.sleep(0.05)
-        assert driver_of(cluster, lost).core._preparing is not None
+        assert driver_of(cluster, lost).core._preparing_key is not None
         await caught_up(cluster, lost)
-        assert tap.sent <= whole + 2 * cluster.settings.chunk, "only its end was sent again, to ask"
+        assert tap.sent <= whole + 2 * cluster.settings.chunk_bytes, "only its end was sent again, to ask"
         assert cluster.machines[lost].loads == 2, "the blank one of the start, and this one"
         assert cluster.logs[leader].status().term == status.term
 
@@ -75,7 +75,7 @@ def test_a_member_that_makes_a_snapshot_ready_votes_and_goes_on_with_another_lea
         new = await cluster.wait_leader(4)
         assert new.self_id not in (leader, lost)
         assert now() < begin + 4
-        assert driver_of(cluster, lost).core._preparing is not None
+        assert driver_of(cluster, lost).core._preparing_key is not None
         await caught_up(cluster, lost)
         await cluster.propose(b"after")
         await cluster.settle()
@@ -102,7 +102,7 @@ def test_a_snapshot_that_is_ready_too_late_changes_nothing() -> None:
             blob = Snapshot(index, 1, Membership(), b"old").to_blob()
             term = cluster.logs[leader].status().term
             message = {"type": "install", "term": term, "index": index, "seq": 1}
-            arrived = Arrived(RaftNode(leader), message, (index, len(blob), 0), blob)
+            arrived = ReceivedSnapshot(RaftNode(leader), message, (index, len(blob), 0), blob)
             before = cluster.logs[name].status()
             driver.post(partial(driver.core.install, arrived, Snapshot.from_blob(blob), take))
             await asyncio.sleep(0.1)
@@ -142,8 +142,10 @@ def test_committed_entries_are_applied_in_parts() -> None:
         assert max(parts) == 3
         core.removed = True
         core.commit_index += 1
-        assert not core.unapplied(), "who was removed applies nothing more, and its loop must not turn for it"
-        assert cluster.logs[leader.self_id].status().role is LogRole.LEADER
+        assert not core.has_unapplied(), (
+            "who was removed applies nothing more, and its loop must not turn for it"
+        )
+        assert cluster.logs[leader.self_id].status().role is RaftRole.LEADER
 
     run_virtual(main())
 

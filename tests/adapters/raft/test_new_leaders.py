@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.raft import RaftLog
-from swarmpy.ports import NoQuorumError, UnreadableError
+from swarmpy.ports import NoQuorumError, UnreadableEntryError
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import VirtualLoop, run_virtual
 
@@ -21,7 +21,7 @@ async def each_has_led() -> tuple[Cluster, RaftLog]:
     for _ in range(2):
         for name in "abc":
             if name != leader.self_id:
-                await leader.transfer(name)
+                await leader.transfer_leadership(name)
                 leader = await cluster.wait_leader(besides=leader.self_id)
                 await cluster.settle()
     return cluster, leader
@@ -36,11 +36,11 @@ def test_the_silence_of_those_who_only_followed_begins_with_the_term() -> None:
         second, third = (name for name in "abc" if name != first.self_id)
         await asyncio.sleep(60)
         await cluster.kill(third)
-        await first.transfer(second)
-        silence = cluster.logs[second].status().silence
+        await first.transfer_leadership(second)
+        silence = cluster.logs[second].status().since_last_contact
         assert silence[third] < 0.5
         await asyncio.sleep(3)
-        assert 3 <= cluster.logs[second].status().silence[third] < 4
+        assert 3 <= cluster.logs[second].status().since_last_contact[third] < 4
 
     run_virtual(main())
 
@@ -56,7 +56,7 @@ def test_managers_that_all_stood_still_take_nobody_for_lost() -> None:
         loop.jump(3600)
         cluster.net.cut({first.self_id}, set("abc"))  # it is the last to wake up
         second = await cluster.wait_leader(besides=first.self_id)
-        assert 2 < second.status().silence[first.self_id] < 4.5
+        assert 2 < second.status().since_last_contact[first.self_id] < 4.5
 
     run_virtual(main())
 
@@ -71,14 +71,14 @@ def test_leadership_is_offered_to_another_one_after_it_was_not_taken() -> None:
         forgotten = max(name for name in "abc" if name != leader.self_id)
 
         def apply(index: int, entry: bytes) -> Any:
-            raise UnreadableError(f"{index} is of another version: {entry!r}")
+            raise UnreadableEntryError(f"{index} is of another version: {entry!r}")
 
         cluster.machines[forgotten].apply = apply  # type: ignore[method-assign]
         await leader.propose(b"new")
         await asyncio.sleep(2)
         with pytest.raises(NoQuorumError, match=f"{forgotten} did not take over"):
-            await leader.transfer()
-        await leader.transfer()
+            await leader.transfer_leadership()
+        await leader.transfer_leadership()
         assert (await cluster.wait_leader(besides=leader.self_id)).self_id != forgotten
 
     run_virtual(main())

@@ -30,9 +30,9 @@ def test_a_write_takes_one_disk_and_not_two() -> None:
         cluster, leader, _ = await settled()
         for disk in cluster.disks.values():
             disk.delay = lambda: 0.1
-        began = now()
+        started = now()
         await cluster.logs[leader].propose(b"x")
-        assert 0.1 <= now() - began < 0.15
+        assert 0.1 <= now() - started < 0.15
 
     run_virtual(main())
 
@@ -108,16 +108,16 @@ def test_readers_ask_those_that_answer_soonest() -> None:
             await cluster.logs[leader].read_index()
             await asyncio.sleep(0.05)
         for _ in range(20):
-            began = now()
+            started = now()
             await cluster.logs[leader].read_index()
-            assert now() - began < 0.005
+            assert now() - started < 0.005
         cluster.net.latency = lambda a, b: 0.03 if quick in (a, b) else 0.001
         for _ in range(30):
             await cluster.logs[leader].read_index()
             await asyncio.sleep(0.05)
-        began = now()
+        started = now()
         await cluster.logs[leader].read_index()
-        assert now() - began < 0.005
+        assert now() - started < 0.005
 
     run_virtual(main())
 
@@ -128,9 +128,9 @@ def test_a_member_that_falls_silent_delays_one_reader_a_little_and_no_other() ->
         for name in others:
             cluster.net.blocked |= {(name, leader), (leader, name)}
             for number in range(20):
-                began = now()
+                started = now()
                 await cluster.logs[leader].read_index()
-                assert now() - began < (0.05 if number < 2 else 0.005)
+                assert now() - started < (0.05 if number < 2 else 0.005)
             cluster.net.heal()
             await asyncio.sleep(1)
 
@@ -152,9 +152,9 @@ def test_a_commit_is_told_soon_though_nothing_follows_it() -> None:
     async def main() -> None:
         cluster, leader, others = await settled(heartbeat=2.0, election_min=7.0, election_max=8.0)
         index, _ = await cluster.logs[leader].propose(b"x")
-        began = now()
+        started = now()
         for name in others:
             await cluster.logs[name].wait_applied(index)
-        assert now() - began < 0.005
+        assert now() - started < 0.005
 
     run_virtual(main())

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.raft.consensus.messages import check
-from swarmpy.ports import LogError, Member, NoQuorumError, NotLeaderError
+from swarmpy.adapters.raft.consensus.messages import validate
+from swarmpy.ports import NoQuorumError, NotLeaderError, RaftError, RaftMember
 from tests.adapters.raft.fakes import run_virtual
 from tests.adapters.raft.test_pipelining import now, settled
 
@@ -25,10 +25,10 @@ def test_who_asks_has_proved_the_leadership_where_two_are_a_majority() -> None:
         index, _ = await cluster.logs[leader].propose(b"x")
         await cluster.logs[asker].wait_applied(index)
         said.clear()
-        found = await asyncio.gather(*(cluster.logs[asker].latest() for _ in range(20)))
+        found = await asyncio.gather(*(cluster.logs[asker].leader_read_index() for _ in range(20)))
         assert said == [(asker, leader, "ask_index"), (leader, asker, "index")]
-        assert {one.index for one in found} == {index}
-        assert {one.leader for one in found} == {leader}
+        assert {item.index for item in found} == {index}
+        assert {item.leader for item in found} == {leader}
 
     run_virtual(main())
 
@@ -39,7 +39,7 @@ def test_the_leader_says_whom_it_reaches_wherever_one_asks() -> None:
         await cluster.kill(dead)
         await asyncio.sleep(2)
         for name in (leader, asker):
-            assert (await cluster.logs[name].latest()).reachable == {leader, asker}
+            assert (await cluster.logs[name].leader_read_index()).reachable == {leader, asker}
 
     run_virtual(main())
 
@@ -49,12 +49,12 @@ def test_one_other_member_of_five_proves_nothing() -> None:
 
     async def main() -> None:
         cluster, leader, (asker, *others) = await settled("abcde")
-        assert (await cluster.logs[asker].latest()).leader == leader
+        assert (await cluster.logs[asker].leader_read_index()).leader == leader
         cluster.net.cut({leader, asker}, set(others))
         answered: list[Any] = []
         cluster.net.tap = lambda source, _, body: answered.append(source) if body["type"] == "index" else None
-        with pytest.raises(LogError):
-            await cluster.logs[asker].latest(timeout=0.8)
+        with pytest.raises(RaftError):
+            await cluster.logs[asker].leader_read_index(timeout=0.8)
         assert not answered
 
     run_virtual(main())
@@ -66,13 +66,15 @@ def test_a_learner_proves_nothing_and_may_read() -> None:
         log = await cluster.start("d")
         core = cluster.logs[leader]._driver.core
         core.settings = type(core.settings)(promote_lag=-1)  # it stays one
-        joining = asyncio.ensure_future(cluster.logs[leader].add_member(Member("d", "d:2377"), timeout=30))
+        joining = asyncio.ensure_future(
+            cluster.logs[leader].add_member(RaftMember("d", "d:2377"), timeout=30)
+        )
         while log.status().role.value != "learner" or log.status().leader != leader:
             await asyncio.sleep(0.01)
-        assert (await log.latest()).leader == leader
+        assert (await log.leader_read_index()).leader == leader
         cluster.net.cut({leader}, set(others))
-        with pytest.raises(LogError):
-            await log.latest(timeout=0.5)
+        with pytest.raises(RaftError):
+            await log.leader_read_index(timeout=0.5)
         joining.cancel()
 
     run_virtual(main())
@@ -82,13 +84,13 @@ def test_a_question_that_is_lost_is_asked_again() -> None:
     async def main() -> None:
         cluster, leader, (asker, _) = await settled()
         cluster.net.blocked.add((asker, leader))
-        asking = asyncio.ensure_future(cluster.logs[asker].latest())
+        asking = asyncio.ensure_future(cluster.logs[asker].leader_read_index())
         await asyncio.sleep(0.1)
         assert not asking.done()
         cluster.net.blocked.clear()
-        began = now()
+        started = now()
         assert (await asking).leader == leader
-        assert now() - began < 0.2
+        assert now() - started < 0.2
 
     run_virtual(main())
 
@@ -97,15 +99,15 @@ def test_readers_of_a_dead_leader_hear_of_it_or_of_the_next() -> None:
     async def main() -> None:
         cluster, leader, others = await settled()
         cluster.net.blocked |= {(leader, name) for name in others}
-        asking = [asyncio.ensure_future(cluster.logs[name].latest()) for name in others]
+        asking = [asyncio.ensure_future(cluster.logs[name].leader_read_index()) for name in others]
         await asyncio.sleep(0.05)
         await cluster.kill(leader)
-        for one in await asyncio.gather(*asking, return_exceptions=True):
-            assert isinstance(one, NotLeaderError) or one.leader in others
+        for item in await asyncio.gather(*asking, return_exceptions=True):
+            assert isinstance(item, NotLeaderError) or item.leader in others
         await cluster.wait_leader()
         index = await cluster.propose(b"y")
-        found = [await cluster.logs[name].latest() for name in others]
-        assert all(one.index >= index for one in found)
+        found = [await cluster.logs[name].leader_read_index() for name in others]
+        assert all(entry.index >= index for entry in found)
 
     run_virtual(main())
 
@@ -113,13 +115,13 @@ def test_readers_of_a_dead_leader_hear_of_it_or_of_the_next() -> None:
 def test_an_answer_to_an_earlier_life_is_none() -> None:
     async def main() -> None:
         cluster, leader, (asker, _) = await settled(**QUIET)
-        await cluster.logs[asker].latest()
-        old = cluster.logs[asker]._driver.core.question
+        await cluster.logs[asker].leader_read_index()
+        old = cluster.logs[asker]._driver.core.last_request
         await cluster.kill(asker)
         log = await cluster.start(asker)
         await asyncio.sleep(3)
         cluster.net.blocked.add((asker, leader))
-        asking = asyncio.ensure_future(log.latest(timeout=1.0))
+        asking = asyncio.ensure_future(log.leader_read_index(timeout=1.0))
         await asyncio.sleep(0.01)
         core = log._driver.core
         for number in (old, 2**60):
@@ -141,8 +143,8 @@ def test_a_question_of_an_earlier_term_is_not_answered() -> None:
         driver = cluster.logs[leader]._driver
         for term in (driver.core.term - 1, driver.core.term):
             assert not said
-            question = {"type": "ask_index", "term": term, "number": 1}
-            driver.post(partial(driver.core.receive, asker, question))
+            query = {"type": "ask_index", "term": term, "number": 1}
+            driver.post(partial(driver.core.receive, asker, query))
             await asyncio.sleep(0.1)
         assert said == [asker]
 
@@ -152,5 +154,5 @@ def test_a_question_of_an_earlier_term_is_not_answered() -> None:
 @pytest.mark.parametrize("reachable", [None, "abc", [1], [b"a"]])
 def test_an_answer_is_checked(reachable: object) -> None:
     answer = {"type": "index", "number": 1, "index": 1, "reachable": ["a"]}
-    assert check(answer) == answer
-    assert check({**answer, "reachable": reachable}) is None
+    assert validate(answer) == answer
+    assert validate({**answer, "reachable": reachable}) is None

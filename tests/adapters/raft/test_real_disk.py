@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.ports import AmbiguousError, LogError
+from swarmpy.ports import AmbiguousError, RaftError
 from tests.adapters.raft.one_member import leading, make
 
 ROOT = Path(__file__).parents[3]
@@ -46,7 +46,7 @@ def test_a_full_file_system_stops_the_log_before_it_acknowledges(tmp_path: Path)
     assert "make room" in result["failure"]
     assert len(result["refusals"]) == 3
     needs = "its disk is full (No space left on device for a new copy of its journal: 1 MB)"
-    assert all(needs in sentence for sentence in result["refusals"]), "a start needs more than the next write"
+    assert all(needs in message for message in result["refusals"]), "a start needs more than the next write"
     assert result["kept_free"] >= 0, "attempts to start take no space away"
     assert result["leftovers"] == []
     assert os.listdir(tmp_path) == [], "the mount went away with its process"
@@ -104,7 +104,7 @@ def test_a_real_sync_that_fails_is_never_tried_again(tmp_path: Path, monkeypatch
         broken = False
         count = len(synced)
         failed_file = synced[-1]
-        with pytest.raises(LogError):
+        with pytest.raises(RaftError):
             await log.propose(b"refused")
         assert log.failure is not None
         assert "its disk failed (Input/output error" in log.failure

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import AmbiguousError, LogError
-from swarmpy.sim.fakes.disk import Platter
+from swarmpy.ports import AmbiguousError, RaftError
+from swarmpy.sim.fakes.disk import SimStorage
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.crashing import Died, DyingDisk, killed, power_cuts
 from tests.adapters.raft.fakes import run_virtual
@@ -58,7 +58,7 @@ async def write_until_death(disk: DyingDisk) -> list[bytes]:
     return acked
 
 
-def come_back(platter: Platter) -> list[bytes]:
+def come_back(platter: SimStorage) -> list[bytes]:
     """Start on what is left, write one more word; what the machine then holds."""
 
     async def main() -> list[bytes]:
@@ -72,14 +72,14 @@ def come_back(platter: Platter) -> list[bytes]:
 
 @pytest.mark.parametrize("part", range(2))
 def test_a_running_log_keeps_what_it_acknowledged_at_any_crash(part: int) -> None:
-    count = DyingDisk(Platter("count"))
+    count = DyingDisk(SimStorage("count"))
     assert run_virtual(write_until_death(count)) == WORDS
     snapshots = 0
     for at in range(1 + part, count.sides + 1, 2):
-        disk = DyingDisk(platter := Platter("crash"), at)
+        disk = DyingDisk(platter := SimStorage("crash"), at)
         acked = run_virtual(write_until_death(disk))
         snapshots += "snapshot" in disk.last
-        for cut in (killed(platter), platter.unlucky(), *list(power_cuts(platter))[-3:]):
+        for cut in (killed(platter), platter.worst_case_copy(), *list(power_cuts(platter))[-3:]):
             held = come_back(cut)
             words = held[:-1]
             assert held[-1] == b"after"
@@ -91,7 +91,7 @@ def test_a_failed_sync_stops_the_log_before_it_acknowledges_and_is_never_tried_a
     """EIO from fdatasync: the pages are gone, and another fdatasync would say that all is well."""
 
     async def main() -> None:
-        disk = DyingDisk(platter := Platter("eio"))
+        disk = DyingDisk(platter := SimStorage("eio"))
         cluster = await cluster_on(disk, snapshot_entries=1000).boot()
         await cluster.propose(b"before")
         log = cluster.logs["a"]
@@ -101,7 +101,7 @@ def test_a_failed_sync_stops_the_log_before_it_acknowledges_and_is_never_tried_a
         await log.failed.wait()
         sides = disk.sides
         assert disk.last.startswith("before sync raft/journal")
-        with pytest.raises(LogError):
+        with pytest.raises(RaftError):
             await log.propose(b"refused")
         await asyncio.sleep(5)
         assert disk.sides == sides, "nothing more is written, nothing is synced again"
@@ -113,7 +113,7 @@ def test_a_failed_sync_stops_the_log_before_it_acknowledges_and_is_never_tried_a
         await cluster.propose(b"after")
         machine = cluster.machines["a"].values()
         assert machine in ([b"before", b"after"], [b"before", b"lost", b"after"])
-        left = copy.deepcopy(platter).unlucky()
+        left = copy.deepcopy(platter).worst_case_copy()
         await log.stop()
         again = await cluster_on(DyingDisk(left)).boot()
         await again.propose(b"again")

@@ -34,10 +34,10 @@ def test_a_snapshot_for_which_there_is_no_room_yet_is_sent_once() -> None:
         await cluster.start(lost)
         await asyncio.sleep(60)
         assert cluster.logs[lost].failure is None
-        assert "make room" in str(cluster.logs[lost].hindrance)
+        assert "make room" in str(cluster.logs[lost].catch_up_error)
         full = False
         await caught_up(cluster, lost)
-        assert cluster.logs[lost].hindrance is None
+        assert cluster.logs[lost].catch_up_error is None
         assert tap.sent < 2 * 4 * MIB
 
     run_virtual(main())
@@ -111,7 +111,7 @@ def test_a_snapshot_that_was_sent_takes_no_memory() -> None:
         await cluster.start(lost)
         await caught_up(cluster, lost)
         await asyncio.sleep(1)
-        assert core(cluster, leader).blob is None
+        assert core(cluster, leader).snapshot_blob is None
 
     run_virtual(main())
 
@@ -130,9 +130,9 @@ def test_a_snapshot_that_came_to_no_end_takes_no_memory() -> None:
         await caught_up(cluster, lost)
         await asyncio.sleep(1)
         was_leading = core(cluster, leader)
-        assert was_leading.blob is None
-        assert not any(one.snapshot for one in was_leading.progress.values())
-        assert core(cluster, other).blob is None
-        assert not core(cluster, lost)._received
+        assert was_leading.snapshot_blob is None
+        assert not any(item.snapshot for item in was_leading.progress.values())
+        assert core(cluster, other).snapshot_blob is None
+        assert not core(cluster, lost)._receive_buffer
 
     run_virtual(main())

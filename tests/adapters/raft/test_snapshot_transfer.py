@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import Body, LogRole, Member
+from swarmpy.ports import Body, RaftMember, RaftRole
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import FakeChannel, MemDisk, run_virtual
 
@@ -101,7 +101,7 @@ async def caught_up(cluster: Cluster, name: str, timeout: float = 30.0) -> None:
 
 
 def window(cluster: Cluster) -> int:
-    return cluster.settings.chunk * cluster.settings.chunks_in_flight
+    return cluster.settings.chunk_bytes * cluster.settings.chunks_in_flight
 
 
 def test_a_large_snapshot_goes_in_pieces_while_hearts_beat_and_writes_go_on() -> None:
@@ -123,14 +123,14 @@ def test_a_large_snapshot_goes_in_pieces_while_hearts_beat_and_writes_go_on() ->
         assert now() - begin > 1.2, "it took a while at this bandwidth"
         assert writes > 8, "and more snapshots were taken meanwhile"
         assert 24 * MIB <= tap.sent < 40 * MIB, "once, not again for each newer snapshot"
-        assert tap.largest <= cluster.settings.chunk
+        assert tap.largest <= cluster.settings.chunk_bytes
         assert max(tap.most_under_way, tap.largest_burst) <= window(cluster)
         other = next(name for name in "abc" if name not in (leader, lost))
         for name in (other, lost):
             silence = tap.longest_silence(name, begin + 0.3, now())
             assert silence < cluster.settings.election_min / 2, f"{name} heard nothing for {silence} s"
         status = cluster.logs[leader].status()
-        assert (status.role, status.term) == (LogRole.LEADER, term)
+        assert (status.role, status.term) == (RaftRole.LEADER, term)
 
     run_virtual(main())
 
@@ -265,7 +265,7 @@ def test_a_damaged_piece_is_noticed_and_never_loaded() -> None:
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(4)
         tap = Tap(cluster, lost)
-        real = FakeChannel.offer
+        real = FakeChannel.try_send
         damaged = 0
 
         def offer(channel: FakeChannel, body: Body) -> bool:
@@ -277,14 +277,14 @@ def test_a_damaged_piece_is_noticed_and_never_loaded() -> None:
                 body = {**body, "data": bytes(data)}
             return real(channel, body)
 
-        FakeChannel.offer = offer  # type: ignore[method-assign]
+        FakeChannel.try_send = offer  # type: ignore[method-assign]
         try:
             await cluster.start(lost)
             machine = cluster.machines[lost]
             loads = machine.loads
             await caught_up(cluster, lost)
         finally:
-            FakeChannel.offer = real  # type: ignore[method-assign]
+            FakeChannel.try_send = real  # type: ignore[method-assign]
         assert damaged == 1
         assert machine.loads == loads + 1, "the damaged one was not loaded"
         assert tap.sent > 2 * 4 * MIB, "it was sent again"
@@ -302,7 +302,7 @@ def test_a_joining_member_gets_the_snapshot_and_its_vote() -> None:
         await cluster.start("d")
         begin = now()
         term = cluster.logs[leader].status().term
-        await cluster.logs[leader].add_member(Member("d", "d:2377"))
+        await cluster.logs[leader].add_member(RaftMember("d", "d:2377"))
         assert {m.id for m in cluster.logs[leader].status().members if m.voter} == set("abcd")
         await caught_up(cluster, "d")
         assert max(tap.most_under_way, tap.largest_burst) <= window(cluster)

@@ -12,12 +12,12 @@ import pytest
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.log import RaftLog
-from swarmpy.adapters.raft.storage.journal import BASE, ENTRY, Batch, LogImage
+from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, ENTRY, LogImage, WriteBatch
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
-from swarmpy.adapters.raft.storage.store import Recovered, Store
-from swarmpy.daemon import RealTools
-from swarmpy.pki.encryption import PlainSealer
-from swarmpy.ports import LogRole
+from swarmpy.adapters.raft.storage.store import LogStore, RecoveredLog
+from swarmpy.daemon import SystemDependencies
+from swarmpy.pki.encryption import PlaintextEncryptor
+from swarmpy.ports import RaftRole
 from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
 
 
@@ -46,9 +46,17 @@ def no_threads(machine: pytest.MonkeyPatch) -> None:
 
 
 def a_log(tmp_path: Path) -> RaftLog:
-    tools = RealTools(tmp_path, "unix:///nowhere")
-    wire = FakeWire(Network(1), "a")
-    log = tools.log("a", "a:2377", wire, ListMachine(), PlainSealer(), bootstrap=True, begins=lambda: None)
+    tools = SystemDependencies(tmp_path, "unix:///nowhere")
+    transport = FakeWire(Network(1), "a")
+    log = tools.make_log(
+        "a",
+        "a:2377",
+        transport,
+        ListMachine(),
+        PlaintextEncryptor(),
+        bootstrap=True,
+        on_empty_log=lambda: None,
+    )
     assert isinstance(log, RaftLog)
     log._settings = dataclasses.replace(log._settings, snapshot_entries=5, keep_entries=0)
     return log
@@ -57,7 +65,7 @@ def a_log(tmp_path: Path) -> RaftLog:
 async def led(log: RaftLog) -> RaftLog:
     await log.start()
     seen = log.status()
-    while seen.role is not LogRole.LEADER:
+    while seen.role is not RaftRole.LEADER:
         seen = await log.wait_status(seen)
     return log
 
@@ -110,16 +118,16 @@ async def test_stopping_waits_for_a_start_that_was_cancelled(
 ) -> None:
     """Its thread went on, and wrote the journal anew after the node had given it up."""
     begun, go, written = threading.Event(), threading.Event(), threading.Event()
-    read = Store.open
+    read = LogStore.open
 
-    def slowly(store: Store) -> Recovered:
+    def slowly(store: LogStore) -> RecoveredLog:
         begun.set()
         go.wait(30)
         found = read(store)
         written.set()
         return found
 
-    monkeypatch.setattr(Store, "open", slowly)
+    monkeypatch.setattr(LogStore, "open", slowly)
     log = a_log(tmp_path)
     starting = asyncio.create_task(log.start())
     assert await asyncio.to_thread(begun.wait, 10)
@@ -150,8 +158,8 @@ async def test_a_job_that_found_no_thread_is_refused_and_not_done_later(
     with monkeypatch.context() as machine:
         no_threads(machine)
         with pytest.raises(OSError, match="no thread left"):
-            await disk.work(lambda: done.append("refused"))
-    await disk.work(lambda: done.append("taken"))
+            await disk.run_blocking(lambda: done.append("refused"))
+    await disk.run_blocking(lambda: done.append("taken"))
     disk.close()
     assert done == ["taken"]
 
@@ -159,15 +167,15 @@ async def test_a_job_that_found_no_thread_is_refused_and_not_done_later(
 def test_nobody_else_uses_the_handles_of_the_log(tmp_path: Path) -> None:
     """A FileDisk closes the file that it appends to when it writes another: shared between threads, the
     journal's descriptor could be closed, and given to another file, in the middle of an append."""
-    tools = RealTools(tmp_path, "unix:///nowhere")
-    log = tools.log(
+    tools = SystemDependencies(tmp_path, "unix:///nowhere")
+    log = tools.make_log(
         "a",
         "a:2377",
         FakeWire(Network(1), "a"),
         ListMachine(),
-        PlainSealer(),
+        PlaintextEncryptor(),
         bootstrap=True,
-        begins=lambda: None,
+        on_empty_log=lambda: None,
     )
     assert isinstance(log, RaftLog)
     journal, bulk = log._disks
@@ -176,16 +184,16 @@ def test_nobody_else_uses_the_handles_of_the_log(tmp_path: Path) -> None:
 
 def test_saving_a_snapshot_leaves_the_journals_file_open(tmp_path: Path) -> None:
     journal, bulk = FileDisk(tmp_path), FileDisk(tmp_path)
-    store = Store(journal, "raft", PlainSealer(), "a", bulk)
+    store = LogStore(journal, "raft", PlaintextEncryptor(), "a", bulk)
     store.open()
-    store.create(LogImage(1, None, (BASE,)))
-    store.write(Batch(records=[[ENTRY, 2, 1, b"\x00x"]]))
-    appending = journal._appending
+    store.create(LogImage(1, None, (BASE_ENTRY,)))
+    store.write(WriteBatch(records=[[ENTRY, 2, 1, b"\x00x"]]))
+    appending = journal._append_file
     assert appending is not None
     store.save_snapshot(2, Snapshot(2, 1, Membership(), b"image").to_blob())
-    assert journal._appending == appending
+    assert journal._append_file == appending
     assert store.read_blob() is not None
-    assert journal._appending == appending
+    assert journal._append_file == appending
     journal.close()
     bulk.close()
 
@@ -196,15 +204,15 @@ def test_a_snapshot_replaced_while_it_is_read_is_read_again(tmp_path: Path) -> N
     class Slow(FileDisk):
         def read(self, path: str) -> bytes:
             if path.endswith(f"{2:016x}.img"):
-                entries = (BASE, (b"\x00x", 2, 1), (b"\x00y", 3, 1))
+                entries = (BASE_ENTRY, (b"\x00x", 2, 1), (b"\x00y", 3, 1))
                 blob = Snapshot(3, 1, Membership(), b"newer").to_blob()
                 store.save_snapshot(3, blob)
-                store.write(Batch(image=LogImage(1, None, entries, 3)))
+                store.write(WriteBatch(image=LogImage(1, None, entries, 3)))
             return super().read(path)
 
-    store = Store(journal, "raft", PlainSealer(), "a", Slow(tmp_path))
+    store = LogStore(journal, "raft", PlaintextEncryptor(), "a", Slow(tmp_path))
     store.open()
-    store.create(LogImage(1, None, (BASE,)))
+    store.create(LogImage(1, None, (BASE_ENTRY,)))
     store.save_snapshot(2, Snapshot(2, 1, Membership(), b"older").to_blob())
     found = store.read_blob()
     assert found is not None

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from swarmpy.adapters.raft.consensus.messages import check
-from swarmpy.ports import Image, LogRole, UnreadableError
+from swarmpy.adapters.raft.consensus.messages import validate
+from swarmpy.ports import RaftRole, SnapshotData, UnreadableEntryError
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
 from tests.adapters.raft.test_snapshot_transfer import Tap, with_a_straggler
@@ -19,7 +19,7 @@ def test_managers_that_cannot_read_an_entry_keep_the_log_and_vote() -> None:
         old = [name for name in "abc" if name != leader.self_id]
 
         def outdated(index: int, entry: bytes) -> Any:
-            raise UnreadableError(f"{index} is of another version: {entry!r}")
+            raise UnreadableEntryError(f"{index} is of another version: {entry!r}")
 
         for name in old:
             cluster.machines[name].apply = outdated  # type: ignore[method-assign]
@@ -34,10 +34,10 @@ def test_managers_that_cannot_read_an_entry_keep_the_log_and_vote() -> None:
             await cluster.logs[name].stop()
             await cluster.logs[name].start()
         await leader.propose(b"after that", timeout=5.0)
-        assert leader.status().role is LogRole.LEADER
+        assert leader.status().role is RaftRole.LEADER
         await cluster.kill(leader.self_id)
         await asyncio.sleep(10)
-        assert all(cluster.logs[name].status().role is not LogRole.LEADER for name in old)
+        assert all(cluster.logs[name].status().role is not RaftRole.LEADER for name in old)
 
     run_virtual(main())
 
@@ -48,7 +48,7 @@ def test_a_snapshot_that_a_manager_cannot_read_is_not_sent_without_end() -> None
         tap = Tap(cluster, lost)
         await cluster.start(lost)
 
-        def load(image: Image) -> Any:
+        def load(image: SnapshotData) -> Any:
             raise ValueError(f"{len(image)} bytes of another version")
 
         cluster.machines[lost].load = load  # type: ignore[method-assign]
@@ -69,12 +69,12 @@ def test_a_message_that_only_later_versions_know_breaks_no_connection() -> None:
             transport.send(peer, {"type": "yawn", "mood": 3})
         await asyncio.sleep(2)
         assert {peer: link.channel() for peer, link in transport._links.items()} == before
-        assert leader.status().role is LogRole.LEADER
+        assert leader.status().role is RaftRole.LEADER
 
     run_virtual(main())
 
 
 def test_a_field_that_only_later_versions_know_is_left_out() -> None:
     told = {"type": "timeout_now", "term": 3}
-    assert check({**told, "mood": "fine"}) == told
-    assert check({"type": "timeout_now", "mood": "fine"}) is None
+    assert validate({**told, "mood": "fine"}) == told
+    assert validate({"type": "timeout_now", "mood": "fine"}) is None

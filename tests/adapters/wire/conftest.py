@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from swarmpy.adapters.wire import TlsWire, WireSettings
-from swarmpy.pki.authorization import Revoked
-from swarmpy.pki.ca import DEFAULT_EXPIRY, Authority
-from swarmpy.pki.identity import Identity, NodeIdentity, make_key_and_csr
+from swarmpy.adapters.wire import TlsTransport, TransportSettings
+from swarmpy.pki.authorization import RevocationList
+from swarmpy.pki.ca import DEFAULT_EXPIRY, CertificateAuthority
+from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 
 CLUSTER = "c1uster"
 
@@ -35,10 +35,10 @@ class WallClock:
 class Town:
     """Everything that a test needs to raise nodes; `close` stops every wire."""
 
-    authority: Authority
+    authority: CertificateAuthority
     clock: WallClock = field(default_factory=WallClock)
-    revoked: Revoked = field(default_factory=Revoked)
-    wires: list[TlsWire] = field(default_factory=list)
+    revoked: RevocationList = field(default_factory=RevocationList)
+    wires: list[TlsTransport] = field(default_factory=list)
 
     def identity(
         self,
@@ -47,7 +47,7 @@ class Town:
         *,
         cluster: str = CLUSTER,
         age: int = 0,
-        authority: Authority | None = None,
+        authority: CertificateAuthority | None = None,
     ) -> NodeIdentity:
         authority = authority or self.authority
         key, csr = make_key_and_csr()
@@ -55,21 +55,21 @@ class Town:
         return NodeIdentity(cert, key, authority.cert_pem)
 
     @staticmethod
-    def identity_of(authority: Authority) -> NodeIdentity:
+    def identity_of(authority: CertificateAuthority) -> NodeIdentity:
         """A manager of the same name under another CA."""
         return Town(authority).identity("m1")
 
-    def wire(
+    def transport(
         self,
         node_id: str,
         role: str = "manager",
         *,
         identity: NodeIdentity | None = None,
-        settings: WireSettings | None = None,
-        revoked: Revoked | None = None,
-    ) -> TlsWire:
-        made = TlsWire(
-            Identity(identity or self.identity(node_id, role)),
+        settings: TransportSettings | None = None,
+        revoked: RevocationList | None = None,
+    ) -> TlsTransport:
+        made = TlsTransport(
+            IdentityHolder(identity or self.identity(node_id, role)),
             self.clock,
             self.revoked if revoked is None else revoked,
             settings,
@@ -77,30 +77,30 @@ class Town:
         self.wires.append(made)
         return made
 
-    async def server(self, node_id: str = "m1", settings: WireSettings | None = None) -> TlsWire:
-        made = self.wire(node_id, settings=settings)
+    async def server(self, node_id: str = "m1", settings: TransportSettings | None = None) -> TlsTransport:
+        made = self.transport(node_id, settings=settings)
         await made.start("127.0.0.1:0")
         return made
 
     async def close(self) -> None:
-        for wire in self.wires:
-            await wire.stop()
+        for transport in self.wires:
+            await transport.stop()
 
 
 @pytest.fixture(scope="session")
-def authority() -> Authority:
-    return Authority.create(time.time_ns())
+def authority() -> CertificateAuthority:
+    return CertificateAuthority.create(time.time_ns())
 
 
 @pytest.fixture
-async def town(authority: Authority) -> AsyncIterator[Town]:
+async def town(authority: CertificateAuthority) -> AsyncIterator[Town]:
     made = Town(authority)
     yield made
     await made.close()
 
 
-def at(wire: TlsWire) -> str:
-    return f"127.0.0.1:{wire.port}"
+def at(transport: TlsTransport) -> str:
+    return f"127.0.0.1:{transport.port}"
 
 
 class Relay:
@@ -164,11 +164,11 @@ class Relay:
 
 
 @pytest.fixture
-async def relays() -> AsyncIterator[Callable[[TlsWire], Awaitable[tuple[Relay, str]]]]:
+async def relays() -> AsyncIterator[Callable[[TlsTransport], Awaitable[tuple[Relay, str]]]]:
     made: list[Relay] = []
 
-    async def make(wire: TlsWire) -> tuple[Relay, str]:
-        relay = Relay(wire.port)
+    async def make(transport: TlsTransport) -> tuple[Relay, str]:
+        relay = Relay(transport.port)
         made.append(relay)
         return relay, await relay.start()
 

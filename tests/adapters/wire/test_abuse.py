@@ -17,13 +17,13 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from swarmpy.adapters.wire import TlsWire, WireSettings, bootstrap_call, codec, dialer, fetch_bundle
+from swarmpy.adapters.wire import TlsTransport, TransportSettings, bootstrap_call, codec, dialer, fetch_bundle
 from swarmpy.pki import authorization
 from swarmpy.pki.ca import digest
-from swarmpy.pki.identity import Identity, bootstrap_context
+from swarmpy.pki.identity import IdentityHolder, bootstrap_context
 from swarmpy.pki.rate_limit import Rate
 from swarmpy.pki.tokens import make_token
-from swarmpy.ports import RefusedError, WireError
+from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 from tests.plugins.event_loops import virtual_now
 
@@ -40,9 +40,9 @@ def descriptors() -> Iterator[None]:
 
 
 @pytest.fixture
-async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[TlsWire]:
+async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[TlsTransport]:
     """Serves a few methods; afterwards its log must be clean."""
-    wire = await town.server()
+    transport = await town.server()
 
     async def ping(peer, body):
         return {}
@@ -55,11 +55,11 @@ async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[
             await channel.send(await channel.recv())
 
     for method in ("ping", "join"):
-        wire.on_call(method, ping)
-    wire.on_call("ca.bundle", bundle)
-    wire.on_channel("session", session)
+        transport.on_call(method, ping)
+    transport.on_call("ca.bundle", bundle)
+    transport.on_channel("session", session)
     with caplog.at_level(logging.INFO):
-        yield wire
+        yield transport
         await asyncio.sleep(0)
     said = caplog.get_records("call")  # `caplog.records` are those of the teardown by now
     assert [record.getMessage() for record in said if record.exc_info] == []
@@ -67,7 +67,7 @@ async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[
 
 
 async def test_a_peer_that_goes_while_its_channel_opens(
-    town: Town, server: TlsWire, monkeypatch: pytest.MonkeyPatch
+    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An overloaded manager comes to such requests when the agent has given up waiting."""
     known, gone = web.WebSocketResponse.can_prepare, []
@@ -79,20 +79,20 @@ async def test_a_peer_that_goes_while_its_channel_opens(
         return known(socket, request)
 
     monkeypatch.setattr(web.WebSocketResponse, "can_prepare", can_prepare)
-    with pytest.raises(WireError):
-        await town.wire("m2").open(at(server), "session", {})
+    with pytest.raises(TransportError):
+        await town.transport("m2").open(at(server), "session", {})
     monkeypatch.undo()
     assert gone
-    await town.wire("m2").call(at(server), "ping", {})
+    await town.transport("m2").call(at(server), "ping", {})
 
 
-async def answers(town: Town, wire: TlsWire, seconds: float = 3.0) -> None:
+async def answers(town: Town, transport: TlsTransport, seconds: float = 3.0) -> None:
     """An honest node that dials anew is answered."""
-    await town.wire("m2").call(at(wire), "ping", {}, timeout=seconds)
+    await town.transport("m2").call(at(transport), "ping", {}, timeout=seconds)
 
 
-async def plain(wire: TlsWire, data: bytes = b"") -> asyncio.StreamWriter:
-    _, writer = await asyncio.open_connection("127.0.0.1", wire.port)
+async def plain(transport: TlsTransport, data: bytes = b"") -> asyncio.StreamWriter:
+    _, writer = await asyncio.open_connection("127.0.0.1", transport.port)
     writer.write(data)
     return writer
 
@@ -111,7 +111,7 @@ FIRST_BYTES = {
 
 
 @pytest.mark.usefixtures("descriptors")
-async def test_two_thousand_connections_that_never_shake_hands(town: Town, server: TlsWire) -> None:
+async def test_two_thousand_connections_that_never_shake_hands(town: Town, server: TlsTransport) -> None:
     writers = []
     tracemalloc.start()
     try:
@@ -130,7 +130,7 @@ async def test_two_thousand_connections_that_never_shake_hands(town: Town, serve
 
 
 @pytest.mark.parametrize("kind", FIRST_BYTES)
-async def test_first_bytes_that_are_no_tls(town: Town, server: TlsWire, kind: str) -> None:
+async def test_first_bytes_that_are_no_tls(town: Town, server: TlsTransport, kind: str) -> None:
     writers = [await plain(server, FIRST_BYTES[kind]) for _ in range(20)]
     await answers(town, server)
     for writer in writers[::2]:
@@ -140,9 +140,9 @@ async def test_first_bytes_that_are_no_tls(town: Town, server: TlsWire, kind: st
         writer.transport.abort()
 
 
-async def as_node(town: Town, wire: TlsWire) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    context = Identity(town.identity("m3")).client_context()
-    return await asyncio.open_connection("127.0.0.1", wire.port, ssl=context)
+async def as_node(town: Town, transport: TlsTransport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    context = IdentityHolder(town.identity("m3")).client_context()
+    return await asyncio.open_connection("127.0.0.1", transport.port, ssl=context)
 
 
 POST = b"POST /rpc/ping HTTP/1.1\r\nHost: x\r\n"
@@ -168,7 +168,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
-async def test_what_a_bad_node_says_instead_of_http(town: Town, server: TlsWire, kind: str) -> None:
+async def test_what_a_bad_node_says_instead_of_http(town: Town, server: TlsTransport, kind: str) -> None:
     reader, writer = await as_node(town, server)
     writer.write(REQUESTS[kind])
     await answers(town, server)
@@ -218,7 +218,7 @@ FRAMES = {
     "credit below zero": GREETING + frame(codec.pack([codec.CREDIT, -5])),
     "credit that is true": GREETING + frame(codec.pack([codec.CREDIT, True])),
     "accept from the wrong side": GREETING + frame(codec.pack([codec.ACCEPT, 10])),
-    "refusal of nothing": GREETING + frame(codec.pack([codec.REFUSE, {}])),
+    "refusal of nothing": GREETING + frame(codec.pack([codec.REJECT, {}])),
     "data without end": GREETING + frame(codec.pack([codec.DATA, {"x": bytes(60_000)}])) * 100,
     "data that is no body": GREETING + frame(codec.pack([codec.DATA, [1, 2]])),
     "array of 4 G": GREETING + frame(b"\xdd\xff\xff\xff\xff"),
@@ -226,7 +226,7 @@ FRAMES = {
 
 
 @pytest.mark.parametrize("kind", FRAMES)
-async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsWire, kind: str) -> None:
+async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsTransport, kind: str) -> None:
     """Each in full, and cut off half-way."""
     tracemalloc.start()
     for data in (FRAMES[kind], FRAMES[kind][: len(FRAMES[kind]) // 2]):
@@ -243,16 +243,16 @@ async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsWire, ki
 
 
 @pytest.mark.virtual_time
-async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: TlsWire) -> None:
+async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: TlsTransport) -> None:
     pairs = [await as_node(town, server) for _ in range(50)]
     for _, writer in pairs:
         writer.write(POST + b"Content-Length: 1000\r\n\r\n")
     for _ in range(3):
         for _, writer in pairs:
             writer.write(b"\x00")
-        began = virtual_now()
+        started = virtual_now()
         await answers(town, server)
-        assert virtual_now() - began < 2
+        assert virtual_now() - started < 2
     for _, writer in pairs:
         writer.transport.abort()
 
@@ -261,13 +261,15 @@ async def test_one_node_does_not_take_the_connections_of_all(
     town: Town, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Newcomers were refused, and the leader handed over to a manager that met the same."""
-    server = await town.server(settings=WireSettings(node_connections=5))
+    server = await town.server(settings=TransportSettings(max_node_connections=5))
 
     async def ping(peer, body):
         return {}
 
     def held() -> int:
-        return [server._gate.node_id(one) for one in server._accepted()].count("m3")
+        return [
+            server._authenticator.node_id(connection) for connection in server._inbound_connections()
+        ].count("m3")
 
     server.on_call("ping", ping)
     for _ in range(2):  # those that have ended do not count
@@ -294,12 +296,12 @@ async def test_one_node_does_not_take_the_connections_of_all(
     [b"", POST.replace(b"ping", b"join") + b"Content-Length: 100\r\n\r\n"],
     ids=["idle", "half a call"],
 )
-async def test_idle_strangers_do_not_keep_a_join_out(town: Town, server: TlsWire, said: bytes) -> None:
+async def test_idle_strangers_do_not_keep_a_join_out(town: Town, server: TlsTransport, said: bytes) -> None:
     """Neither those who say nothing, nor those who begin a call and never send all of it."""
     context = bootstrap_context(town.authority.cert_pem)
     idle = [
         await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
-        for _ in range(WireSettings().strangers)
+        for _ in range(TransportSettings().max_anonymous)
     ]
     for _, writer in idle:
         writer.write(said)
@@ -309,7 +311,7 @@ async def test_idle_strangers_do_not_keep_a_join_out(town: Town, server: TlsWire
         writer.transport.abort()
 
 
-async def test_a_rack_joins_at_once_from_one_address(town: Town, server: TlsWire) -> None:
+async def test_a_rack_joins_at_once_from_one_address(town: Town, server: TlsTransport) -> None:
     token = make_token(digest(town.authority.cert_pem), os.urandom)
 
     async def join() -> None:
@@ -320,61 +322,61 @@ async def test_a_rack_joins_at_once_from_one_address(town: Town, server: TlsWire
 
 
 async def test_too_many_strangers_calls_are_told_when_to_come_back(town: Town) -> None:
-    settings = WireSettings(stranger_calls=Rate(burst=4, per_second=2))
-    wire = await town.server(settings=settings)
+    settings = TransportSettings(anonymous_rate=Rate(burst=4, per_second=2))
+    transport = await town.server(settings=settings)
 
     async def serve(peer, body):
         return {}
 
     for method in ("join", "ping"):
-        wire.on_call(method, serve)
+        transport.on_call(method, serve)
     context = bootstrap_context(town.authority.cert_pem)
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
 
         async def join() -> None:
-            await dialer.post(session, context, at(wire), "join", {}, 5.0)
+            await dialer.post(session, context, at(transport), "join", {}, 5.0)
 
         for _ in range(4):
             await join()
         with pytest.raises(
-            RefusedError, match=r"without a certificate from 127\.0\.0\.1: try again in 1 s"
+            RemoteError, match=r"without a certificate from 127\.0\.0\.1: try again in 1 s"
         ) as said:
             await join()
         assert said.value.code == "Unavailable"
         assert said.value.data["reason"] == authorization.RATE_LIMITED
         # What the table refuses anyway counts too, so that probing it is no way around.
-        with pytest.raises(RefusedError, match="try again"):
-            await dialer.post(session, context, at(wire), "ping", {}, 5.0)
-        frames, release = await dialer.connect(session, context, at(wire), "raft", settings)
-        with pytest.raises(RefusedError, match="try again"):
-            await dialer.greet(frames, {}, 1000)
+        with pytest.raises(RemoteError, match="try again"):
+            await dialer.post(session, context, at(transport), "ping", {}, 5.0)
+        frames, release = await dialer.connect(session, context, at(transport), "raft", settings)
+        with pytest.raises(RemoteError, match="try again"):
+            await dialer.send_hello(frames, {}, 1000)
         release()
         for _ in range(10):  # nodes are not counted
-            await town.wire("w1", "worker").call(at(wire), "ping", {})
+            await town.transport("w1", "worker").call(at(transport), "ping", {})
         await asyncio.sleep(said.value.data["retry_after"])
         await join()
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_1, ssl.TLSVersion.TLSv1])
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1:DeprecationWarning")
-async def test_old_tls_is_refused(town: Town, server: TlsWire, version: ssl.TLSVersion) -> None:
-    context = Identity(town.identity("m2")).client_context()
+async def test_old_tls_is_refused(town: Town, server: TlsTransport, version: ssl.TLSVersion) -> None:
+    context = IdentityHolder(town.identity("m2")).client_context()
     context.set_ciphers("ALL:@SECLEVEL=0")
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.maximum_version = version
     # Which of the two it is depends on whether the alert or the reset is read first.
     with pytest.raises((ssl.SSLError, ConnectionError)):
         await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
         with pytest.raises(aiohttp.ClientConnectionError):
             await session.post(f"https://{at(server)}/rpc/ping", data=codec.pack({}), ssl=context)
     await answers(town, server)
 
 
 async def test_who_hangs_up_before_the_channel_is_open_leaves_no_traceback(
-    town: Town, server: TlsWire, monkeypatch: pytest.MonkeyPatch
+    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    opening = server._serving._open
+    opening = server._server._open_channel
     asked = asyncio.Event()
 
     async def late(request: web.BaseRequest, method: str) -> web.StreamResponse:
@@ -383,7 +385,7 @@ async def test_who_hangs_up_before_the_channel_is_open_leaves_no_traceback(
         asked.set()
         return await opening(request, method)
 
-    monkeypatch.setattr(server._serving, "_open", late)
+    monkeypatch.setattr(server._server, "_open_channel", late)
     _, writer = await as_node(town, server)
     writer.write(HANDSHAKE)
     await asyncio.wait_for(asked.wait(), 5)
@@ -393,19 +395,19 @@ async def test_who_hangs_up_before_the_channel_is_open_leaves_no_traceback(
 
 
 async def test_a_connection_on_which_tls_failed_does_not_keep_the_revoked_connected(
-    town: Town, server: TlsWire, monkeypatch: pytest.MonkeyPatch
+    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Asking it for its certificate raised in the middle of the cut: the entry of the log that revoked the node
     counted as failed, and what came behind in the list stayed connected."""
     (_, broken), *others = [await as_node(town, server) for _ in range(3)]
-    while len(server._accepted()) < 1 + len(others):
+    while len(server._inbound_connections()) < 1 + len(others):
         await asyncio.sleep(0.01)
     lost = web.RequestHandler.connection_lost
     failed = []
 
     def revoked_meanwhile(handler: web.RequestHandler, error: BaseException | None) -> None:
         monkeypatch.undo()
-        assert handler.transport in server._accepted()
+        assert handler.transport in server._inbound_connections()
         with pytest.raises(ValueError, match="handshake not done"):
             handler.transport.get_extra_info("ssl_object").getpeercert()
         failed.append(error)

@@ -13,13 +13,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
-from swarmpy.adapters.wire import TlsWire, WireSettings, codec, dialer
-from swarmpy.adapters.wire.errors import explain
+from swarmpy.adapters.wire import TlsTransport, TransportSettings, codec, dialer
+from swarmpy.adapters.wire.errors import dial_error
 from swarmpy.pki import authorization
-from swarmpy.pki.ca import DAY, Authority
+from swarmpy.pki.ca import DAY, CertificateAuthority
 from swarmpy.pki.certs import to_datetime
 from swarmpy.pki.identity import NodeIdentity, _load_key, bootstrap_context
-from swarmpy.ports import RefusedError, WireError
+from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 
 GOOD = {"none": "none", "worker": "worker", "manager": "manager"}
@@ -43,7 +43,7 @@ def credentials(town: Town, kind: str, role: str) -> NodeIdentity | None:
         ours = NodeIdentity(town.authority.cert_pem, town.authority.key_pem, b"")
         return forged(town.identity("n1", role), ours, ours, time.time_ns() + DAY)
     if kind == "other CA":
-        return town.identity("n1", role, authority=Authority.create(time.time_ns()))
+        return town.identity("n1", role, authority=CertificateAuthority.create(time.time_ns()))
     if kind == "cloned node":
         # A stranger's CA with our CA's name and key id, and a certificate that copies a living node's.
         return forged(town.identity("n1", role), issuer_of(town.authority.cert_pem), None)
@@ -106,24 +106,26 @@ def context_of(town: Town, identity: NodeIdentity | None) -> ssl.SSLContext:
     return context
 
 
-async def use(wire: TlsWire, context: ssl.SSLContext, method: str, kind: str) -> None:
+async def use(transport: TlsTransport, context: ssl.SSLContext, method: str, kind: str) -> None:
     """Call or open `method` as somebody with this context, past all checks of the client's side."""
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
         if kind == "call":
-            await dialer.post(session, context, at(wire), method, {}, 5.0)
+            await dialer.post(session, context, at(transport), method, {}, 5.0)
             return
         try:
-            frames, release = await dialer.connect(session, context, at(wire), method, WireSettings())
+            frames, release = await dialer.connect(
+                session, context, at(transport), method, TransportSettings()
+            )
             try:
-                await dialer.greet(frames, {}, 1000)
+                await dialer.send_hello(frames, {}, 1000)
             finally:
                 release()
         except (aiohttp.ClientError, OSError) as error:
-            raise explain(at(wire), error, 5.0) from error
+            raise dial_error(at(transport), error, 5.0) from error
 
 
-async def serving_everything(town: Town) -> TlsWire:
-    wire = await town.server("m1")
+async def serving_everything(town: Town) -> TlsTransport:
+    transport = await town.server("m1")
 
     async def call(peer, body):
         return {}
@@ -131,31 +133,31 @@ async def serving_everything(town: Town) -> TlsWire:
     async def channel(channel, hello):
         return
 
-    for rule in authorization.TABLE.values():
+    for rule in authorization.RULES.values():
         if rule.kind == "call":
-            wire.on_call(rule.method, call)
+            transport.on_call(rule.method, call)
         else:
-            wire.on_channel(rule.method, channel)
-    return wire
+            transport.on_channel(rule.method, channel)
+    return transport
 
 
-@pytest.mark.parametrize("method", sorted(authorization.TABLE))
+@pytest.mark.parametrize("method", sorted(authorization.RULES))
 @pytest.mark.parametrize("kind", EVERY)
 async def test_row(town: Town, method: str, kind: str) -> None:
-    rule = authorization.TABLE[method]
-    wire = await serving_everything(town)
+    rule = authorization.RULES[method]
+    transport = await serving_everything(town)
     role = "worker" if "worker" in rule.roles else "manager"
     context = context_of(town, credentials(town, kind, role))
     if kind in GOOD and GOOD[kind] in rule.roles:
-        await use(wire, context, method, rule.kind)
+        await use(transport, context, method, rule.kind)
         return
     if kind in BROKEN:
-        with pytest.raises(WireError) as broken:
-            await use(wire, context, method, rule.kind)
-        assert not isinstance(broken.value, RefusedError)
+        with pytest.raises(TransportError) as broken:
+            await use(transport, context, method, rule.kind)
+        assert not isinstance(broken.value, RemoteError)
         return
-    with pytest.raises(RefusedError) as refused:
-        await use(wire, context, method, rule.kind)
+    with pytest.raises(RemoteError) as refused:
+        await use(transport, context, method, rule.kind)
     assert refused.value.code == "PermissionDenied"
     expected = authorization.REVOKED if kind in REVOKED else authorization.FORBIDDEN
     if kind == "none":
@@ -166,57 +168,57 @@ async def test_row(town: Town, method: str, kind: str) -> None:
 @pytest.mark.parametrize("kind", ["none", "worker", "manager"])
 @pytest.mark.parametrize("path", ["/rpc/", "/rpc/raft", "/rpc/nothing", "/", "/rpc/ping/x", "/rpc/%00"])
 async def test_unlisted_is_refused(town: Town, kind: str, path: str) -> None:
-    wire = await serving_everything(town)
+    transport = await serving_everything(town)
     context = context_of(town, credentials(town, kind, ""))
-    url = f"https://{at(wire)}{path}"
+    url = f"https://{at(transport)}{path}"
     async with (
-        dialer.new_session(WireSettings()) as session,
+        dialer.new_session(TransportSettings()) as session,
         session.post(url, data=codec.pack({}), ssl=context) as response,
     ):
-        refusal = codec.refusal_from(codec.unpack_body(await response.read()))
+        error = codec.error_from_body(codec.unpack_body(await response.read()))
     assert response.status == 404
-    assert refusal.data == {"reason": authorization.UNKNOWN_METHOD}
+    assert error.data == {"reason": authorization.UNKNOWN_METHOD}
 
 
 @pytest.mark.parametrize("method", ["nothing", "ping"])
 async def test_unlisted_channel_is_refused(town: Town, method: str) -> None:
-    wire = await serving_everything(town)
+    transport = await serving_everything(town)
     context = context_of(town, town.identity("m2"))
-    async with dialer.new_session(WireSettings()) as session:
-        url = f"https://{at(wire)}/channel/{method}"
+    async with dialer.new_session(TransportSettings()) as session:
+        url = f"https://{at(transport)}/channel/{method}"
         async with session.ws_connect(url, ssl=context) as socket:
             kind, rest = codec.unpack_frame((await socket.receive()).data)
-    assert kind == codec.REFUSE
-    assert codec.refusal_from(rest[0]).data == {"reason": authorization.UNKNOWN_METHOD}
+    assert kind == codec.REJECT
+    assert codec.error_from_body(rest[0]).data == {"reason": authorization.UNKNOWN_METHOD}
 
 
 @pytest.mark.parametrize(
-    "rule", [rule for rule in authorization.TABLE.values() if rule.own_node], ids=lambda r: r.method
+    "rule", [rule for rule in authorization.RULES.values() if rule.own_node], ids=lambda r: r.method
 )
 async def test_nobody_speaks_for_another_node(town: Town, rule: authorization.Rule) -> None:
-    wire = await serving_everything(town)
+    transport = await serving_everything(town)
     for role in rule.roles:
-        client = town.wire("n1", role)
+        client = town.transport("n1", role)
         ask = client.call if rule.kind == "call" else client.open
         for node_id in ("n2", "", None, 1, ["n1"]):
-            with pytest.raises(RefusedError, match="only for itself"):
-                await ask(at(wire), rule.method, {"node_id": node_id})
-        await ask(at(wire), rule.method, {"node_id": "n1"})
+            with pytest.raises(RemoteError, match="only for itself"):
+                await ask(at(transport), rule.method, {"node_id": node_id})
+        await ask(at(transport), rule.method, {"node_id": "n1"})
 
 
 @pytest.mark.parametrize(
-    "rule", [rule for rule in authorization.TABLE.values() if rule.kind == "call"], ids=lambda r: r.method
+    "rule", [rule for rule in authorization.RULES.values() if rule.kind == "call"], ids=lambda r: r.method
 )
 async def test_large_bodies_are_refused(town: Town, rule: authorization.Rule) -> None:
-    wire = await serving_everything(town)
+    transport = await serving_everything(town)
     role = "none" if "none" in rule.roles else "manager"
     context = context_of(town, credentials(town, role, ""))
     exact = codec.pack({"x": b""})
     fill = rule.max_body - len(exact) - 4
-    async with dialer.new_session(WireSettings()) as session:
+    async with dialer.new_session(TransportSettings()) as session:
         for size, status in ((fill - 4, 200), (fill + 64, 400)):
             data = codec.pack({"x": bytes(size)})
-            url = f"https://{at(wire)}/rpc/{rule.method}"
+            url = f"https://{at(transport)}/rpc/{rule.method}"
             async with session.post(url, data=io.BytesIO(data), ssl=context) as response:
                 await response.read()
             assert response.status == status
@@ -227,8 +229,8 @@ async def test_large_bodies_are_refused(town: Town, rule: authorization.Rule) ->
                 yield bytes(65_536)
 
         async with session.post(url, data=parts(), ssl=context) as response:
-            refusal = codec.refusal_from(codec.unpack_body(await response.read()))
-        assert refusal.data == {"reason": authorization.TOO_LARGE}
+            error = codec.error_from_body(codec.unpack_body(await response.read()))
+        assert error.data == {"reason": authorization.TOO_LARGE}
     if rule.roles != frozenset({"none"}):
-        with pytest.raises(RefusedError, match="at most"):
-            await town.wire("m2").call(at(wire), rule.method, {"x": bytes(rule.max_body)})
+        with pytest.raises(RemoteError, match="at most"):
+            await town.transport("m2").call(at(transport), rule.method, {"x": bytes(rule.max_body)})

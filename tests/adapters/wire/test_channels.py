@@ -8,15 +8,15 @@ from asyncio import sslproto
 
 import pytest
 
-from swarmpy.adapters.wire import WireSettings
-from swarmpy.pki.authorization import MIB, REVOKED, Revoked
+from swarmpy.adapters.wire import TransportSettings
+from swarmpy.pki.authorization import MIB, REVOKED, RevocationList
 from swarmpy.pki.ca import DAY
-from swarmpy.pki.identity import Identity
-from swarmpy.ports import RefusedError, WireError
+from swarmpy.pki.identity import IdentityHolder
+from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 from tests.plugins.event_loops import virtual_now
 
-QUICK = WireSettings(heartbeat=0.2, window=64 * 1024, close_seconds=0.5)
+QUICK = TransportSettings(heartbeat=0.2, window=64 * 1024, close_seconds=0.5)
 
 
 async def echo(channel, hello):
@@ -44,7 +44,7 @@ async def test_a_slow_reader_holds_the_sender_and_stays_connected(town: Town) ->
             got.append((await channel.recv())["n"])
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
 
     async def send() -> None:
         nonlocal sent
@@ -72,7 +72,7 @@ async def test_cancelling_recv_loses_nothing(town: Town) -> None:
         await channel.recv()
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
     got = []
     while len(got) < 300:
         try:
@@ -85,7 +85,7 @@ async def test_cancelling_recv_loses_nothing(town: Town) -> None:
 async def test_large_messages_pass_whatever_the_window(town: Town) -> None:
     server = await town.server()
     server.on_channel("raft", echo)
-    channel = await town.wire("m2").open(at(server), "raft", {})
+    channel = await town.transport("m2").open(at(server), "raft", {})
     big = {"x": bytes(12 * 1024 * 1024)}
     for _ in range(2):
         await channel.send(big)
@@ -105,11 +105,11 @@ async def test_a_worker_may_say_less_at_a_time_than_it_is_told(town: Town) -> No
         await channel.send({"x": bytes(15 * MIB)})
         try:
             await channel.recv()
-        except WireError as error:
+        except TransportError as error:
             ended.append(str(error))
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(at(server), "session", {})
     assert len((await channel.recv())["x"]) == 15 * MIB
     with pytest.raises(ValueError, match="above the limit"):
         await channel.send({"x": bytes(5 * MIB)})
@@ -120,11 +120,11 @@ async def test_a_worker_may_say_less_at_a_time_than_it_is_told(town: Town) -> No
 
 
 async def test_a_message_may_take_longer_than_a_dead_peer_is_waited_for(town: Town, relays) -> None:
-    settings = WireSettings(heartbeat=0.6)
+    settings = TransportSettings(heartbeat=0.6)
     server = await town.server(settings=settings)
     relay, address = await relays(server)
     server.on_channel("raft", echo)
-    channel = await town.wire("m2", settings=settings).open(address, "raft", {})
+    channel = await town.transport("m2", settings=settings).open(address, "raft", {})
     relay.pause = 0.01
     big = {"x": bytes(12 * 1024 * 1024)}  # takes two seconds each way
     await channel.send(big)
@@ -137,7 +137,7 @@ async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) 
     server = await town.server()
     server.on_channel("raft", echo)
     relay, address = await relays(server)
-    client = town.wire("m2")
+    client = town.transport("m2")
     channels = []
     for _ in range(10):
         channels.append(await client.open(address, "raft", {}))
@@ -146,7 +146,7 @@ async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) 
         await channel.send({"n": 1})
         await channel.recv()
     relay.deafen()
-    await asyncio.sleep(1.15 * WireSettings().heartbeat)
+    await asyncio.sleep(1.15 * TransportSettings().heartbeat)
     assert [channel.ended for channel in channels] == [False] * 10
 
 
@@ -163,30 +163,30 @@ async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None
             ended.set()
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker", settings=QUICK).open(address, "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address, "session", {})
     await channel.send({"n": 1})
     assert await channel.recv() == {"n": 1}
     relay.deafen()
-    began = virtual_now()
-    with pytest.raises(WireError, match="does not answer"):
+    started = virtual_now()
+    with pytest.raises(TransportError, match="does not answer"):
         await channel.recv()
     await asyncio.wait_for(ended.wait(), 2)
-    assert virtual_now() - began < 1.0
+    assert virtual_now() - started < 1.0
 
 
 async def test_a_sender_into_silence_is_freed(town: Town, relays) -> None:
-    settings = WireSettings(heartbeat=0.2, window=64 * 1024 * 1024)
+    settings = TransportSettings(heartbeat=0.2, window=64 * 1024 * 1024)
     server = await town.server(settings=settings)
     server.on_channel("session", echo)
     relay, address = await relays(server)
-    channel = await town.wire("w1", "worker", settings=settings).open(address, "session", {})
+    channel = await town.transport("w1", "worker", settings=settings).open(address, "session", {})
     relay.deafen()
 
     async def flood() -> None:
         while True:
             await channel.send({"x": bytes(1024 * 1024)})
 
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await asyncio.wait_for(flood(), 3)
 
 
@@ -200,11 +200,11 @@ async def test_a_channel_is_cut_whose_connection_is_closed_already(town: Town, m
     monkeypatch.setattr(sslproto._SSLProtocolTransport, "abort", abort)
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
-    channel = await town.wire("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
     for _ in range(2):
         channel._frames.transport.close()
     channel.cut("enough")
-    with pytest.raises(WireError, match="enough"):
+    with pytest.raises(TransportError, match="enough"):
         await channel.recv()
 
 
@@ -212,13 +212,13 @@ async def test_reconnecting_after_a_break(town: Town, relays) -> None:
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
     relay, address = await relays(server)
-    client = town.wire("w1", "worker", settings=QUICK)
+    client = town.transport("w1", "worker", settings=QUICK)
     for n in range(3):
         channel = await client.open(address, "session", {})
         await channel.send({"n": n})
         assert await channel.recv() == {"n": n}
         relay.cut()
-        with pytest.raises(WireError):
+        with pytest.raises(TransportError):
             await channel.recv()
 
 
@@ -234,26 +234,26 @@ async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> Non
     server.on_call("ping", ping)
     identity = town.identity("w1", "worker")
     # The node itself does not know of its removal.
-    client = town.wire("w1", identity=identity, revoked=Revoked())
-    other = town.wire("w2", "worker")
+    client = town.transport("w1", identity=identity, revoked=RevocationList())
+    other = town.transport("w2", "worker")
     channel = await client.open(at(server), "session", {})
     kept = await other.open(at(server), "session", {})
     await client.call(at(server), "ping", {})
-    began = virtual_now()
+    started = virtual_now()
     if by == "node":
         town.revoked.revoke(node_id="w1")
     elif by == "serial":
         town.revoked.revoke(serial=identity.certificate.serial)
     else:
-        server.cut("w1")
-    with pytest.raises(WireError):
+        server.disconnect("w1")
+    with pytest.raises(TransportError):
         await channel.recv()
-    assert virtual_now() - began < 1.0
+    assert virtual_now() - started < 1.0
     await kept.send({"n": 1})
     assert await kept.recv() == {"n": 1}
     if by != "cut":
         for ask in (client.call(at(server), "ping", {}), client.open(at(server), "session", {})):
-            with pytest.raises(RefusedError) as caught:
+            with pytest.raises(RemoteError) as caught:
                 await ask
             assert caught.value.data == {"reason": REVOKED}
     else:
@@ -263,23 +263,23 @@ async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> Non
 async def test_channels_to_a_removed_manager_are_cut_and_not_opened(town: Town) -> None:
     server = await town.server("m1")
     server.on_channel("raft", echo)
-    ours = Revoked()
-    client = town.wire("m2", revoked=ours)
+    ours = RevocationList()
+    client = town.transport("m2", revoked=ours)
     channel = await client.open(at(server), "raft", {})
     ours.revoke(node_id="m1")
-    with pytest.raises(WireError, match="was removed"):
+    with pytest.raises(TransportError, match="was removed"):
         await channel.recv()
-    with pytest.raises(RefusedError, match="was removed"):
+    with pytest.raises(RemoteError, match="was removed"):
         await client.open(at(server), "raft", {})
 
 
 async def test_renewal_leaves_channels_and_uses_the_new_certificate(town: Town) -> None:
-    server_identity = Identity(town.identity("m1"))
-    client_identity = Identity(town.identity("w1", "worker"))
-    from swarmpy.adapters.wire import TlsWire
+    server_identity = IdentityHolder(town.identity("m1"))
+    client_identity = IdentityHolder(town.identity("w1", "worker"))
+    from swarmpy.adapters.wire import TlsTransport
 
-    server = TlsWire(server_identity, town.clock, town.revoked)
-    client = TlsWire(client_identity, town.clock, town.revoked)
+    server = TlsTransport(server_identity, town.clock, town.revoked)
+    client = TlsTransport(client_identity, town.clock, town.revoked)
     town.wires += [server, client]
     await server.start("127.0.0.1:0")
     server.on_channel("session", echo)
@@ -304,17 +304,17 @@ async def test_renewal_leaves_channels_and_uses_the_new_certificate(town: Town) 
 
 
 async def test_an_expired_certificate_ends_its_channels(town: Town) -> None:
-    settings = WireSettings(expiry_sweep=0.1)
+    settings = TransportSettings(expiry_check_seconds=0.1)
     server = await town.server(settings=settings)
     server.on_channel("session", echo)
-    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(at(server), "session", {})
     town.clock.offset = 91 * DAY
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await asyncio.wait_for(channel.recv(), 2)
 
 
 async def test_a_handler_that_waits_accepts_in_time(town: Town) -> None:
-    server = await town.server(settings=WireSettings(accept_seconds=0.1))
+    server = await town.server(settings=TransportSettings(accept_seconds=0.1))
     go = asyncio.Event()
 
     async def session(channel, hello):
@@ -322,7 +322,7 @@ async def test_a_handler_that_waits_accepts_in_time(town: Town) -> None:
         await channel.send({"late": True})
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker").open(at(server), "session", {}, timeout=2)
+    channel = await town.transport("w1", "worker").open(at(server), "session", {}, timeout=2)
     go.set()
     assert await channel.recv() == {"late": True}
 
@@ -340,16 +340,16 @@ async def test_stop_ends_channels_and_handlers(town: Town) -> None:
             cancelled.set()
 
     server.on_channel("session", stuck)
-    client = town.wire("w1", "worker", settings=QUICK)
+    client = town.transport("w1", "worker", settings=QUICK)
     channel = await client.open(at(server), "session", {})
-    began = virtual_now()
+    started = virtual_now()
     await server.stop()
     await server.stop()
     assert cancelled.is_set()
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await channel.recv()
-    assert virtual_now() - began < 2
+    assert virtual_now() - started < 2
     await client.stop()
-    with pytest.raises(WireError, match="stopped"):
+    with pytest.raises(TransportError, match="stopped"):
         await client.call("127.0.0.1:1", "ping", {})
     assert [task for task in asyncio.all_tasks() if task is not asyncio.current_task()] == []

@@ -10,19 +10,19 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from swarmpy.adapters.wire import TlsWire, bootstrap_call, fetch_bundle
+from swarmpy.adapters.wire import TlsTransport, bootstrap_call, fetch_bundle
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.model.commands import AnyCommand, JoinNode, Result
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster, Node
-from swarmpy.pki.ca import Authority
+from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.certs import load_pem
 from swarmpy.pki.errors import TokenError, WrongClusterError
 from swarmpy.pki.identity import make_key_and_csr
 from swarmpy.pki.tokens import make_token
-from swarmpy.ports import RefusedError
+from swarmpy.ports import RemoteError
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 from tests.adapters.wire.conftest import CLUSTER, Town, at
 
 
@@ -37,17 +37,17 @@ class Dice:
 class Leader:
     """The certificate service behind a real listener; `commands` are what it had committed."""
 
-    def __init__(self, town: Town, wire: TlsWire) -> None:
+    def __init__(self, town: Town, transport: TlsTransport) -> None:
         self.authority = town.authority
         self.commands: list[AnyCommand] = []
         self.nodes: list[Node] = []
         self.tokens = {role: make_token(town.authority.digest()) for role in ("worker", "manager")}
-        self.at = at(wire)
-        service = CertificateService(self._submit, self._world, town.clock)
-        wire.on_call("join", service.join)
-        wire.on_call("ca.bundle", self._bundle)
+        self.at = at(transport)
+        service = CertificateService(self._submit, self._state, town.clock)
+        transport.on_call("join", service.join)
+        transport.on_call("ca.bundle", self._bundle)
 
-    def _world(self) -> Snapshot:
+    def _state(self) -> ClusterState:
         cluster = Cluster(
             id=CLUSTER,
             root_cert=self.authority.cert_pem.decode(),
@@ -55,7 +55,7 @@ class Leader:
             worker_token=self.tokens["worker"],
             manager_token=self.tokens["manager"],
         )
-        return Snapshot().evolve([Put(cluster), *map(Put, self.nodes)], 1, 1)
+        return ClusterState().with_changes([Put(cluster), *map(Put, self.nodes)], 1, 1)
 
     async def _submit(self, command: AnyCommand) -> Result:
         self.commands.append(command)
@@ -111,7 +111,7 @@ async def test_a_request_decides_nothing_but_the_key(leader: Leader) -> None:
     assert not cert.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     (command,) = leader.commands
     assert isinstance(command, JoinNode)
-    assert (command.role.word, len(command.hostname)) == ("worker", 253)
+    assert (command.role.api_name, len(command.hostname)) == ("worker", 253)
 
 
 BAD_TOKENS = {
@@ -127,8 +127,8 @@ BAD_TOKENS = {
 
 @pytest.mark.parametrize("kind", BAD_TOKENS)
 async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
-    form, sentence = BAD_TOKENS[kind]
-    other = make_token(Authority.create(time.time_ns()).digest())
+    form, message = BAD_TOKENS[kind]
+    other = make_token(CertificateAuthority.create(time.time_ns()).digest())
     text = form.format(
         worker=leader.tokens["worker"],
         WORKER=leader.tokens["worker"].upper(),
@@ -136,7 +136,7 @@ async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
         other=other,
         mixed=other.rpartition("-")[0] + "-" + leader.tokens["worker"].rpartition("-")[2],
     )
-    with pytest.raises(RefusedError, match=sentence) as refused:
+    with pytest.raises(RemoteError, match=message) as refused:
         await leader.join(text, make_key_and_csr()[1])
     assert refused.value.code == "InvalidArgument"
     assert "\n" not in refused.value.message
@@ -144,17 +144,17 @@ async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
         assert token.rpartition("-")[2] not in refused.value.message, "a refusal never helps to guess"
     assert leader.commands == []
     # The machine itself notices the wrong cluster before it sends the secret.
-    if sentence != "not current":
+    if message != "not current":
         with pytest.raises(TokenError) as known:
             await fetch_bundle(leader.at, text)
-        assert isinstance(known.value, WrongClusterError) is (sentence == "belongs to another cluster")
+        assert isinstance(known.value, WrongClusterError) is (message == "belongs to another cluster")
 
 
 @pytest.mark.parametrize("field", ["token", "csr", "address", "hostname", "availability", "data_address"])
 @pytest.mark.parametrize("value", [None, 7, b"bytes", ["list"], {"a": 1}])
 async def test_fields_of_other_types(leader: Leader, field: str, value: object) -> None:
     body = {"token": leader.tokens["worker"], "csr": make_key_and_csr()[1].decode(), field: value}
-    with pytest.raises(RefusedError, match=f"{field} must be a text"):
+    with pytest.raises(RemoteError, match=f"{field} must be a text"):
         await bootstrap_call(leader.at, leader.authority.cert_pem, "join", body)
     assert leader.commands == []
 
@@ -162,9 +162,9 @@ async def test_fields_of_other_types(leader: Leader, field: str, value: object) 
 async def test_the_data_path_address_is_an_address(leader: Leader) -> None:
     await leader.join(leader.tokens["worker"], make_key_and_csr()[1], data_address="198.51.100.7")
     await leader.join(leader.tokens["worker"], make_key_and_csr()[1])
-    assert [one.data_address for one in leader.commands] == ["198.51.100.7", ""]  # type: ignore[union-attr]
+    assert [command.data_address for command in leader.commands] == ["198.51.100.7", ""]  # type: ignore[union-attr]
     for text in ("eth0", "0.0.0.0", "10.0.0.1:4789", "x" * 5000):
-        with pytest.raises(RefusedError, match="invalid data path address") as refused:
+        with pytest.raises(RemoteError, match="invalid data path address") as refused:
             await leader.join(leader.tokens["worker"], make_key_and_csr()[1], data_address=text)
         assert (refused.value.code, len(refused.value.message) < 200) == ("InvalidArgument", True)
     assert len(leader.commands) == 2
@@ -182,5 +182,5 @@ async def test_who_was_demoted_is_no_manager_by_asking_again(leader: Leader) -> 
     leader.nodes = [Node(id=str(given["node_id"]), spec="{}", role=Role.MANAGER)]
     assert (await leader.join(leader.tokens["manager"], csr))["node_id"] == given["node_id"]
     leader.nodes = [Node(id=str(given["node_id"]), spec="{}", role=Role.WORKER)]
-    with pytest.raises(RefusedError, match="joined as a manager, and is none any more"):
+    with pytest.raises(RemoteError, match="joined as a manager, and is none any more"):
         await leader.join(leader.tokens["manager"], csr)

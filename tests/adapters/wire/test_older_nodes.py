@@ -12,17 +12,17 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from swarmpy.adapters.wire import WireSettings, codec, dialer
+from swarmpy.adapters.wire import TransportSettings, codec, dialer
 from swarmpy.pki import authorization
 from swarmpy.pki.identity import (
-    Identity,
+    IdentityHolder,
     NodeIdentity,
+    _load_ca_bundle,
     _load_key,
-    _trust,
     client_context,
     server_context,
 )
-from swarmpy.ports import RefusedError, WireError
+from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 
 
@@ -33,7 +33,7 @@ def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ss
     context.check_hostname = False
     context.verify_mode = made.verify_mode
     context.sslobject_class = made.sslobject_class
-    _trust(context, identity.bundle_pem)
+    _load_ca_bundle(context, identity.bundle_pem)
     _load_key(context, identity)
     return context
 
@@ -66,7 +66,7 @@ SIZES = (0, 1, 100, 125, 126, 65_000, 70_000, 3_000_000)
 
 
 def older(town: Town, node_id: str) -> ssl.SSLContext:
-    return Identity(town.identity(node_id)).client_context()
+    return IdentityHolder(town.identity(node_id)).client_context()
 
 
 async def heard(socket: aiohttp.ClientWebSocketResponse) -> bytes:
@@ -77,7 +77,7 @@ async def heard(socket: aiohttp.ClientWebSocketResponse) -> bytes:
 
 
 async def test_an_older_client(town: Town) -> None:
-    server = await town.server(settings=WireSettings(heartbeat=0.5))
+    server = await town.server(settings=TransportSettings(heartbeat=0.5))
 
     async def echo(channel, hello):
         await channel.send({"hello": hello})
@@ -86,7 +86,7 @@ async def test_an_older_client(town: Town) -> None:
 
     server.on_channel("raft", echo)
     async with (
-        dialer.new_session(WireSettings()) as session,
+        dialer.new_session(TransportSettings()) as session,
         session.ws_connect(
             f"https://{at(server)}/channel/raft", ssl=older(town, "m2"), heartbeat=0.5
         ) as socket,
@@ -112,8 +112,8 @@ async def older_server(town: Town) -> AsyncIterator[str]:
         socket = web.WebSocketResponse(heartbeat=0.5, max_msg_size=1 << 24)
         await socket.prepare(request)
         if request.path.endswith("session"):
-            refusal = codec.refusal_body(codec.refuse(authorization.REVOKED, "node w1 was removed"))
-            await socket.send_bytes(codec.pack([codec.REFUSE, refusal]))
+            error = codec.error_to_body(codec.rpc_error(authorization.REVOKED, "node w1 was removed"))
+            await socket.send_bytes(codec.pack([codec.REJECT, error]))
             await socket.close()
             return socket
         await socket.receive_bytes()
@@ -124,14 +124,14 @@ async def older_server(town: Town) -> AsyncIterator[str]:
 
     loop = asyncio.get_running_loop()
     server = await loop.create_server(
-        web.Server(serve), "127.0.0.1", 0, ssl=Identity(town.identity("m1")).server_context()
+        web.Server(serve), "127.0.0.1", 0, ssl=IdentityHolder(town.identity("m1")).server_context()
     )
     yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     server.close()
 
 
 async def test_an_older_server(town: Town, older_server: str) -> None:
-    client = town.wire("m2", settings=WireSettings(heartbeat=0.5))
+    client = town.transport("m2", settings=TransportSettings(heartbeat=0.5))
     channel = await client.open(older_server, "raft", {})
     for size in SIZES:
         body = {"x": bytes(range(256)) * (size // 256)}
@@ -141,12 +141,12 @@ async def test_an_older_server(town: Town, older_server: str) -> None:
     await channel.send({"n": 1})
     assert await channel.recv() == {"n": 1}
     await channel.close()
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await channel.recv()
 
 
 async def test_a_refusal_that_comes_with_the_handshake(town: Town, older_server: str) -> None:
     for _ in range(20):
-        with pytest.raises(RefusedError, match="was removed") as refused:
-            await town.wire("w1", "worker").open(older_server, "session", {})
+        with pytest.raises(RemoteError, match="was removed") as refused:
+            await town.transport("w1", "worker").open(older_server, "session", {})
         assert refused.value.data == {"reason": authorization.REVOKED}

@@ -12,7 +12,7 @@ import pytest
 from swarmpy.agent import session as agent_session
 from swarmpy.agent.session import Session
 from swarmpy.model import messages as m
-from swarmpy.model.objects import Description
+from swarmpy.model.objects import NodeDescription
 from tests.adapters.wire.conftest import Town, at
 
 
@@ -26,30 +26,32 @@ class Dice:
         return low if low == 0 else random.uniform(low, high)
 
 
-async def leading(town: Town, name: str, began: asyncio.Event) -> str:
+async def leading(town: Town, name: str, started: asyncio.Event) -> str:
     """A manager that holds sessions."""
-    wire = await town.server(name)
+    transport = await town.server(name)
 
     async def serve(channel, hello):
-        await channel.send(m.to_body(m.Welcome(beat_seconds=0.2, node_role="worker", managers=())))
-        began.set()
+        await channel.send(m.to_body(m.Welcome(heartbeat_seconds=0.2, node_role="worker", managers=())))
+        started.set()
         while True:
             await channel.recv()
-            await channel.send(m.to_body(m.Acknowledged(number=0)))
+            await channel.send(m.to_body(m.StatusAck(number=0)))
 
-    wire.on_channel("session", serve)
-    return at(wire)
+    transport.on_channel("session", serve)
+    return at(transport)
 
 
 def session_of(town: Town, addresses: list[str]) -> Session:
     managers = [(f"m{n}", address) for n, address in enumerate(addresses)]
-    wire = town.wire("w1", "worker")
-    return Session("w1", wire, Dice(), managers, lambda: "10.0.0.9", Description, lambda message: None, list)
+    transport = town.transport("w1", "worker")
+    return Session(
+        "w1", transport, Dice(), managers, lambda: "10.0.0.9", NodeDescription, lambda message: None, list
+    )
 
 
 @pytest.mark.parametrize("hole", ["no answer to SYN", "no answer to TLS"])
 async def test_a_manager_that_is_gone_costs_one_dial(town: Town, hole: str) -> None:
-    began = asyncio.Event()
+    started = asyncio.Event()
     with socket.socket() as listening, socket.socket() as filler:
         listening.bind(("127.0.0.1", 0))
         listening.listen(0)
@@ -57,11 +59,11 @@ async def test_a_manager_that_is_gone_costs_one_dial(town: Town, hole: str) -> N
             # The backlog is full: the kernel drops every further SYN, as a dead machine does.
             filler.connect(listening.getsockname())
         silent = f"127.0.0.1:{listening.getsockname()[1]}"
-        session = session_of(town, [silent, await leading(town, "m2", began)])
+        session = session_of(town, [silent, await leading(town, "m2", started)])
         start = time.monotonic()
         running = asyncio.create_task(session.run())
-        await asyncio.wait_for(began.wait(), agent_session.DIAL + 3)
-        assert time.monotonic() - start > agent_session.DIAL * 0.9, "the silent one was tried"
+        await asyncio.wait_for(started.wait(), agent_session.DIAL_TIMEOUT + 3)
+        assert time.monotonic() - start > agent_session.DIAL_TIMEOUT * 0.9, "the silent one was tried"
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
 
@@ -76,7 +78,9 @@ async def test_a_manager_that_goes_silent_is_left(town: Town, relays) -> None:
     session.managers = [("m1", address), ("m2", await leading(town, "m2", second))]
     relay.deafen()
     # Three beats of silence, one dial to the deaf one at most, and the pause between.
-    await asyncio.wait_for(second.wait(), 3 * 0.2 + 1.0 + agent_session.DIAL + agent_session.LAST_PAUSE + 2)
+    await asyncio.wait_for(
+        second.wait(), 3 * 0.2 + 1.0 + agent_session.DIAL_TIMEOUT + agent_session.MAX_RECONNECT_DELAY + 2
+    )
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -84,22 +88,22 @@ async def test_a_manager_that_goes_silent_is_left(town: Town, relays) -> None:
 async def test_a_machine_that_has_another_address_is_back_before_it_is_missed(town: Town, relays) -> None:
     """Its connections are dead, and nothing says so. It waited for the leader's silence to show, then spoke over
     an old connection again, while its node counted as lost and its containers were replaced."""
-    began = asyncio.Event()
-    await leading(town, "m1", began)
+    started = asyncio.Event()
+    await leading(town, "m1", started)
     town.wires[0].on_call("ping", lambda peer, body: asyncio.sleep(0, {}))
     relay, address = await relays(town.wires[0])
     session = session_of(town, [address])
     here = ["10.0.0.9"]
     session._address = lambda: here[0]
     running = asyncio.create_task(session.run())
-    await asyncio.wait_for(began.wait(), 5)
-    await session._wire.call(address, "ping", {})  # leaves a connection for the next call
-    began.clear()
+    await asyncio.wait_for(started.wait(), 5)
+    await session._transport.call(address, "ping", {})  # leaves a connection for the next call
+    started.clear()
     relay.lose()
     here[0] = "10.0.0.33"
     # The looks, the goodbye that nobody answers, a pause; not a dial over what is dead.
-    looks = agent_session.LOOK * agent_session.STEADY
-    await asyncio.wait_for(began.wait(), looks + 1.0 + agent_session.FIRST_PAUSE + 1.0)
+    looks = agent_session.ADDRESS_POLL_INTERVAL * agent_session.ADDRESS_STABLE_POLLS
+    await asyncio.wait_for(started.wait(), looks + 1.0 + agent_session.MIN_RECONNECT_DELAY + 1.0)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
@@ -108,18 +112,20 @@ async def test_a_session_keeps_to_its_own_leaders_pace_from_the_first_beat(town:
     """It rested for as long as the leader before had wanted: after the heartbeat was shortened, each node that
     came back was taken for lost."""
     beats: asyncio.Queue[float] = asyncio.Queue()
-    wire = await town.server("m1")
+    transport = await town.server("m1")
     paces = [60.0, 0.2]
 
     async def serve(channel, hello):
-        await channel.send(m.to_body(m.Welcome(beat_seconds=paces.pop(0), node_role="worker", managers=())))
+        await channel.send(
+            m.to_body(m.Welcome(heartbeat_seconds=paces.pop(0), node_role="worker", managers=()))
+        )
         if paces:
             return  # the first leader goes once it has said its pace
         await channel.recv()
         beats.put_nowait(time.monotonic())
 
-    wire.on_channel("session", serve)
-    session = session_of(town, [at(wire)])
+    transport.on_channel("session", serve)
+    session = session_of(town, [at(transport)])
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(beats.get(), 5)
     running.cancel()

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.ports import RefusedError, WireError
+from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 
 
@@ -19,7 +19,7 @@ async def test_call_carries_bodies_and_names_the_caller(town: Town) -> None:
         return {"echo": body}
 
     server.on_call("control.submit", status)
-    client = town.wire("m2")
+    client = town.transport("m2")
     body = {"text": "ä", "bytes": b"\x00\xff", "n": [1, -2, 2**63], "none": None, "d": {"x": 1.5}}
     assert await client.call(at(server), "control.submit", body) == {"echo": body}
     assert (seen[0].node_id, seen[0].role, seen[0].cluster_id) == ("m2", "manager", "c1uster")
@@ -32,11 +32,11 @@ async def test_calls_share_a_connection(town: Town) -> None:
 
     async def ping(peer, body):
         seen.append(peer.address)
-        connections.update(server._serving.asking)
+        connections.update(server._server.busy_connections)
         return {}
 
     server.on_call("ping", ping)
-    client = town.wire("w1", "worker")
+    client = town.transport("w1", "worker")
     for _ in range(5):
         await client.call(at(server), "ping", {})
     assert len(connections) == 1
@@ -45,11 +45,11 @@ async def test_calls_share_a_connection(town: Town) -> None:
 
 async def test_who_asks_whether_it_gets_through_opens_a_connection(town: Town) -> None:
     """A firewall that lets in nothing new leaves those that are open."""
-    server, client = await town.server("m1"), town.wire("m2")
+    server, client = await town.server("m1"), town.transport("m2")
     connections = []
 
     async def probe(peer, body):
-        connections.extend(server._serving.asking)
+        connections.extend(server._server.busy_connections)
         return {}
 
     server.on_call("node.probe", probe)
@@ -62,11 +62,11 @@ async def test_refusal_of_a_handler_arrives_whole(town: Town) -> None:
     server = await town.server()
 
     async def ping(peer, body):
-        raise RefusedError("NotFound", "no such thing", {"name": "x"})
+        raise RemoteError("NotFound", "no such thing", {"name": "x"})
 
     server.on_call("ping", ping)
-    with pytest.raises(RefusedError) as caught:
-        await town.wire("m2").call(at(server), "ping", {})
+    with pytest.raises(RemoteError) as caught:
+        await town.transport("m2").call(at(server), "ping", {})
     assert (caught.value.code, caught.value.message) == ("NotFound", "no such thing")
     assert caught.value.data == {"name": "x"}
 
@@ -81,16 +81,16 @@ async def test_channel_carries_both_ways_in_order(town: Town) -> None:
             await channel.send({"n": body["n"] + 1})
 
     server.on_channel("session", session)
-    client = town.wire("w1", "worker")
+    client = town.transport("w1", "worker")
     channel = await client.open(at(server), "session", {"node_id": "w1"})
     assert channel.peer.node_id == "m1"
     for n in range(200):
         await channel.send({"n": n})
     assert [(await channel.recv())["n"] for _ in range(200)] == list(range(1, 201))
     await channel.close()
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await channel.recv()
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await channel.send({})
 
 
@@ -102,10 +102,10 @@ async def test_what_was_sent_before_the_end_is_still_received(town: Town) -> Non
             await channel.send({"n": n})
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(at(server), "session", {})
     await asyncio.sleep(0.05)
     assert [(await channel.recv())["n"] for _ in range(10)] == list(range(10))
-    with pytest.raises(WireError, match="closed the channel"):
+    with pytest.raises(TransportError, match="closed the channel"):
         await channel.recv()
 
 
@@ -113,11 +113,11 @@ async def test_channel_refused_by_its_handler(town: Town) -> None:
     server = await town.server()
 
     async def session(channel, hello):
-        raise RefusedError("Unavailable", "not the leader", {"leader": "m9"})
+        raise RemoteError("Unavailable", "not the leader", {"leader": "m9"})
 
     server.on_channel("session", session)
-    with pytest.raises(RefusedError, match="not the leader") as caught:
-        await town.wire("w1", "worker").open(at(server), "session", {})
+    with pytest.raises(RemoteError, match="not the leader") as caught:
+        await town.transport("w1", "worker").open(at(server), "session", {})
     assert caught.value.data == {"leader": "m9"}
 
 
@@ -126,12 +126,12 @@ async def test_channel_refused_after_use_says_why(town: Town) -> None:
 
     async def session(channel, hello):
         await channel.recv()
-        raise RefusedError("FailedPrecondition", "the node was removed")
+        raise RemoteError("FailedPrecondition", "the node was removed")
 
     server.on_channel("session", session)
-    channel = await town.wire("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(at(server), "session", {})
     await channel.send({})
-    with pytest.raises(WireError, match="the node was removed") as caught:
+    with pytest.raises(TransportError, match="the node was removed") as caught:
         await channel.recv()
-    assert isinstance(caught.value, RefusedError)
+    assert isinstance(caught.value, RemoteError)
     assert caught.value.code == "FailedPrecondition"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.adapters.clock import SystemEntropy
-from swarmpy.agent.session import SILENCE, Session
+from swarmpy.agent.session import MAX_MISSED_HEARTBEATS, Session
 from swarmpy.model import messages as m
-from swarmpy.model.objects import Description
+from swarmpy.model.objects import NodeDescription
 from tests.adapters.wire.conftest import Town
 
 BEAT = 0.2
@@ -22,20 +22,20 @@ async def test_an_agent_waits_for_what_is_on_its_way(town: Town, relays) -> None
     async def serve(channel, hello):
         nonlocal sessions
         sessions += 1
-        await channel.send(m.to_body(m.Welcome(beat_seconds=BEAT, node_role="worker", managers=())))
+        await channel.send(m.to_body(m.Welcome(heartbeat_seconds=BEAT, node_role="worker", managers=())))
         await channel.send(m.to_body(m.Assignments(seq=1, full=True, tasks=(), removed=("x" * 12_000_000,))))
         while True:
             await channel.recv()
-            await channel.send(m.to_body(m.Acknowledged(number=0)))
+            await channel.send(m.to_body(m.StatusAck(number=0)))
 
     server.on_channel("session", serve)
     told = asyncio.Event()
     session = Session(
-        "w1", town.wire("w1", "worker"), SystemEntropy(), [("m1", address)], str, Description,
+        "w1", town.transport("w1", "worker"), SystemEntropy(), [("m1", address)], str, NodeDescription,
         lambda message: told.set() if isinstance(message, m.Assignments) else None, list,
     )  # fmt: skip
     relay.pause = 0.01  # for each 64 KiB: two seconds for all of it
-    assert SILENCE * BEAT < 1
+    assert MAX_MISSED_HEARTBEATS * BEAT < 1
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(told.wait(), 10)
     assert sessions == 1

@@ -15,7 +15,7 @@ async def test_a_kernel_answers_for_a_daemon_that_hangs_or_is_gone(town: Town, l
         door.bind(("127.0.0.1", 0))
         if listens:
             door.listen()
-        assert await town.wire("m1", "manager").knock(*door.getsockname(), timeout=30)
+        assert await town.transport("m1", "manager").tcp_probe(*door.getsockname(), timeout=30)
 
 
 async def test_where_packets_vanish_nobody_is_there(town: Town) -> None:
@@ -24,9 +24,9 @@ async def test_where_packets_vanish_nobody_is_there(town: Town) -> None:
         socket.create_server(("127.0.0.1", 0), backlog=0) as door,
         socket.create_connection(door.getsockname()),
     ):
-        assert not await town.wire("m1", "manager").knock(*door.getsockname(), timeout=0.2)
+        assert not await town.transport("m1", "manager").tcp_probe(*door.getsockname(), timeout=0.2)
 
 
 @pytest.mark.parametrize("host", ["", "localhost"])
 async def test_what_is_no_address_is_not_taken_for_this_machine(town: Town, host: str) -> None:
-    assert not await town.wire("m1", "manager").knock(host, 2377, timeout=30)
+    assert not await town.transport("m1", "manager").tcp_probe(host, 2377, timeout=30)

@@ -9,11 +9,11 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
-from swarmpy.agent.network.reconciler import FabricWorker
+from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.messages import Networks
-from swarmpy.model.network_tables import Endpoint, IngressNode, NetworkTable, ServiceEntry, difference
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network_tables import Endpoint, IngressNode, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.kernel import Kernel
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -47,13 +47,13 @@ class Place:
         self.problems: list[BaseException] = []
         trace = Trace(self.loop.time)
         self.kernel = Kernel(
-            self.loop, "w1", "seed", trace, "192.0.2.1", lambda _, one: self.problems.append(one)
+            self.loop, "w1", "seed", trace, "192.0.2.1", lambda _, item: self.problems.append(item)
         )
         self.looks = 0
         self.sandboxes: dict[str, Sandbox] = {}
         self.applied: list[int] = []
         self.state = StubState(self._seen)
-        self.worker: FabricWorker
+        self.worker: NetworkReconciler
 
     def _seen(self) -> Mapping[str, Sandbox]:
         self.looks += 1
@@ -61,21 +61,21 @@ class Place:
         return self.sandboxes
 
     def take(self, seq: int, *tables: NetworkTable) -> None:
-        deltas = tuple(difference(None, one) for one in tables)
-        self.worker.take(Networks(seq=seq, full=True, deltas=deltas, removed=()))
+        deltas = tuple(compute_delta(None, item) for item in tables)
+        self.worker.update_tables(NetworkUpdates(seq=seq, full=True, deltas=deltas, removed=()))
 
     def run(self, scenario: Callable[[Place], Coroutine[Any, Any, None]]) -> None:
         async def main() -> None:
             process = Process("agent")
             self.worker = fabric_worker(
-                "here", "192.0.2.1", self.kernel.ports(process), SimDisk(Platter("seed"), process), self.state,
+                "here", "192.0.2.1", self.kernel.ports(process), SimDisk(SimStorage("seed"), process), self.state,
                 self.applied.append,
             )  # fmt: skip
             working = asyncio.ensure_future(self.worker.run())
             playing = asyncio.ensure_future(scenario(self))
             done, _ = await asyncio.wait({working, playing}, return_when="FIRST_COMPLETED")
-            for one in done:
-                one.result()
+            for item in done:
+                item.result()
 
         self.loop.run(main())
         assert not self.problems

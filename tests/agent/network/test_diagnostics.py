@@ -8,17 +8,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.agent.network.diagnostics import SMALL, Examined
-from swarmpy.agent.network.probes import Probing
+from swarmpy.agent.network.diagnostics import SMALL_PACKET_BYTES, NodeDiagnostics
+from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.model import codec
-from swarmpy.model.dataplane import Station
+from swarmpy.model.dataplane import L2Endpoint
 from swarmpy.model.diagnostics import NodeReport
-from swarmpy.model.messages import Examine
+from swarmpy.model.messages import DiagnoseRequest
 from swarmpy.model.network_tables import digest
-from swarmpy.ports import FabricError, WireError
+from swarmpy.ports import NetworkError, TransportError
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
-from tests.agent.network.test_reconciler import Networks, Scene, difference, play, table
+from tests.agent.network.test_reconciler import NetworkUpdates, Scene, compute_delta, play, table
 
 KEY = b"k" * 32
 HERE, THERE = "192.0.2.1", "192.0.2.2"
@@ -34,20 +34,20 @@ class Ways:
         self.blockers: tuple[str, ...] = ()
         self.asked: list[tuple[str, tuple[str, ...], int]] = []
 
-    async def across(
-        self, namespace: str, here: Station, there: Sequence[Station], size: int, patience: float
-    ) -> frozenset[Station]:
+    async def probe_overlay(
+        self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
+    ) -> frozenset[L2Endpoint]:
         if self.refused:
-            raise FabricError("no such namespace")
-        self.asked.append((here.address, tuple(one.address for one in there), size))
-        return frozenset(there) if size <= self.widest else frozenset()
+            raise NetworkError("no such namespace")
+        self.asked.append((source.address, tuple(target.address for target in targets), size))
+        return frozenset(targets) if size <= self.widest else frozenset()
 
-    async def answers(
-        self, namespace: str, addresses: Sequence[str], name: str, patience: float
+    async def probe_dns(
+        self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
         return self.servers & set(addresses)
 
-    async def engine_rules(self) -> bool | None:
+    async def has_engine_rules(self) -> bool | None:
         return self.rules
 
     async def mesh_blockers(self) -> Sequence[str]:
@@ -74,7 +74,7 @@ class Wire:
     async def call(self, address: str, method: str, body: Mapping[str, Any], *, timeout: float = 5) -> Any:
         self.calls.append((address, method, body))
         if self.gone:
-            raise WireError("gone")
+            raise TransportError("gone")
         return {}
 
 
@@ -85,20 +85,28 @@ class Patient:
         whole = table("t1", "t2")
         away = replace(whole.endpoints[1], node_id="n2", vtep=THERE)
         self.table = replace(whole, endpoints=(whole.endpoints[0], away), peers=(HERE, THERE))
-        scene.worker.take(Networks(seq=1, full=True, deltas=(difference(None, self.table),)))
-        self.scene, self.ways, self.engine, self.wire = scene, Ways(), Engine(), Wire()
+        scene.worker.update_tables(
+            NetworkUpdates(seq=1, full=True, deltas=(compute_delta(None, self.table),))
+        )
+        self.scene, self.ways, self.engine, self.transport = scene, Ways(), Engine(), Wire()
         self.underlay = Underlay()
         self.other = SimProber(self.underlay)
         scene.ports = scene.worker.ports = type(scene.ports)(
             **{name: getattr(scene.ports, name) for name in scene.ports.__slots__}
             | {"trials": self.ways, "prober": SimProber(self.underlay)}
         )
-        self.probing = Probing(
-            scene.ports.prober, SimEntropy(1), lambda: HERE, lambda: scene.worker.tables, scene.worker.without
+        self.probing = PeerMonitor(
+            scene.ports.prober,
+            SimEntropy(1),
+            lambda: HERE,
+            lambda: scene.worker.tables,
+            scene.worker.set_lost_peers,
         )
-        self.probing.know(KEY)
-        self.guests: list[str] = []
-        self.doctor = Examined("n1", self.wire, self.engine, scene.worker, self.probing, lambda: self.guests)  # type: ignore[arg-type]  # parts of them
+        self.probing.set_key(KEY)
+        self.standalones: list[str] = []
+        self.doctor = NodeDiagnostics(
+            "n1", self.transport, self.engine, scene.worker, self.probing, lambda: self.standalones
+        )  # type: ignore[arg-type]  # parts of them
 
     async def __aenter__(self) -> Patient:
         await self.other.serve(THERE, 7946, KEY)
@@ -112,15 +120,15 @@ class Patient:
         await asyncio.gather(self.task, return_exceptions=True)
 
     def wrong(self, report: NodeReport) -> list[str]:
-        return [one.what for one in report.wrong]
+        return [problem.what for problem in report.problems]
 
 
 def test_a_healthy_node_says_so_and_sends_it_to_whoever_asked():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
-            patient.doctor.begin(Examine(examination="e1", address="m1:2377"))
+            patient.doctor.start(DiagnoseRequest(request_id="e1", address="m1:2377"))
             await asyncio.sleep(4)
-            [(address, method, body)] = patient.wire.calls
+            [(address, method, body)] = patient.transport.calls
             assert (address, method, body["node_id"], body["examination"]) == (
                 "m1:2377",
                 "net.report",
@@ -130,7 +138,7 @@ def test_a_healthy_node_says_so_and_sends_it_to_whoever_asked():
             report = codec.decode(NodeReport, body["report"])
             assert report == NodeReport(node_id="n1", digests={"n" * 25: digest(patient.table)}, tried=2)
             assert sorted(patient.ways.asked) == [
-                ("10.0.1.1", ("10.0.1.2",), SMALL),
+                ("10.0.1.1", ("10.0.1.2",), SMALL_PACKET_BYTES),
                 ("10.0.1.1", ("10.0.1.2",), 1450),
             ]
 
@@ -145,11 +153,11 @@ def test_what_is_wrong_is_in_the_report():
             patient.ways.widest = 1000
             patient.ways.servers = frozenset()
             patient.engine.known = {}
-            await patient.doctor.learn()
+            await patient.doctor.record_baseline()
             patient.ways.rules = False
             patient.ways.blockers = ("inet admin forward",)
             patient.underlay.mtu = 1400
-            report = await patient.doctor.examine(())
+            report = await patient.doctor.diagnose(())
             assert patient.wrong(report) == [
                 "no link has the ingress address (yet)",
                 "its name server at 10.0.1.100 does not answer",
@@ -160,12 +168,12 @@ def test_what_is_wrong_is_in_the_report():
             ]
             [path] = report.paths
             assert (path.peer, path.small, path.full) == (THERE, True, False)
-            [way] = report.crossings
+            [way] = report.overlay_paths
             assert (way.node_id, way.address, way.small, way.full) == ("n2", "10.0.1.2", True, False)
-            assert report.mended == ()  # it is not mended yet: it is among what is wrong
+            assert report.repairs == ()  # it is not mended yet: it is among what is wrong
             patient.ways.refused = True
-            again = await patient.doctor.examine(())
-            assert [(one.small, one.full) for one in again.crossings] == [(False, False)]
+            again = await patient.doctor.diagnose(())
+            assert [(path.small, path.full) for path in again.overlay_paths] == [(False, False)]
 
     play(scenario)
 
@@ -175,14 +183,14 @@ def test_a_container_of_a_user_misses_its_link_only_while_it_runs():
 
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
-            guest = replace(
+            standalone = replace(
                 patient.table.endpoints[0], id="g1", name="debug", service_id="", mac="02:42:0a:00:01:09"
             )
-            more = replace(patient.table, endpoints=(*patient.table.endpoints, guest))
-            scene.worker.take(Networks(seq=2, full=True, deltas=(difference(None, more),)))
-            assert patient.wrong(await patient.doctor.examine(())) == []
-            patient.guests.append("g1")
-            assert patient.wrong(await patient.doctor.examine(())) == [
+            more = replace(patient.table, endpoints=(*patient.table.endpoints, standalone))
+            scene.worker.update_tables(NetworkUpdates(seq=2, full=True, deltas=(compute_delta(None, more),)))
+            assert patient.wrong(await patient.doctor.diagnose(())) == []
+            patient.standalones.append("g1")
+            assert patient.wrong(await patient.doctor.diagnose(())) == [
                 "container debug has lost its link to it"
             ]
 
@@ -192,7 +200,7 @@ def test_a_container_of_a_user_misses_its_link_only_while_it_runs():
 def test_only_the_networks_that_are_asked_for_are_looked_at():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
-            report = await patient.doctor.examine(("other",))
+            report = await patient.doctor.diagnose(("other",))
             assert (report.digests, report.tried) == ({}, 0)
             assert patient.ways.asked == []
 
@@ -203,9 +211,9 @@ def test_a_network_that_does_not_come_to_rest_delays_the_report_only_so_long():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             scene.kernel.hang()
-            began = asyncio.get_running_loop().time()
-            report = await patient.doctor.examine(())
-            assert asyncio.get_running_loop().time() - began < 9
+            started = asyncio.get_running_loop().time()
+            report = await patient.doctor.diagnose(())
+            assert asyncio.get_running_loop().time() - started < 9
             assert "its network did not come to rest within 5 s" in patient.wrong(report)
             scene.kernel.unhang()
 
@@ -215,13 +223,13 @@ def test_a_network_that_does_not_come_to_rest_delays_the_report_only_so_long():
 def test_a_manager_that_is_gone_and_too_many_who_ask_harm_nothing():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
-            patient.wire.gone = True
+            patient.transport.gone = True
             for number in range(20):
-                patient.doctor.begin(Examine(examination=str(number), address="m1:2377"))
+                patient.doctor.start(DiagnoseRequest(request_id=str(number), address="m1:2377"))
             await asyncio.sleep(10)
-            assert len(patient.wire.calls) == 4
-            patient.doctor.begin(Examine(examination="last", address="m1:2377"))
+            assert len(patient.transport.calls) == 4
+            patient.doctor.start(DiagnoseRequest(request_id="last", address="m1:2377"))
             await asyncio.sleep(10)
-            assert len(patient.wire.calls) == 5
+            assert len(patient.transport.calls) == 5
 
     play(scenario)

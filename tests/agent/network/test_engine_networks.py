@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from swarmpy.agent.network.engine_networks import EngineNetworks, remove_all
+from swarmpy.agent.network.engine_networks import EngineNetworks, remove_engine_networks
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
-from swarmpy.ports import EngineError, EngineGoneError
+from swarmpy.ports import EngineError, EngineUnavailableError
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.runtime.clock import SimClock
@@ -25,7 +25,7 @@ def play(scenario: Scenario) -> Any:
     daemon.images.add("web:1")
     engine, local_networks = SimEngine(daemon), {"new": LocalNetwork("red"), "other": LocalNetwork("blue")}
     networks = EngineNetworks(engine, lambda: local_networks)
-    networks.seen(())
+    networks.set_used(())
     return loop.run(scenario(daemon, engine, networks, local_networks))
 
 
@@ -53,7 +53,7 @@ def test_while_the_old_network_is_in_use_the_new_one_waits() -> None:
         await engine.ensure_network("red", "old")
         old = await engine.create("c", config("red"))
         await engine.start(old)
-        with pytest.raises(EngineGoneError, match="active endpoints"):
+        with pytest.raises(EngineUnavailableError, match="active endpoints"):
             await networks.ensure(Connection("red", "new", {}))
         await engine.stop(old, 1.0)
         await networks.ensure(Connection("red", "new", {}))
@@ -70,7 +70,7 @@ def test_a_container_waits_while_a_removed_network_of_the_same_name_is_in_use() 
         await engine.start(await engine.create("c", config("red")))
         with pytest.raises(EngineError) as refused:
             await networks.ensure(Connection("red", "new", {}))
-        assert isinstance(refused.value, EngineGoneError)
+        assert isinstance(refused.value, EngineUnavailableError)
         assert daemon.networks == {"red": "other"}
 
     play(scenario)
@@ -85,11 +85,11 @@ def test_what_is_carried_no_more_goes_and_what_is_needed_stays() -> None:
         used = await engine.create("c", config("green"))
         await engine.start(used)
         networks.stale = True
-        await networks.tidy({"coming"})
+        await networks.prune({"coming"})
         assert networks.stale
         assert sorted(daemon.networks) == ["green", "grey", "red"]
         await engine.stop(used, 1.0)
-        await networks.tidy(())
+        await networks.prune(())
         assert not networks.stale
         assert daemon.networks == {"red": "new"}
 
@@ -105,11 +105,11 @@ def test_a_network_that_is_in_use_keeps_no_other() -> None:
         for name in ("a", "b", "c"):
             await engine.ensure_network(name, f"old {name}")
         await engine.start(await engine.create("c", config("b")))
-        await networks.tidy(())
+        await networks.prune(())
         assert networks.stale
         assert list(daemon.networks) == ["b"]
         await engine.ensure_network("c", "old c")
-        await remove_all(engine)
+        await remove_engine_networks(engine)
         assert list(daemon.networks) == ["b"]
 
     play(scenario)
@@ -124,11 +124,11 @@ def test_networks_of_users_containers_stay_whether_these_run_or_not() -> None:
         await engine.ensure_network("a", "old a")
         await engine.ensure_network("b", "old b")
         networks.stale, networks.used = True, None
-        await networks.tidy(())
+        await networks.prune(())
         assert sorted(daemon.networks) == ["a", "b"], "nobody knows yet who is there"
         assert networks.stale
         networks.used = {"a"}
-        await networks.tidy(())
+        await networks.prune(())
         assert list(daemon.networks) == ["a"]
 
     play(scenario)

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from swarmpy.agent import journal
-from swarmpy.agent.network.reconciler import VERIFY, FabricWorker
+from swarmpy.agent.network.reconciler import VERIFY_INTERVAL, NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.messages import Networks
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, difference
+from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.model.objects import NetworkKey
-from swarmpy.ports import FabricError, FabricPorts, Plumber
-from swarmpy.ports.network import Resolve
-from swarmpy.sim.fakes.disk import Platter, SimDisk
-from swarmpy.sim.fakes.firewall import SimCipher, SimGuard, arrives, leaves
+from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
+from swarmpy.ports.network import ResolveFunc
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
+from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec, accepts_inbound, outbound_key
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.fakes.netstack import Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
@@ -41,7 +41,7 @@ def table(
     keys = {"keys": KEYS, "sending": 2} if encrypted else {}
     return NetworkTable(
         id=key, name=key, vni=vni, mtu=1400, subnets=("10.0.1.0/24",), gateways=("10.0.1.1/24",),
-        peers=(LOCAL, PEER), endpoints=tuple(sorted(ends, key=lambda one: one.id)), encrypted=encrypted,
+        peers=(LOCAL, PEER), endpoints=tuple(sorted(ends, key=lambda item: item.id)), encrypted=encrypted,
         services=(ServiceEntry(id="s", name="web", vips=("10.0.1.200",)),), **(keys | rest),
     )  # fmt: skip
 
@@ -49,14 +49,14 @@ def table(
 class Quiet:
     """Names, driver and sandboxes, of which nothing is asked here."""
 
-    def begin(self, resolve: Resolve) -> None: ...
+    def set_resolver(self, resolve: ResolveFunc) -> None: ...
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None: ...
     async def withdraw(self, network_id: str) -> None: ...
-    def changed(self) -> None: ...
-    async def start(self, plumber: Plumber) -> None: ...
+    def invalidate_cache(self) -> None: ...
+    async def start(self, handler: EndpointHandler) -> None: ...
     async def stop(self) -> None: ...
     async def wipe(self) -> None: ...
-    async def appeared(self, path: str, *, patience: float) -> bool:
+    async def wait_for(self, path: str, *, timeout: float) -> bool:
         return True
 
 
@@ -68,10 +68,10 @@ class Machine:
         trace = Trace(self.loop.time)
         self.rules = Netfilter(self.loop, "n1", "seed", trace)
         self.stack = Netstack(self.loop, "n1", "seed", trace, {LOCAL: 1500})
-        self.platter = Platter("seed")
+        self.platter = SimStorage("seed")
         self.sandboxes: dict[str, Sandbox] = {}
         self.lives = 0
-        self.worker: FabricWorker
+        self.worker: NetworkReconciler
         self.process: Process
 
     def play(self, scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -80,7 +80,7 @@ class Machine:
                 await scenario()
 
         self.loop.run(within())
-        assert self.loop.problems == []
+        assert self.loop.unhandled_errors == []
 
     def boot(self) -> None:
         """A new life of the agent."""
@@ -89,20 +89,20 @@ class Machine:
         quiet, disk = Quiet(), SimDisk(self.platter, self.process)
 
         async def live() -> None:
-            ports = FabricPorts(
+            ports = NetworkPorts(
                 overlay=SimOverlay(self.stack), sandboxes=quiet, balancer=SimBalancer(self.rules),
-                mesh=SimMesh(self.rules), guard=SimGuard(self.rules), cipher=SimCipher(self.rules), names=quiet,
-                driver=quiet, prober=quiet, trials=quiet,
+                mesh=SimMesh(self.rules), firewall=SimFirewall(self.rules), ipsec=SimIpsec(self.rules), dns=quiet,
+                driver=quiet, prober=quiet, path_prober=quiet,
             )  # fmt: skip
             self.worker = fabric_worker("n1", LOCAL, ports, disk, StubState(lambda: self.sandboxes))
-            self.worker.remember(journal.load_networks(disk))
+            self.worker.restore(journal.load_networks(disk))
             await self.worker.run()
 
         self.loop.spawn(self.process, live())
 
     def tell(self, *tables: NetworkTable) -> None:
-        deltas = tuple(difference(None, one) for one in tables)
-        self.worker.take(Networks(seq=1, full=True, deltas=deltas, removed=()))
+        deltas = tuple(compute_delta(None, item) for item in tables)
+        self.worker.update_tables(NetworkUpdates(seq=1, full=True, deltas=deltas, removed=()))
 
     async def until(self, condition: Callable[[], Any], seconds: float = 30.0) -> float:
         begun = self.loop.time()
@@ -113,15 +113,15 @@ class Machine:
 
     @property
     def woven(self) -> bool:
-        rooms = [room for room in self.stack.rooms.values() if room.identity]
-        return bool(rooms) and all(room.tunnel and room.tunnel.forwards for room in rooms)
+        rooms = [room for room in self.stack.namespaces.values() if room.identity]
+        return bool(rooms) and all(room.tunnel and room.tunnel.fdb for room in rooms)
 
     @property
     def fenced(self) -> bool:
         return (
-            arrives(self.rules, PEER, SEALED, number=2) and not arrives(self.rules, PEER, SEALED)
-            and not arrives(self.rules, STRANGER, PLAIN) and not arrives(self.rules, STRANGER, SEALED, number=2)
-            and leaves(self.rules, PEER, SEALED) == 2 and leaves(self.rules, PEER, SEALED, process=True) is None
+            accepts_inbound(self.rules, PEER, SEALED, key_number=2) and not accepts_inbound(self.rules, PEER, SEALED)
+            and not accepts_inbound(self.rules, STRANGER, PLAIN) and not accepts_inbound(self.rules, STRANGER, SEALED, key_number=2)
+            and outbound_key(self.rules, PEER, SEALED) == 2 and outbound_key(self.rules, PEER, SEALED, process=True) is None
         )  # fmt: skip
 
 
@@ -141,7 +141,7 @@ def test_fences_stand_before_the_first_device(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine, table())
         while not machine.woven:
-            if any(room.tunnel for room in machine.stack.rooms.values()):
+            if any(room.tunnel for room in machine.stack.namespaces.values()):
                 assert machine.fenced
             await asyncio.sleep(0.0001)
 
@@ -171,7 +171,7 @@ def test_what_somebody_flushed_is_back_within_a_second(machine: Machine, which: 
             getattr(machine.rules, f"flush_{which}")()
             assert not machine.fenced
             took = await machine.until(lambda: machine.fenced)
-            assert took < (VERIFY if which == "guard" else 2 * VERIFY) + 0.4
+            assert took < (VERIFY_INTERVAL if which == "guard" else 2 * VERIFY_INTERVAL) + 0.4
         stop.set()
         await changing
 
@@ -180,13 +180,13 @@ def test_what_somebody_flushed_is_back_within_a_second(machine: Machine, which: 
 
 def test_nothing_is_woven_unguarded(machine: Machine) -> None:
     async def scenario() -> None:
-        machine.rules.refuse = 1.0
+        machine.rules.failure_rate = 1.0
         await begin(machine, table())
         await asyncio.sleep(5)
-        assert not machine.stack.rooms
-        with pytest.raises(FabricError, match="refused"):
-            await machine.loop.spawn(machine.process, machine.worker.prepare("net1"))
-        assert not machine.stack.rooms
+        assert not machine.stack.namespaces
+        with pytest.raises(NetworkError, match="refused"):
+            await machine.loop.spawn(machine.process, machine.worker.ensure_network("net1"))
+        assert not machine.stack.namespaces
         machine.rules.heal()
         await machine.until(lambda: machine.woven and machine.fenced)
 
@@ -198,12 +198,12 @@ def test_a_network_without_encryption_does_not_wait_for_it(machine: Machine) -> 
         await begin(machine)
 
         async def refuse(_: object) -> str:
-            raise FabricError("no ESP here")
+            raise NetworkError("no ESP here")
 
-        machine.worker.ports.cipher.apply = refuse  # type: ignore[method-assign]
+        machine.worker.ports.ipsec.apply = refuse  # type: ignore[method-assign]
         machine.tell(table(), table("net2", vni=5001, encrypted=False))
         await machine.until(lambda: machine.woven)
-        assert [room.tunnel.port for room in machine.stack.rooms.values() if room.tunnel] == [PLAIN]
+        assert [room.tunnel.port for room in machine.stack.namespaces.values() if room.tunnel] == [PLAIN]
 
     machine.play(scenario)
 
@@ -220,8 +220,8 @@ def test_an_agent_that_starts_anew_without_managers_keeps_the_node_talking(machi
             assert machine.fenced
         assert machine.worker.tables["net1"].keys == (), "no secret was on the disk"
         machine.rules.power_cut()
-        await machine.until(lambda: machine.rules.cipher is not None)
-        assert leaves(machine.rules, PEER, SEALED) is None, "rather silent than in the clear"
+        await machine.until(lambda: machine.rules.ipsec is not None)
+        assert outbound_key(machine.rules, PEER, SEALED) is None, "rather silent than in the clear"
         machine.tell(table())
         await machine.until(lambda: machine.fenced)
 
@@ -237,7 +237,7 @@ def test_leaving_takes_everything_away(machine: Machine) -> None:
         machine.boot()
         await machine.until(lambda: machine.worker is not dead)
         await machine.loop.spawn(machine.process, machine.worker.wipe())
-        assert (machine.rules.guard, machine.rules.cipher, machine.stack.rooms) == (None, None, {})
+        assert (machine.rules.firewall, machine.rules.ipsec, machine.stack.namespaces) == (None, None, {})
 
     machine.play(scenario)
 
@@ -249,7 +249,7 @@ def test_a_restart_into_no_networks_sweeps_what_was_left(machine: Machine) -> No
         machine.loop.kill(machine.process)
         machine.platter.wipe()
         await begin(machine)
-        await machine.until(lambda: machine.rules.guard is None and machine.rules.cipher is None)
-        assert not machine.stack.rooms
+        await machine.until(lambda: machine.rules.firewall is None and machine.rules.ipsec is None)
+        assert not machine.stack.namespaces
 
     machine.play(scenario)

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.network_tables import Endpoint, NetworkTable
 from swarmpy.model.objects import Attachment
-from swarmpy.ports import ContainerSeen
+from swarmpy.ports import ObservedContainer
 from swarmpy.sim.fakes.engine import SimEngine
-from swarmpy.sim.fakes.netstack import DRIFTS, Room
-from tests.agent.rig import Rig, task
+from swarmpy.sim.fakes.netstack import DRIFTS, Namespace
+from tests.agent.rig import AgentRig, make_task
 
 KEYS = ("t1", "t2")
 NETS = ("n" * 25, "m" * 25)
@@ -35,44 +35,44 @@ def table(number: int) -> NetworkTable:
                  gateways=(f"10.0.{number}.100/24",), endpoints=ends)  # fmt: skip
 
 
-def woven(key: str) -> Assigned:
+def woven(key: str) -> AssignedTask:
     places = tuple(
         Attachment(network_id=net, addresses=(f"10.0.{number}.{key[1:]}/24",))
         for number, net in enumerate(NETS)
     )
-    return task(key, networks=places)
+    return make_task(key, networks=places)
 
 
-def rooms(rig: Rig) -> dict[str, Room]:
-    return {room.identity.network_id: room for room in rig.kernel.stack.rooms.values() if room.identity}
+def rooms(rig: AgentRig) -> dict[str, Namespace]:
+    return {room.identity.network_id: room for room in rig.kernel.stack.namespaces.values() if room.identity}
 
 
-def cut(rig: Rig, key: str, network: str) -> None:
+def cut(rig: AgentRig, key: str, network: str) -> None:
     """Somebody deletes the task's port in the network."""
     room = rooms(rig)[network]
     (port,) = [name for name, one in room.ports.items() if one.plug is not None and one.plug.task_id == key]
     del room.ports[port]
 
 
-async def both_run(rig: Rig) -> None:
+async def both_run(rig: AgentRig) -> None:
     rig.leader.tables = tuple(table(number) for number in range(len(NETS)))
     await rig.leader.assign(*(woven(key) for key in KEYS))
     await rig.boot()
     for key in KEYS:
-        await rig.reaches(key, "running")
+        await rig.wait_for_state(key, "running")
     assert all(len(room.ports) == len(KEYS) for room in rooms(rig).values())
 
 
-async def ends(rig: Rig, key: str, *networks: str) -> None:
-    status = await rig.reaches(key, "failed", 30)
+async def ends(rig: AgentRig, key: str, *networks: str) -> None:
+    status = await rig.wait_for_state(key, "failed", 30)
     assert "gone from this node, and only a new container can be given one" in status.err
-    assert all(NAMES[one] in status.err for one in networks)
-    assert [one.state for one in rig.of(key)] == ["exited"]
+    assert all(NAMES[network] in status.err for network in networks)
+    assert [item.state for item in rig.containers_of(key)] == ["exited"]
 
 
 @pytest.mark.parametrize("network", NETS)
 def test_a_container_whose_link_somebody_removed_ends_with_a_sentence(network: str) -> None:
-    rig = Rig(woven=True)
+    rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
         await both_run(rig)
@@ -85,7 +85,7 @@ def test_a_container_whose_link_somebody_removed_ends_with_a_sentence(network: s
 
 
 def test_a_link_that_was_lost_while_the_agent_was_dead_is_missed_too() -> None:
-    rig = Rig(woven=True)
+    rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
         await both_run(rig)
@@ -101,12 +101,12 @@ def test_a_link_that_was_lost_while_the_agent_was_dead_is_missed_too() -> None:
 
 @pytest.mark.parametrize("what", sorted(DRIFTS))
 def test_what_can_be_mended_ends_nobody(what: str) -> None:
-    rig = Rig(woven=True)
+    rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
         await both_run(rig)
-        for name in sorted(rig.kernel.stack.rooms):
-            rig.kernel.stack.drift(name, what)
+        for name in sorted(rig.kernel.stack.namespaces):
+            rig.kernel.stack.inject_drift(name, what)
         await asyncio.sleep(60)
         assert (rig.running() == set(KEYS)) == (what not in SEVERING)
 
@@ -114,7 +114,7 @@ def test_what_can_be_mended_ends_nobody(what: str) -> None:
 
 
 def test_an_engine_that_is_away_or_mute_and_a_kernel_that_refuses_end_nobody() -> None:
-    rig = Rig(woven=True)
+    rig = AgentRig(with_libnetwork=True)
 
     async def during(begin: Any, end: Any) -> None:
         begin()
@@ -126,23 +126,23 @@ def test_an_engine_that_is_away_or_mute_and_a_kernel_that_refuses_end_nobody() -
     async def scenario() -> None:
         await both_run(rig)
         stack = rig.kernel.stack
-        await during(rig.dockerd.die, rig.dockerd.revive)
+        await during(rig.dockerd.crash, rig.dockerd.restart)
         await during(rig.dockerd.hang, rig.dockerd.unhang)
         await during(stack.hang, stack.heal)
-        stack.refuse = 0.7
-        await during(lambda: stack.drift(min(stack.rooms), "bridge gone"), stack.heal)
+        stack.failure_rate = 0.7
+        await during(lambda: stack.inject_drift(min(stack.namespaces), "bridge gone"), stack.heal)
 
     rig.run(scenario)
 
 
 def test_an_engine_that_tells_little_cuts_nobody_off(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without inspects only listings are known, and no process or namespace of what runs."""
-    rig, mute = Rig(woven=True), [False]
+    rig, mute = AgentRig(with_libnetwork=True), [False]
     whole = SimEngine.containers
 
-    async def listed(engine: SimEngine, labels: Iterable[str]) -> list[ContainerSeen]:
+    async def listed(engine: SimEngine, labels: Iterable[str]) -> list[ObservedContainer]:
         found = await whole(engine, labels)
-        return [replace(one, pid=0, sandbox="", started_at=0) for one in found] if mute[0] else found
+        return [replace(item, pid=0, sandbox="", started_at=0) for item in found] if mute[0] else found
 
     monkeypatch.setattr(SimEngine, "containers", listed)
 
@@ -162,10 +162,10 @@ def test_an_engine_that_tells_little_cuts_nobody_off(monkeypatch: pytest.MonkeyP
 
 def test_containers_are_not_judged_in_the_middle_of_their_start() -> None:
     """However slow the Engine and the kernel are."""
-    rig = Rig(woven=True)
+    rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
-        rig.kernel.stack.latency = rig.kernel.filter.latency = (0.1, 0.7)
+        rig.kernel.stack.latency = rig.kernel.netfilter.latency = (0.1, 0.7)
         rig.dockerd.latency, rig.dockerd.start_time = (0.1, 0.9), (1.0, 5.0)
         await both_run(rig)
         await asyncio.sleep(60)

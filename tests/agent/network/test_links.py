@@ -11,22 +11,22 @@ import pytest
 from msgspec.structs import replace as with_
 
 from swarmpy.agent.network import firewall
-from swarmpy.agent.network.endpoints import AgentPlumber
-from swarmpy.agent.network.links import forwarded
-from swarmpy.model.dataplane import CipherTable, GuardTable, LinkSeen, Neighbour, Plug
+from swarmpy.agent.network.endpoints import AgentEndpointHandler
+from swarmpy.agent.network.links import apply_forwarding
+from swarmpy.model.dataplane import FirewallTable, IpsecTable, Neighbor, ObservedLink, VethPort
 from swarmpy.model.network_tables import NetworkTable
-from swarmpy.plan.agent.network.reconcile import Forward
-from swarmpy.ports import FabricError, FabricPorts, Plugged
+from swarmpy.plan.agent.network.reconcile import UpdateForwarding
+from swarmpy.ports import EndpointRequest, NetworkError, NetworkPorts
 from swarmpy.sim.fakes.overlay import SimOverlay
 from tests.agent.network.rig import Place, table, until
-from tests.agent.rig import Rig
+from tests.agent.rig import AgentRig
 
 GOING, KEPT = table("going", "10.0.1"), table("kept", "10.0.2")
-PLUG = Plug("end", "kept", "02:00:00:00:00:07", 1450, "t1")
+PLUG = VethPort("end", "kept", "02:00:00:00:00:07", 1450, "t1")
 
 
 def many(count: int) -> tuple[NetworkTable, ...]:
-    return tuple(with_(table(f"net{one:02}", f"10.1.{one}"), vni=6000 + one) for one in range(count))
+    return tuple(with_(table(f"net{item:02}", f"10.1.{item}"), vni=6000 + item) for item in range(count))
 
 
 def counted(overlay: Any, name: str) -> list[Any]:
@@ -55,9 +55,11 @@ def before_removal(overlay: Any, network_id: str, work: Callable[[], Awaitable[N
 
 
 def test_what_was_carried_out_is_known_without_another_look() -> None:
-    old, new = (Neighbour(f"02:00:00:00:00:0{one}", "192.0.2.2", ("10.0.1.3",)) for one in (3, 9))
-    seen = LinkSeen("n1", None, {old.mac: old})
-    assert forwarded(seen, Forward("n1", add=(new,), remove=(old,))).neighbours == {new.mac: new}
+    old, new = (Neighbor(f"02:00:00:00:00:0{item}", "192.0.2.2", ("10.0.1.3",)) for item in (3, 9))
+    seen = ObservedLink("n1", None, {old.mac: old})
+    assert apply_forwarding(seen, UpdateForwarding("n1", add=(new,), remove=(old,))).neighbours == {
+        new.mac: new
+    }
 
 
 def test_a_network_that_is_gone_leaves_no_lock_behind() -> None:
@@ -79,8 +81,8 @@ def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> No
 
         async def wanted_again() -> None:
             place.take(3, KEPT)
-            await place.worker.prepare("kept")
-            await overlay.plug(PLUG)
+            await place.worker.ensure_network("kept")
+            await overlay.add_veth(PLUG)
 
         place.state.tasks_complete = False  # so nobody's links are swept
         place.take(1, GOING, KEPT)
@@ -101,8 +103,8 @@ def test_whoever_joins_while_the_network_goes_gets_a_new_one() -> None:
         overlay, joining = place.worker.ports.overlay, list[asyncio.Task[None]]()
 
         async def join() -> None:
-            await place.worker.prepare("kept")
-            await overlay.plug(PLUG)
+            await place.worker.ensure_network("kept")
+            await overlay.add_veth(PLUG)
 
         async def wanted_again() -> None:
             place.take(3, KEPT)
@@ -125,19 +127,19 @@ def test_a_network_that_comes_or_goes_has_no_others_looked_at() -> None:
     """Each one had all looked at: a node with hundreds took minutes after it was switched on."""
 
     async def scenario(place: Place) -> None:
-        await place.worker.looked()
+        await place.worker.reconcile_now()
         looks = counted(place.worker.ports.overlay, "observe")
         tables = many(40)
         place.take(1, *tables[:20])
         await until(lambda: 1 in place.applied)
         place.take(2, *tables)
-        for one in tables[20:]:  # before the worker gets there
-            await place.worker.prepare(one.id)
+        for item in tables[20:]:  # before the worker gets there
+            await place.worker.ensure_network(item.id)
         await until(lambda: 2 in place.applied)
         place.take(3, *tables[:3])
         await until(lambda: 3 in place.applied)
         assert len(looks) < 5
-        assert (await place.worker.ports.overlay.observe()).keys() == {one.id for one in tables[:3]}
+        assert (await place.worker.ports.overlay.observe()).keys() == {entry.id for entry in tables[:3]}
 
     Place().run(scenario)
 
@@ -148,11 +150,11 @@ def test_networks_that_change_are_looked_at_together() -> None:
         place.take(1, *tables)
         await until(lambda: 1 in place.applied)
         looks = counted(place.worker.ports.overlay, "observe")
-        place.take(2, *(with_(one, mtu=1400) for one in tables))
+        place.take(2, *(with_(item, mtu=1400) for item in tables))
         await until(lambda: 2 in place.applied)
         assert 0 < len(looks) < 5
         seen = await place.worker.ports.overlay.observe()
-        assert {one.link.mtu for one in seen.values() if one.link} == {1400}
+        assert {item.link.mtu for item in seen.values() if item.link} == {1400}
 
     Place().run(scenario)
 
@@ -161,24 +163,24 @@ def test_links_that_cannot_be_removed_keep_the_guard_and_are_tried_again() -> No
     """They would send in the clear what is to be encrypted."""
 
     async def scenario(place: Place) -> None:
-        overlay, rules = place.worker.ports.overlay, place.kernel.filter
+        overlay, rules = place.worker.ports.overlay, place.kernel.netfilter
         right = overlay.remove
 
         async def refuse(network_id: str) -> None:
-            raise FabricError("busy")
+            raise NetworkError("busy")
 
         place.take(1, with_(KEPT, encrypted=True))
         await until(lambda: 1 in place.applied)
         overlay.remove = refuse  # type: ignore[method-assign]
         place.take(2)
         await asyncio.sleep(5)
-        assert rules.guard is not None
-        assert rules.cipher is not None
+        assert rules.firewall is not None
+        assert rules.ipsec is not None
         assert 2 not in place.applied
         overlay.remove = right  # type: ignore[method-assign]
         await until(lambda: 2 in place.applied)
-        assert (rules.guard or rules.cipher) is None
-        assert not place.kernel.stack.rooms
+        assert (rules.firewall or rules.ipsec) is None
+        assert not place.kernel.stack.namespaces
 
     Place().run(scenario)
 
@@ -188,22 +190,25 @@ def test_who_leaves_stays_guarded_as_long_as_links_are_left(
     refusals: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario(place: Place) -> None:
-        ports: FabricPorts = place.worker.ports
+        ports: NetworkPorts = place.worker.ports
         right, left = ports.overlay.clear, refusals
 
         async def clear() -> None:
             nonlocal left
             left -= 1
             if left >= 0:
-                raise FabricError("busy")
+                raise NetworkError("busy")
             await right()
 
-        await ports.guard.apply(GuardTable("192.0.2.1", 4789, 4790, ()))
-        await ports.cipher.apply(CipherTable("192.0.2.1", 4790, (), 0, ()))
+        await ports.firewall.apply(FirewallTable("192.0.2.1", 4789, 4790, ()))
+        await ports.ipsec.apply(IpsecTable("192.0.2.1", 4790, (), 0, ()))
         ports.overlay.clear = clear  # type: ignore[method-assign]
-        await firewall.cleared(ports)
-        kept = refusals > firewall.TRIES
-        assert (place.kernel.filter.guard is not None, place.kernel.filter.cipher is not None) == (kept, kept)
+        await firewall.clear_dataplane(ports)
+        kept = refusals > firewall.CLEAR_ATTEMPTS
+        assert (place.kernel.netfilter.firewall is not None, place.kernel.netfilter.ipsec is not None) == (
+            kept,
+            kept,
+        )
         assert ("stay" in caplog.text) == kept
 
     Place().run(scenario)
@@ -217,15 +222,17 @@ def test_an_endpoint_that_left_is_not_searched_for_when_it_is_deleted() -> None:
         place.take(1, *tables)
         await until(lambda: 1 in place.applied)
         unplugged = counted(place.worker.ports.overlay, "unplug")
-        plumber = AgentPlumber(place.worker)
+        plumber = AgentEndpointHandler(place.worker)
         words = {"network": "net03", "mac": PLUG.mac, "addresses": "10.1.3.7/24"}
-        endpoint = Plugged("end", {f"io.swarmpy.{key}": value for key, value in words.items()}, "/ns/t1")
+        endpoint = EndpointRequest(
+            "end", {f"io.swarmpy.{key}": value for key, value in words.items()}, "/ns/t1"
+        )
         for _ in range(2):
             await plumber.join(endpoint)
             await plumber.leave("end")
             await plumber.leave("end")
             assert unplugged == [("net03", "end")]
-            assert not (place.worker.links.known or {})["net03"].plugs, "known without another look"
+            assert not (place.worker.links.cached or {})["net03"].plugs, "known without another look"
             unplugged.clear()
         await plumber.leave("older than this agent")
         assert len(unplugged) == 10
@@ -237,7 +244,7 @@ def test_an_endpoint_that_left_is_not_searched_for_when_it_is_deleted() -> None:
 
 def test_the_event_loop_does_not_wait_for_the_kernels_list_of_links(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel gives none while it removes many links: for seconds the daemon did nothing at all."""
-    rig, askers = Rig(woven=True), list[object]()
+    rig, askers = AgentRig(with_libnetwork=True), list[object]()
 
     def asked(self: SimOverlay, address: str) -> int:
         askers.append(
@@ -249,7 +256,7 @@ def test_the_event_loop_does_not_wait_for_the_kernels_list_of_links(monkeypatch:
         monkeypatch.setattr(SimOverlay, "underlay_mtu", asked)
         await rig.boot({})
         assert rig.agent.description.mtu == 1400
-        await rig.until(lambda: rig.leader.hellos)
+        await rig.wait_until(lambda: rig.leader.hellos)
 
     rig.run(scenario)
     assert set(askers) == {None}

@@ -7,7 +7,7 @@ import asyncio
 
 from msgspec.structs import replace as with_
 
-from swarmpy.adapters.overlay.naming import room_name
+from swarmpy.adapters.overlay.naming import namespace_name
 from swarmpy.model.dataplane import MeshTable
 from swarmpy.model.network_tables import PublishedPort
 from swarmpy.sim.fakes.load_balancer import SimMesh
@@ -18,11 +18,11 @@ def test_a_mesh_that_was_left_behind_is_taken_away() -> None:
     """An agent that died while a port was published, and came back when it was not, left it published."""
 
     async def scenario(place: Place) -> None:
-        await SimMesh(place.kernel.filter).apply(MeshTable("ingress", ("10.0.0.2",)), None)
+        await SimMesh(place.kernel.netfilter).apply(MeshTable("ingress", ("10.0.0.2",)), None)
         await asyncio.sleep(1.0)
-        assert place.kernel.filter.mesh is not None, "the leader has not said anything yet"
+        assert place.kernel.netfilter.mesh is not None, "the leader has not said anything yet"
         place.take(1)
-        await until(lambda: place.kernel.filter.mesh is None)
+        await until(lambda: place.kernel.netfilter.mesh is None)
 
     Place().run(scenario)
 
@@ -33,14 +33,14 @@ def test_a_mesh_whose_last_change_was_refused_is_taken_away() -> None:
         meshed = table("ingress", "10.0.0", ingress=True, nodes=MESHED, ports=(port,))
         place.take(1, meshed)
         await until(lambda: 1 in place.applied)
-        place.kernel.filter.refuse = 1.0
+        place.kernel.netfilter.failure_rate = 1.0
         place.take(2, with_(meshed, endpoints=()))
         await asyncio.sleep(2.0)
-        place.kernel.filter.refuse = 0.0
+        place.kernel.netfilter.failure_rate = 0.0
         place.take(3)
         await until(lambda: 3 in place.applied)
         assert 2 not in place.applied
-        assert place.kernel.filter.mesh is None
+        assert place.kernel.netfilter.mesh is None
 
     Place().run(scenario)
 
@@ -52,11 +52,13 @@ def test_a_node_that_becomes_a_manager_has_its_port_back() -> None:
         port = PublishedPort(service_id="s", protocol="tcp", published=2400, target=80)
         place.take(1, table("ingress", "10.0.0", ingress=True, nodes=MESHED, ports=(port,)))
         await until(
-            lambda: place.kernel.filter.mesh is not None and bool(place.kernel.filter.mesh.table.ports)
+            lambda: place.kernel.netfilter.mesh is not None and bool(place.kernel.netfilter.mesh.table.ports)
         )
-        place.worker.listening |= {2400}
+        place.worker.reserved_ports |= {2400}
         place.worker.changed()
-        await until(lambda: place.kernel.filter.mesh is not None and not place.kernel.filter.mesh.table.ports)
+        await until(
+            lambda: place.kernel.netfilter.mesh is not None and not place.kernel.netfilter.mesh.table.ports
+        )
 
     Place().run(scenario)
 
@@ -67,13 +69,13 @@ def test_what_others_change_is_mended_on_a_busy_node_too() -> None:
     async def scenario(place: Place) -> None:
         place.take(1, table("net", "10.0.1"), table("ingress", "10.0.0", ingress=True, nodes=MESHED))
         await until(lambda: 1 in place.applied)
-        assert place.kernel.stack.drift(room_name("net"), "bridge down")
-        place.kernel.filter.flush_mesh()
-        bridge = place.kernel.stack.rooms[room_name("net")].bridge
+        assert place.kernel.stack.inject_drift(namespace_name("net"), "bridge down")
+        place.kernel.netfilter.flush_mesh()
+        bridge = place.kernel.stack.namespaces[namespace_name("net")].bridge
         for _ in range(35):
-            place.worker.look()
+            place.worker.wake_up()
             await asyncio.sleep(0.2)
-        assert place.kernel.filter.mesh is not None
+        assert place.kernel.netfilter.mesh is not None
         assert bridge is not None
         assert bridge.up
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace as with_
 
-from swarmpy.agent.network.probes import Probing
+from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.model.network_tables import NetworkTable
-from swarmpy.plan.agent.network.probes import PACE, PORT
+from swarmpy.plan.agent.network.probes import PORT, PROBE_INTERVAL
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.loop import SimLoop
@@ -43,14 +43,14 @@ class Node:
 
     def start(self) -> None:
         """A life of the agent."""
-        self.probing = Probing(
+        self.probing = PeerMonitor(
             self.prober,
             SimEntropy(int(self._address[-1])),
             lambda: self._address,
             lambda: self.tables,
             self.lost.append,
         )
-        self.probing.know(self._key)
+        self.probing.set_key(self._key)
         self.task = asyncio.ensure_future(self.probing.run())
 
     async def die(self) -> None:
@@ -81,7 +81,7 @@ def test_a_dead_node_is_lost_and_comes_back() -> None:
             assert nodes[0].lost == []
             await nodes[2].die()
             await asyncio.sleep(1.0)
-            assert [one.lost for one in nodes[:2]] == [[frozenset({ADDRESSES[2]})]] * 2
+            assert [item.lost for item in nodes[:2]] == [[frozenset({ADDRESSES[2]})]] * 2
             assert nodes[0].probing.lost == (ADDRESSES[2],)
             nodes[2].start()
             await asyncio.sleep(2.5)
@@ -128,7 +128,11 @@ def test_nodes_that_are_well_send_each_other_one_small_packet_at_a_time() -> Non
             before = underlay.sent
             await asyncio.sleep(60)
             ways = len(nodes) * (len(nodes) - 1)
-            assert ways * 60 / PACE * 0.95 <= underlay.sent - before <= ways * 60 / PACE * 1.05
+            assert (
+                ways * 60 / PROBE_INTERVAL * 0.95
+                <= underlay.sent - before
+                <= ways * 60 / PROBE_INTERVAL * 1.05
+            )
 
     in_virtual_time(work)
 
@@ -149,7 +153,7 @@ def test_a_peer_that_leaves_the_tables_is_asked_no_more_and_without_tables_nothi
         async with three(underlay) as nodes:
             for node in nodes:
                 node.tables = {}
-                node.probing.look()
+                node.probing.wake_up()
             await asyncio.sleep(3)  # trials that had begun end
             sent = underlay.sent
             await asyncio.sleep(60)
@@ -165,11 +169,11 @@ def test_a_port_that_cannot_be_had_is_said_and_asked_for_again() -> None:
         await squatter.serve(ADDRESSES[0], PORT, KEY)
         async with three(underlay) as nodes:
             assert "probes" in nodes[0].probing.problems
-            assert not nodes[0].probing.serving
+            assert not nodes[0].probing.is_bound
             await squatter.stop()
             await asyncio.sleep(6)
             assert nodes[0].probing.problems == {}
-            assert nodes[0].probing.serving
+            assert nodes[0].probing.is_bound
 
     in_virtual_time(work)
 
@@ -186,7 +190,7 @@ def test_a_path_that_is_too_narrow_is_said_once_and_forgotten_when_it_is_wide(
             assert "10.0.0.2 does not pass packets of 1500 bytes" in first
             assert "10.0.0.3" in second
             assert (
-                sum("10.0.0.2 does not pass" in one.getMessage() for one in caplog.records) == 2
+                sum("10.0.0.2 does not pass" in record.getMessage() for record in caplog.records) == 2
             )  # two nodes say it
             assert nodes[0].lost == []
             assert nodes[0].tables["n1"].mtu == 1450
@@ -219,7 +223,7 @@ def test_paths_are_tried_on_demand_in_spite_of_loss() -> None:
             return count % 3 != 0
 
         async with three(Underlay(passes)) as nodes:
-            [two, nobody] = await nodes[0].probing.try_paths({"10.0.0.2": 1472, "10.0.0.9": 1472}, 2.0)
+            [two, nobody] = await nodes[0].probing.probe_paths({"10.0.0.2": 1472, "10.0.0.9": 1472}, 2.0)
             assert (two.small, two.full) == (True, True)
             assert (nobody.small, nobody.full) == (False, False)
 

@@ -8,17 +8,17 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.agent.network.reconciler import VERIFY
+from swarmpy.agent.network.reconciler import VERIFY_INTERVAL
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.dataplane import Answer, Link, Plug, Question, SandboxTable
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery, Link, SandboxTable, VethPort
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned, Networks
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, difference
+from swarmpy.model.messages import AssignedTask, NetworkUpdates
+from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan.agent.network.reconcile import World
+from swarmpy.plan.agent.network.reconcile import NetworkState
 from swarmpy.plan.agent.tasks.reconcile import adopt
-from swarmpy.ports import FabricError, FabricPorts
-from swarmpy.sim.fakes.firewall import SimCipher, SimGuard
+from swarmpy.ports import NetworkError, NetworkPorts
+from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.fakes.netstack import Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
@@ -44,7 +44,7 @@ class Picky(SimBalancer):
         if self.broken:
             raise OSError("nobody has a sentence for this")
         if sandbox == self.refused:
-            raise FabricError("no link has the ingress address (yet)")
+            raise NetworkError("no link has the ingress address (yet)")
         return await super().apply(sandbox, table, before)
 
 
@@ -66,10 +66,10 @@ class Scene:
         self.kernel = Netfilter(loop, "n1", "seed", trace, lambda _: True)
         self.balancer = Picky(self.kernel)
         stack = Netstack(loop, "n1", "seed", trace, {"192.0.2.1": 1500})
-        self.ports = FabricPorts(
+        self.ports = NetworkPorts(
             overlay=SimOverlay(stack), sandboxes=Deaf(), balancer=self.balancer, mesh=SimMesh(self.kernel),
-            guard=SimGuard(self.kernel), cipher=SimCipher(self.kernel), names=Deaf(), driver=Deaf(),
-            prober=Deaf(), trials=Deaf(),
+            firewall=SimFirewall(self.kernel), ipsec=SimIpsec(self.kernel), dns=Deaf(), driver=Deaf(),
+            prober=Deaf(), path_prober=Deaf(),
         )  # fmt: skip
         self.applied: list[int] = []
         self.unknown = False
@@ -83,7 +83,7 @@ class Scene:
 class _Memory:
     """A disk that keeps nothing."""
 
-    async def work(self, _job: Callable[[], Any]) -> None:
+    async def run_blocking(self, _job: Callable[[], Any]) -> None:
         return None
 
 
@@ -122,20 +122,20 @@ def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_be
 
     async def scenario(scene: Scene) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
-        starting = Assigned(
+        starting = AssignedTask(
             id="t3", service_id="s", service_name="web", slot=3, node_id="n1", template="{}", endpoint="{}",
             desired=TaskState.RUNNING,
         )  # fmt: skip
         scene.state.tasks["t3"] = adopt(starting, None)
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
-        await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
-        await overlay.plug(Plug("left", network, "02:00:00:00:00:04", 1450, "t4"))
-        scene.worker.take(told(1, "t1", "t2"))
-        await scene.worker.looked()
+        await overlay.add_veth(VethPort("begun", network, "02:00:00:00:00:03", 1450, "t3"))
+        await overlay.add_veth(VethPort("left", network, "02:00:00:00:00:04", 1450, "t4"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
         failed = TaskStatus(state=TaskState.FAILED)
         scene.state.tasks["t3"] = msgspec.structs.replace(scene.state.tasks["t3"], status=failed)
-        await scene.worker.looked()
+        await scene.worker.reconcile_now()
         assert not (await overlay.observe())[network].plugs
 
     play(scenario)
@@ -148,12 +148,12 @@ def test_a_task_that_is_not_known_yet_keeps_its_link_until_all_are() -> None:
         network, overlay = "n" * 25, scene.ports.overlay
         scene.state.tasks_complete = False
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
-        await overlay.plug(Plug("begun", network, "02:00:00:00:00:03", 1450, "t3"))
-        scene.worker.take(told(1, "t1", "t2"))
-        await scene.worker.looked()
+        await overlay.add_veth(VethPort("begun", network, "02:00:00:00:00:03", 1450, "t3"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
         scene.state.tasks_complete = True
-        await scene.worker.looked()
+        await scene.worker.reconcile_now()
         assert not (await overlay.observe())[network].plugs
 
     play(scenario)
@@ -166,7 +166,9 @@ def test_many_links_that_are_left_over_are_not_looked_at_again_for_each_of_them(
         network, overlay, looks = "n" * 25, scene.ports.overlay, []
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         for number in range(50):
-            await overlay.plug(Plug(f"end{number}", network, f"02:00:00:00:01:{number:02x}", 1450, "t4"))
+            await overlay.add_veth(
+                VethPort(f"end{number}", network, f"02:00:00:00:01:{number:02x}", 1450, "t4")
+            )
         look = overlay.observe
 
         async def counted() -> Any:
@@ -174,30 +176,33 @@ def test_many_links_that_are_left_over_are_not_looked_at_again_for_each_of_them(
             return await look()
 
         overlay.observe = counted
-        scene.worker.take(told(1, "t1", "t2"))
-        await scene.worker.looked()
+        scene.worker.update_tables(told(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
         assert not (await look())[network].plugs
         assert len(looks) < 5
 
     play(scenario)
 
 
-def told(seq: int, *serving: str) -> Networks:
-    return Networks(seq=seq, full=True, deltas=(difference(None, table(*serving)),))
+def told(seq: int, *serving: str) -> NetworkUpdates:
+    return NetworkUpdates(seq=seq, full=True, deltas=(compute_delta(None, table(*serving)),))
 
 
 def test_a_sandbox_that_the_kernel_refuses_stops_neither_the_others_nor_the_agent():
     async def scenario(scene: Scene) -> None:
         scene.balancer.refused = "/ns/t1"
-        scene.worker.take(told(1, "t1", "t2"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
         await asyncio.sleep(5)
-        assert {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(2)} == {"10.0.1.1", "10.0.1.2"}
-        assert scene.kernel.pick("/ns/t1", "10.0.1.50") is None
-        assert (scene.worker.is_wired("t1"), scene.worker.is_wired("t2")) == (False, True)
+        assert {scene.kernel.pick_backend("/ns/t2", "10.0.1.50") for _ in range(2)} == {
+            "10.0.1.1",
+            "10.0.1.2",
+        }
+        assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") is None
+        assert (scene.worker.is_ready("t1"), scene.worker.is_ready("t2")) == (False, True)
         assert scene.applied == [], "what is not carried out is not acknowledged"
         scene.balancer.refused = ""
-        await asyncio.sleep(4 * VERIFY)
-        assert scene.worker.is_wired("t1")
+        await asyncio.sleep(4 * VERIFY_INTERVAL)
+        assert scene.worker.is_ready("t1")
         assert set(scene.applied) == {1}
 
     play(scenario)
@@ -219,14 +224,14 @@ def test_what_a_turn_that_was_cut_short_left_behind_is_mended():
         )
         more = msgspec.structs.replace(table("t1", "t2"), endpoints=(*table("t1", "t2").endpoints, away))
         working = asyncio.ensure_future(scene.worker.run())
-        scene.worker.take(told(1, "t1"))
+        scene.worker.update_tables(told(1, "t1"))
         await asyncio.sleep(1)
         scene.balancer.broken = True
-        scene.worker.take(Networks(seq=2, full=True, deltas=(difference(None, more),)))
+        scene.worker.update_tables(NetworkUpdates(seq=2, full=True, deltas=(compute_delta(None, more),)))
         await asyncio.wait({working}, timeout=5)
         assert working.exception() is not None
         scene.balancer.broken = False
-        scene.worker.take(told(3, "t1"))
+        scene.worker.update_tables(told(3, "t1"))
         working = asyncio.ensure_future(scene.worker.run())
         await asyncio.sleep(30)
         assert (await scene.ports.overlay.observe())[here.id].neighbours == {}
@@ -237,13 +242,13 @@ def test_what_a_turn_that_was_cut_short_left_behind_is_mended():
 
 def test_containers_are_programmed_at_the_same_time():
     async def scenario(scene: Scene) -> None:
-        scene.worker.take(told(1, "t1"))
+        scene.worker.update_tables(told(1, "t1"))
         await asyncio.sleep(2)
         scene.kernel.latency = (1.0, 1.0)
-        scene.worker.take(told(2, "t1", "t2"))
+        scene.worker.update_tables(told(2, "t1", "t2"))
         await asyncio.sleep(3)  # one takes two seconds
-        assert {scene.kernel.pick(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.1"}
-        assert {scene.kernel.pick(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.2"}
+        assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.1"}
+        assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.2"}
         assert scene.applied[-1] == 2
 
     play(scenario)
@@ -251,13 +256,13 @@ def test_containers_are_programmed_at_the_same_time():
 
 def test_flushed_rules_are_mended_and_an_old_sessions_numbers_are_not_acknowledged():
     async def scenario(scene: Scene) -> None:
-        scene.worker.take(told(7, "t1"))
+        scene.worker.update_tables(told(7, "t1"))
         await asyncio.sleep(2)
         assert scene.applied[-1] == 7
         scene.kernel.flush("/ns/t1")
-        assert scene.kernel.pick("/ns/t1", "10.0.1.50") is None
+        assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") is None
         await asyncio.sleep(2)
-        assert scene.kernel.pick("/ns/t1", "10.0.1.50") == "10.0.1.1"
+        assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") == "10.0.1.1"
         scene.worker.begin_session(b"key")
         scene.applied.clear()
         await asyncio.sleep(3)
@@ -268,17 +273,17 @@ def test_flushed_rules_are_mended_and_an_old_sessions_numbers_are_not_acknowledg
 
 def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
     async def scenario(scene: Scene) -> None:
-        scene.worker.take(told(1, "t1", "t2"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
         await asyncio.sleep(2)
         assert scene.worker.drift.recent() == ()
         scene.kernel.flush("/ns/t1")
-        began = asyncio.get_running_loop().time()
-        await scene.worker.looked()
-        assert asyncio.get_running_loop().time() - began < 0.5
-        assert [one.what for one in scene.worker.drift.recent()] == [
+        started = asyncio.get_running_loop().time()
+        await scene.worker.reconcile_now()
+        assert asyncio.get_running_loop().time() - started < 0.5
+        assert [item.what for item in scene.worker.drift.recent()] == [
             "the balancer of /ns/t1 was changed by others"
         ]
-        assert scene.worker.is_wired("t1")
+        assert scene.worker.is_ready("t1")
         await asyncio.sleep(700)
         assert scene.worker.drift.recent() == ()
 
@@ -287,7 +292,7 @@ def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
 
 def test_a_container_that_is_going_away_is_nobodys_change():
     async def scenario(scene: Scene) -> None:
-        scene.worker.take(told(1, "t1", "t2"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
         await asyncio.sleep(2)
         scene.kernel.flush("/ns/t1")
         scene.balancer.refused = "/ns/t1"
@@ -303,19 +308,19 @@ def test_tasks_on_nodes_that_do_not_answer_leave_the_balancers_and_come_back():
         whole = table("t1", "t2")
         away = msgspec.structs.replace(whole.endpoints[1], node_id="n2", vtep="192.0.2.2")
         whole = msgspec.structs.replace(whole, endpoints=(whole.endpoints[0], away))
-        scene.worker.take(Networks(seq=1, full=True, deltas=(difference(None, whole),)))
+        scene.worker.update_tables(NetworkUpdates(seq=1, full=True, deltas=(compute_delta(None, whole),)))
         await asyncio.sleep(2)
 
         def backends() -> tuple[str, ...]:
-            return tuple(sorted(scene.worker.world().programmed["/ns/t1"].services[0].backends))
+            return tuple(sorted(scene.worker.current_state().programmed["/ns/t1"].services[0].backends))
 
         assert backends() == ("10.0.1.1", "10.0.1.2")
-        scene.worker.without(frozenset({"192.0.2.2"}))
+        scene.worker.set_lost_peers(frozenset({"192.0.2.2"}))
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1",)
         # What is told to the leader, and kept, is the leader's table all the same.
         assert scene.worker.tables[whole.id] == whole
-        scene.worker.without(frozenset())
+        scene.worker.set_lost_peers(frozenset())
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1", "10.0.1.2")
 
@@ -334,28 +339,33 @@ def test_a_rush_of_new_tasks_elsewhere_keeps_a_node_busy_for_a_part_of_its_time_
     """Each one had the balancers of all containers programmed anew: a hundred at once took minutes."""
 
     async def scenario(scene: Scene) -> None:
-        scene.worker.take(told(1, "t1", "t2"))
-        await scene.worker.looked()
+        scene.worker.update_tables(told(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
         scene.balancer.seconds, scene.balancer.changes = 0.4, 0
         here, ends = table("t1", "t2"), [far(number) for number in range(101, 181)]
 
         def now(count: int, *serving: str) -> None:
             more = msgspec.structs.replace(here, endpoints=(*table(*serving).endpoints, *ends[:count]))
-            scene.worker.take(Networks(seq=1 + count, full=True, deltas=(difference(None, more),)))
+            scene.worker.update_tables(
+                NetworkUpdates(seq=1 + count, full=True, deltas=(compute_delta(None, more),))
+            )
 
         for count in range(1, 81):
             now(count, "t1", "t2")
             await asyncio.sleep(0.5)
-            assert scene.worker.is_wired("t1"), "it reaches the service all the time"
+            assert scene.worker.is_ready("t1"), "it reaches the service all the time"
         assert scene.balancer.changes <= 2 * 40 * 0.25 / 0.4 + 2
         assert scene.applied[-1] >= 79, "nobody waits for what may wait"
         await asyncio.sleep(6)
-        assert {scene.kernel.pick("/ns/t1", "10.0.1.50") for _ in range(82)} >= {"10.0.1.101", "10.0.1.180"}
+        assert {scene.kernel.pick_backend("/ns/t1", "10.0.1.50") for _ in range(82)} >= {
+            "10.0.1.101",
+            "10.0.1.180",
+        }
         now(79, "t1", "t2")
         now(80, "t1", "t2")
         now(80, "t2")
         await asyncio.sleep(1)
-        assert "10.0.1.1" not in {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(82)}
+        assert "10.0.1.1" not in {scene.kernel.pick_backend("/ns/t2", "10.0.1.50") for _ in range(82)}
 
     play(scenario)
 
@@ -364,25 +374,27 @@ def test_a_node_with_nothing_to_do_rests():
     """It took the rest after each look, three times its length, for the time until the next: it never slept."""
 
     async def scenario(scene: Scene) -> None:
-        loop, world, turns = asyncio.get_running_loop(), scene.worker.world, 0
+        loop, state, turns = asyncio.get_running_loop(), scene.worker.current_state, 0
         assert isinstance(loop, SimLoop)
 
-        def slow() -> World:
+        def slow() -> NetworkState:
             nonlocal turns
             turns += 1
-            loop.instant += 0.001  # thinking takes time, too
-            return world()
+            loop.now += 0.001  # thinking takes time, too
+            return state()
 
-        scene.worker.world = slow
-        scene.worker.take(told(1, "t1", "t2"))
-        await scene.worker.looked()
+        scene.worker.current_state = slow
+        scene.worker.update_tables(told(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
         turns = 0
         await asyncio.sleep(10)
-        assert turns <= 2 * 10 / VERIFY
+        assert turns <= 2 * 10 / VERIFY_INTERVAL
         scene.balancer.refused, scene.balancer.changes = "/ns/t1", 0
-        scene.worker.take(told(2, "t1"))
+        scene.worker.update_tables(told(2, "t1"))
         await asyncio.sleep(10)
-        assert scene.balancer.changes <= 10 / VERIFY + 2, "what the kernel refuses is tried now and then"
+        assert scene.balancer.changes <= 10 / VERIFY_INTERVAL + 2, (
+            "what the kernel refuses is tried now and then"
+        )
 
     play(scenario)
 
@@ -398,22 +410,25 @@ def test_news_that_never_end_keep_nobody_from_hearing_of_others():
         calm_more = msgspec.structs.replace(calm, endpoints=(*calm.endpoints, far(100)))
 
         def tell(seq: int, *tables: NetworkTable) -> None:
-            scene.worker.take(
-                Networks(seq=seq, full=True, deltas=tuple(difference(None, one) for one in tables))
+            scene.worker.update_tables(
+                NetworkUpdates(seq=seq, full=True, deltas=tuple(compute_delta(None, item) for item in tables))
             )
 
         def replaced(number: int) -> NetworkTable:
             return msgspec.structs.replace(busy, endpoints=(ends[0], ends[number]))
 
         tell(1, calm, replaced(1))
-        await scene.worker.looked()
+        await scene.worker.reconcile_now()
         scene.balancer.seconds = 0.15
         for seq in range(2, 92):
             tell(seq, calm if seq < 10 else calm_more, replaced(seq))
             await asyncio.sleep(0.1)
             if seq == 50:
-                await asyncio.wait_for(scene.worker.looked(), 2)
-        assert {scene.kernel.pick("/ns/t2", "10.0.1.50") for _ in range(2)} == {"10.0.1.2", "10.0.1.100"}
+                await asyncio.wait_for(scene.worker.reconcile_now(), 2)
+        assert {scene.kernel.pick_backend("/ns/t2", "10.0.1.50") for _ in range(2)} == {
+            "10.0.1.2",
+            "10.0.1.100",
+        }
         assert scene.applied[-1] > 80
 
     play(scenario)
@@ -425,26 +440,26 @@ def test_nothing_is_told_to_be_carried_out_before_the_engine_said_what_runs():
 
     async def scenario(scene: Scene) -> None:
         scene.unknown = True
-        scene.worker.take(told(1, "t1"))
+        scene.worker.update_tables(told(1, "t1"))
         await asyncio.sleep(5)
         assert scene.applied == []
         scene.unknown = False
         scene.worker.changed()
         await asyncio.sleep(1)
         assert set(scene.applied) == {1}
-        assert scene.kernel.pick("/ns/t1", "10.0.1.50") == "10.0.1.1"
+        assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") == "10.0.1.1"
 
     play(scenario)
 
 
 def test_a_question_between_tables_and_tasks_hides_no_tasks_own_name_servers():
     async def scenario(scene: Scene) -> None:
-        def asked(who: str) -> Answer:
-            return scene.worker.resolve(Question("n" * 25, who, "db.example", "A"))
+        def asked(who: str) -> DnsAnswer:
+            return scene.worker.resolve(DnsQuery("n" * 25, who, "db.example", "A"))
 
-        scene.worker.take(told(1, "t1", "t2"))
+        scene.worker.update_tables(told(1, "t1", "t2"))
         asked("10.0.1.1")
-        new = Assigned(
+        new = AssignedTask(
             id="t2", service_id="s", service_name="web", slot=2, node_id="n1", endpoint="{}", desired=TaskState.RUNNING,
             template='{"ContainerSpec": {"Image": "x", "DNSConfig": {"Nameservers": ["10.9.9.9"]}}}',
         )  # fmt: skip

@@ -12,39 +12,41 @@ from typing import Any
 import msgspec
 import pytest
 
-from swarmpy.agent.tasks.readiness import EVERY, UNSEEN
+from swarmpy.agent.tasks.readiness import POLL_INTERVAL, UNREADABLE_TIMEOUT
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned
-from swarmpy.plan.agent.tasks.readiness import BOUND, LABEL
+from swarmpy.model.messages import AssignedTask
+from swarmpy.plan.agent.tasks.readiness import DEFAULT_WAIT, LABEL
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.sockets import SimSockets
-from tests.agent.rig import Rig, task
+from tests.agent.rig import AgentRig, make_task
 
-SOON = 3 * EVERY
+SOON = 3 * POLL_INTERVAL
 """Seconds within which what came true is seen to, and reported."""
 
 
 def web(
     *ports: Any, key: str = "t1", image: str = "shy:1", wait: str = "", desired: TaskState = TaskState.RUNNING
-) -> Assigned:
+) -> AssignedTask:
     """A task that publishes these ports: a target port, or a port's fields."""
-    published = [one if isinstance(one, dict) else {"TargetPort": one, "PublishedPort": one} for one in ports]
-    made = task(key, desired, image=image, service_labels={LABEL: wait} if wait else {})
+    published = [
+        port if isinstance(port, dict) else {"TargetPort": port, "PublishedPort": port} for port in ports
+    ]
+    made = make_task(key, desired, image=image, service_labels={LABEL: wait} if wait else {})
     return msgspec.structs.replace(made, endpoint=json.dumps({"Ports": published}))
 
 
-def rig(**late: float) -> Rig:
+def rig(**late: float) -> AgentRig:
     """Containers of shy:1 never listen, but on ports (p80=SECONDS) some time after their start."""
-    made = Rig()
+    made = AgentRig()
     delays = {int(name[1:]): seconds for name, seconds in late.items()}
-    made.dockerd.behaviours["shy:1"] = Behaviour(listens=None, late=delays)
+    made.dockerd.behaviours["shy:1"] = Behaviour(listen_delay=None, port_delays=delays)
     return made
 
 
-async def running(rig: Rig, key: str = "t1") -> float:
+async def running(rig: AgentRig, key: str = "t1") -> float:
     """Seconds between the start of the task's container and the report that it runs."""
-    await rig.reaches(key, "running")
-    return rig.loop.time() - rig.of(key)[0].began
+    await rig.wait_for_state(key, "running")
+    return rig.loop.time() - rig.containers_of(key)[0].start_time
 
 
 @pytest.mark.parametrize("mode", ["ingress", "host"])
@@ -57,9 +59,9 @@ def test_it_runs_as_soon_as_it_listens(mode: str) -> None:
         assert 4 <= await running(one) <= 4 + SOON
         assert one.leader.history["t1"][-2:] == ["starting", "running"]
         assert one.leader.statuses["t1"].message == "started"
-        looks = one.sockets.looks
+        looks = one.sockets.poll_count
         await asyncio.sleep(60)
-        assert one.sockets.looks == looks, "nobody looks at what runs"
+        assert one.sockets.poll_count == looks, "nobody looks at what runs"
 
     one.run(scenario)
 
@@ -78,7 +80,7 @@ def test_all_its_ports_have_to_listen() -> None:
 @pytest.mark.parametrize(
     ("wait", "bound", "sentence"),
     [
-        ("", BOUND, "nothing listened on TCP port 81 within 10 s"),
+        ("", DEFAULT_WAIT, "nothing listened on TCP port 81 within 10 s"),
         ("2500ms", 2.5, "nothing listened on TCP port 81 within 2.5 s"),
         ("1m", 60, "nothing listened on TCP port 81 within 60 s"),
     ],
@@ -92,8 +94,8 @@ def test_what_never_listens_runs_when_its_bound_has_passed_and_that_is_said_once
         with caplog.at_level(logging.WARNING):
             await one.leader.assign(web(80, 81, wait=wait))
             await one.boot()
-            await one.until(lambda: one.leader.state("t1") == "running", 100)
-            assert bound <= one.loop.time() - one.of("t1")[0].began <= bound + SOON
+            await one.wait_until(lambda: one.leader.state("t1") == "running", 100)
+            assert bound <= one.loop.time() - one.containers_of("t1")[0].start_time <= bound + SOON
             assert one.leader.statuses["t1"].message == f"started: {sentence}"
             await asyncio.sleep(60)
         assert [record.getMessage() for record in caplog.records] == [
@@ -112,7 +114,7 @@ def test_what_never_listens_runs_when_its_bound_has_passed_and_that_is_said_once
     ],
     ids=["turned off", "no TCP port", "no port"],
 )
-def test_it_runs_at_once_where_nothing_is_waited_for(made: Assigned) -> None:
+def test_it_runs_at_once_where_nothing_is_waited_for(made: AssignedTask) -> None:
     one = rig()
 
     async def scenario() -> None:
@@ -120,29 +122,29 @@ def test_it_runs_at_once_where_nothing_is_waited_for(made: Assigned) -> None:
         await one.boot()
         assert await running(one) <= SOON
         assert one.leader.statuses["t1"].message == "started"
-        assert one.sockets.looks == 0
+        assert one.sockets.poll_count == 0
 
     one.run(scenario)
 
 
 def test_a_health_check_says_more_than_sockets_do() -> None:
     one = rig()
-    one.dockerd.behaviours["probed:1"] = Behaviour(listens=None, probed=True)
+    one.dockerd.behaviours["probed:1"] = Behaviour(listen_delay=None, has_healthcheck=True)
 
     async def scenario() -> None:
         await one.leader.assign(web(80, image="probed:1"))
         await one.boot()
         assert await running(one) < 1
-        assert one.of("t1")[0].health == "healthy"
-        assert one.sockets.looks == 0
+        assert one.containers_of("t1")[0].health == "healthy"
+        assert one.sockets.poll_count == 0
 
     one.run(scenario)
 
 
-async def _waits(one: Rig) -> None:
+async def _waits(one: AgentRig) -> None:
     """The container runs and is looked at."""
-    await one.reaches("t1", "starting")
-    await one.until(lambda: one.sockets.looks > 2)
+    await one.wait_for_state("t1", "starting")
+    await one.wait_until(lambda: one.sockets.poll_count > 2)
 
 
 def test_it_is_stopped_while_it_is_waited_for() -> None:
@@ -153,11 +155,11 @@ def test_it_is_stopped_while_it_is_waited_for() -> None:
         await one.boot()
         await _waits(one)
         await one.leader.assign(web(80, desired=TaskState.SHUTDOWN))
-        await one.reaches("t1", "shutdown", 2)
+        await one.wait_for_state("t1", "shutdown", 2)
         assert "running" not in one.leader.history["t1"]
-        looks = one.sockets.looks
+        looks = one.sockets.poll_count
         await asyncio.sleep(30)
-        assert one.sockets.looks == looks
+        assert one.sockets.poll_count == looks
 
     one.run(scenario)
 
@@ -165,14 +167,14 @@ def test_it_is_stopped_while_it_is_waited_for() -> None:
 @pytest.mark.parametrize("heard", [True, False])
 def test_one_that_ends_while_it_is_waited_for_has_failed_at_once(heard: bool) -> None:
     one = rig()
-    one.dockerd.deaf = 0.0 if heard else 1.0
+    one.dockerd.event_loss_rate = 0.0 if heard else 1.0
 
     async def scenario() -> None:
         await one.leader.assign(web(80))
         await one.boot()
         await _waits(one)
-        one.dockerd.finish(one.of("t1")[0], 3)
-        await one.reaches("t1", "failed", 0.5)
+        one.dockerd.exit_container(one.containers_of("t1")[0], 3)
+        await one.wait_for_state("t1", "failed", 0.5)
         assert "running" not in one.leader.history["t1"]
 
     one.run(scenario)
@@ -206,7 +208,7 @@ def test_what_began_to_listen_while_the_agent_was_away_is_adopted_at_once() -> N
         assert one.leader.state("t1") == "starting"
         await one.boot()
         booted = one.loop.time()
-        await one.reaches("t1", "running", 5)
+        await one.wait_for_state("t1", "running", 5)
         assert one.loop.time() - booted < 1
         assert len(one.dockerd.starts) == 1
 
@@ -221,20 +223,20 @@ def test_what_ran_is_never_starting_again(remembers: bool) -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80, wait="1s"))
         await one.boot()
-        await one.reaches("t1", "running")
+        await one.wait_for_state("t1", "running")
         one.crash()
         if not remembers:
-            one.platter.wipe()
+            one.disk_state.wipe()
         await one.boot()
         await asyncio.sleep(5)
-        (container,) = one.of("t1")
-        one.dockerd.finish(container, 0, quiet=True)
-        one.dockerd.begin(container.id)
-        await one.until(lambda: one.leader.statuses["t1"].pid == container.pid)
+        (container,) = one.containers_of("t1")
+        one.dockerd.exit_container(container, 0, quiet=True)
+        one.dockerd.start(container.id)
+        await one.wait_until(lambda: one.leader.statuses["t1"].pid == container.pid)
         await asyncio.sleep(15)
         first = one.leader.history["t1"].index("running")
         assert set(one.leader.history["t1"][first:]) == {"running"}
-        assert len(one.of("t1")) == 1
+        assert len(one.containers_of("t1")) == 1
 
     one.run(scenario)
 
@@ -242,8 +244,10 @@ def test_what_ran_is_never_starting_again(remembers: bool) -> None:
 class Blind(SimSockets):
     """Nobody may look into namespaces."""
 
-    async def listening(self, asked: Mapping[int, frozenset[int]]) -> Mapping[int, frozenset[int]]:
-        await super().listening(asked)
+    async def listening_ports(
+        self, ports_by_pid: Mapping[int, frozenset[int]]
+    ) -> Mapping[int, frozenset[int]]:
+        await super().listening_ports(ports_by_pid)
         return {}
 
 
@@ -254,35 +258,37 @@ def test_what_cannot_be_looked_at_is_not_waited_for(caplog: pytest.LogCaptureFix
     async def scenario() -> None:
         await one.leader.assign(web(80, wait="1m"))
         await one.boot()
-        assert await running(one) <= UNSEEN + 1
+        assert await running(one) <= UNREADABLE_TIMEOUT + 1
         assert one.leader.statuses["t1"].message == "started"
         assert [record.getMessage() for record in caplog.records if "listen" in record.getMessage()] == [
-            f"the sockets of container {one.of('t1')[0].id} cannot be looked at: it is taken to listen"
+            f"the sockets of container {one.containers_of('t1')[0].id} cannot be looked at: it is taken to listen"
         ]
 
     one.run(scenario)
 
 
 def test_many_are_waited_for_together_and_each_runs_when_it_listens() -> None:
-    one = Rig()
+    one = AgentRig()
     keys = [f"t{number}" for number in range(20)]
     for number, _ in enumerate(keys):
-        one.dockerd.behaviours[f"i{number}:1"] = Behaviour(listens=None, late={80: number / 4})
+        one.dockerd.behaviours[f"i{number}:1"] = Behaviour(listen_delay=None, port_delays={80: number / 4})
 
     async def scenario() -> None:
         await one.leader.assign(*(web(80, key=key, image=f"i{n}:1") for n, key in enumerate(keys)))
         for number, key in enumerate(keys):
-            one.leader.want[key] = msgspec.structs.replace(one.leader.want[key], slot=number + 1)
+            one.leader.assignments[key] = msgspec.structs.replace(
+                one.leader.assignments[key], slot=number + 1
+            )
         await one.boot()
         seen: dict[str, float] = {}
 
         def all_run() -> bool:
             for key in keys:
                 if key not in seen and one.leader.state(key) == "running":
-                    seen[key] = one.loop.time() - one.of(key)[0].began
+                    seen[key] = one.loop.time() - one.containers_of(key)[0].start_time
             return len(seen) == len(keys)
 
-        await one.until(all_run)
+        await one.wait_until(all_run)
         for number, key in enumerate(keys):
             assert number / 4 <= seen[key] <= number / 4 + 1, key
 

@@ -13,69 +13,69 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.ports import EngineError, NameTakenError
+from swarmpy.ports import EngineError, NameConflictError
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.disk import SimDisk
-from tests.agent.rig import Rig, task
+from tests.agent.rig import AgentRig, make_task
 
 READY, SHUTDOWN, REMOVE = TaskState.READY, TaskState.SHUTDOWN, TaskState.REMOVE
 LIFE = ["accepted", "preparing", "ready", "starting", "running"]
 
 
-async def settled(rig: Rig, *keys: str) -> None:
+async def settled(rig: AgentRig, *keys: str) -> None:
     """The agent runs these tasks and has said so."""
-    await rig.leader.assign(*(task(key) for key in keys))
-    if rig.lives == 0:
+    await rig.leader.assign(*(make_task(key) for key in keys))
+    if rig.boot_count == 0:
         await rig.boot()
     for key in keys:
-        await rig.reaches(key, "running")
+        await rig.wait_for_state(key, "running")
 
 
 def test_a_task_is_run_stopped_and_forgotten() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
         assert [state for state in LIFE if state in rig.leader.history["t1"]] == rig.leader.history["t1"]
         status = rig.leader.statuses["t1"]
-        (container,) = rig.of("t1")
+        (container,) = rig.containers_of("t1")
         assert (status.container_id, status.pid) == (container.id, container.pid)
-        await rig.leader.assign(task("t1", SHUTDOWN))
-        await rig.reaches("t1", "shutdown")
-        assert [one.state for one in rig.of("t1")] == ["exited"], "kept for its output"
-        await rig.leader.drop("t1")
-        await rig.until(lambda: not rig.of("t1"))
+        await rig.leader.assign(make_task("t1", SHUTDOWN))
+        await rig.wait_for_state("t1", "shutdown")
+        assert [item.state for item in rig.containers_of("t1")] == ["exited"], "kept for its output"
+        await rig.leader.unassign("t1")
+        await rig.wait_until(lambda: not rig.containers_of("t1"))
 
     rig.run(scenario)
 
 
 def test_ready_waits_for_running() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1", READY))
+        await rig.leader.assign(make_task("t1", READY))
         await rig.boot()
-        await rig.reaches("t1", "ready")
+        await rig.wait_for_state("t1", "ready")
         await asyncio.sleep(60)
-        assert [one.state for one in rig.of("t1")] == ["created"]
-        await rig.leader.assign(task("t1"))
-        await rig.reaches("t1", "running", 5)
+        assert [item.state for item in rig.containers_of("t1")] == ["created"]
+        await rig.leader.assign(make_task("t1"))
+        await rig.wait_for_state("t1", "running", 5)
 
     rig.run(scenario)
 
 
 def test_a_new_container_waits_for_no_look_at_the_engine() -> None:
     """One takes long while much is under way, and is followed by a rest."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.look_time = 0.2
-        await rig.leader.assign(task("t2"))
-        await rig.reaches("t2", "running")
-        made = len(rig.asked) - rig.asked[::-1].index("create")
-        assert rig.asked[made] == "start", rig.asked
-        assert len(rig.of("t2")) == 1
+        rig.list_latency = 0.2
+        await rig.leader.assign(make_task("t2"))
+        await rig.wait_for_state("t2", "running")
+        made = len(rig.engine_calls) - rig.engine_calls[::-1].index("create")
+        assert rig.engine_calls[made] == "start", rig.engine_calls
+        assert len(rig.containers_of("t2")) == 1
 
     rig.run(scenario)
 
@@ -84,7 +84,7 @@ def test_a_new_container_waits_for_no_look_at_the_engine() -> None:
 
 
 def test_a_restart_touches_nothing() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
@@ -102,18 +102,18 @@ def test_a_restart_touches_nothing() -> None:
 
 def test_without_managers_the_journal_is_enough() -> None:
     """A container that ends while no manager is there is still looked after, and told of later."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
         rig.crash()
-        heal = rig.net.wall(["10.0.0.9"], ["10.0.0.1", "10.0.0.2"])
-        rig.dockerd.finish(rig.of("t1")[0], 3)
+        heal = rig.net.partition(["10.0.0.9"], ["10.0.0.1", "10.0.0.2"])
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 3)
         await rig.boot()
         await asyncio.sleep(30)
         assert rig.running() == {"t2"}
         heal()
-        status = await rig.reaches("t1", "failed")
+        status = await rig.wait_for_state("t1", "failed")
         assert "non-zero exit (3)" in status.err
         assert rig.leader.state("t2") == "running"
 
@@ -122,19 +122,21 @@ def test_without_managers_the_journal_is_enough() -> None:
 
 def test_a_restart_while_an_unhealthy_container_ends_does_not_make_its_task_complete() -> None:
     """It ended well, and nobody remembered why it was stopped: its task was not replaced."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         rig.dockerd.images.add("sick:1")
-        rig.dockerd.behaviours["sick:1"] = Behaviour(probed=True, healthy=False, stop_time=(1.5, 1.5))
-        await rig.leader.assign(task("t1", image="sick:1"))
+        rig.dockerd.behaviours["sick:1"] = Behaviour(
+            has_healthcheck=True, healthy=False, stop_time=(1.5, 1.5)
+        )
+        await rig.leader.assign(make_task("t1", image="sick:1"))
         await rig.boot()
-        await rig.until(lambda: "stop" in rig.asked)
+        await rig.wait_until(lambda: "stop" in rig.engine_calls)
         await asyncio.sleep(0.5)
         rig.crash()
         await asyncio.sleep(5)
         await rig.boot()
-        status = await rig.reaches("t1", "failed")
+        status = await rig.wait_for_state("t1", "failed")
         assert status.err == "unhealthy container"
 
     rig.run(scenario)
@@ -144,13 +146,13 @@ def test_a_restart_while_an_unhealthy_container_ends_does_not_make_its_task_comp
 def test_without_a_journal_containers_are_adopted_by_label(
     damage: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
         await asyncio.sleep(1)
         rig.crash()
-        kept = bytes(rig.platter.live[journal.FILE].data)
+        kept = bytes(rig.disk_state.live[journal.TASKS_FILE].data)
         left = {
             "lost": None,
             "garbled": b"\xff" * 64,
@@ -159,15 +161,15 @@ def test_without_a_journal_containers_are_adopted_by_label(
             "other shape": b"\x93\x01\x02\x03",
         }
         if left[damage] is None:
-            del rig.platter.live[journal.FILE]
+            del rig.disk_state.live[journal.TASKS_FILE]
         else:
-            rig.platter.live[journal.FILE].data = bytearray(left[damage] or b"")
+            rig.disk_state.live[journal.TASKS_FILE].data = bytearray(left[damage] or b"")
         starts = len(rig.dockerd.starts)
         await rig.boot()
         await asyncio.sleep(30)
         assert rig.running() == {"t1"}
         assert len(rig.dockerd.starts) == starts
-        (again,) = journal.load(SimDisk(rig.platter)).tasks
+        (again,) = journal.load(SimDisk(rig.disk_state)).tasks
         assert (again.assigned.id, again.status.state) == ("t1", TaskState.RUNNING), "it is written anew"
 
     rig.run(scenario)
@@ -176,51 +178,54 @@ def test_without_a_journal_containers_are_adopted_by_label(
 
 def test_a_stale_journal_yields_to_the_managers() -> None:
     """It knows a task that is none any more, and lacks one that is."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "old")
         await asyncio.sleep(1)
         rig.crash()
-        rig.leader.want = {"new": task("new")}
-        rig.plant("new")
-        rig.plant("orphan", name="orphan")
+        rig.leader.assignments = {"new": make_task("new")}
+        rig.add_container("new")
+        rig.add_container("orphan", name="orphan")
         await rig.boot()
-        await rig.reaches("new", "running")
-        await rig.until(
-            lambda: {one.labels["com.docker.swarm.task.id"] for one in rig.dockerd.listed} == {"new"}
+        await rig.wait_for_state("new", "running")
+        await rig.wait_until(
+            lambda: (
+                {container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers}
+                == {"new"}
+            )
         )
-        assert len(rig.of("new")) == 1
+        assert len(rig.containers_of("new")) == 1
 
     rig.run(scenario)
 
 
 def test_before_the_managers_speak_no_stranger_is_touched() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        heal = rig.net.wall(["10.0.0.9"], ["10.0.0.1"])
-        rig.plant("unknown")
+        heal = rig.net.partition(["10.0.0.9"], ["10.0.0.1"])
+        rig.add_container("unknown")
         await rig.boot()
         await asyncio.sleep(60)
         assert rig.running() == {"unknown"}
         heal()
-        await rig.until(lambda: not rig.dockerd.listed)
+        await rig.wait_until(lambda: not rig.dockerd.all_containers)
 
     rig.run(scenario)
 
 
 def test_containers_of_another_cluster_and_of_nobody_are_left_alone() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        rig.plant("theirs", cluster="another")
-        rig.plant("nobodys", name="by-hand", cluster="")
+        rig.add_container("theirs", cluster="another")
+        rig.add_container("nobodys", name="by-hand", cluster="")
         await settled(rig, "t1")
-        await rig.leader.drop("t1")
-        await rig.until(lambda: not rig.of("t1"))
+        await rig.leader.unassign("t1")
+        await rig.wait_until(lambda: not rig.containers_of("t1"))
         await asyncio.sleep(60)
-        assert [one.state for one in rig.dockerd.listed] == ["running", "running"]
+        assert [container.state for container in rig.dockerd.all_containers] == ["running", "running"]
 
     rig.run(scenario)
 
@@ -228,26 +233,26 @@ def test_containers_of_another_cluster_and_of_nobody_are_left_alone() -> None:
 def test_a_restart_while_an_action_is_under_way() -> None:
     """Whatever the last life had asked for is carried out in the middle of the next: one container comes of it."""
     for cut in ("pull", "create", "start", "stop", "remove"):
-        rig = Rig(cut)
+        rig = AgentRig(cut)
 
-        async def scenario(rig: Rig = rig, cut: str = cut) -> None:
+        async def scenario(rig: AgentRig = rig, cut: str = cut) -> None:
             def before(name: str) -> None:
-                if name == cut and rig.lives == 1:
+                if name == cut and rig.boot_count == 1:
                     rig.loop.call_later(0.0005, rig.crash)
 
-            rig.before = before
-            await rig.leader.assign(task("t1"))
+            rig.before_call = before
+            await rig.leader.assign(make_task("t1"))
             await rig.boot()
             if cut in ("stop", "remove"):
-                await rig.reaches("t1", "running")
-                await rig.leader.drop("t1")
-            await rig.until(lambda: not rig.process.alive)
+                await rig.wait_for_state("t1", "running")
+                await rig.leader.unassign("t1")
+            await rig.wait_until(lambda: not rig.process.alive)
             await rig.boot()
             if cut in ("stop", "remove"):
-                await rig.until(lambda: not rig.dockerd.listed)
+                await rig.wait_until(lambda: not rig.dockerd.all_containers)
                 return
-            await rig.reaches("t1", "running")
-            assert len(rig.of("t1")) == 1
+            await rig.wait_for_state("t1", "running")
+            assert len(rig.containers_of("t1")) == 1
             assert len(rig.dockerd.starts) == 1
 
         rig.run(scenario)
@@ -257,16 +262,16 @@ def test_a_restart_while_an_action_is_under_way() -> None:
 
 
 def test_without_engine_at_start_the_node_waits() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        rig.dockerd.die()
-        await rig.leader.assign(task("t1"))
+        rig.dockerd.crash()
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
         await asyncio.sleep(30)
         assert rig.leader.hellos == [], "a node without an Engine says nothing of itself"
-        rig.dockerd.revive()
-        await rig.reaches("t1", "running", 10)
+        rig.dockerd.restart()
+        await rig.wait_for_state("t1", "running", 10)
         assert rig.leader.hellos[0].description.memory_bytes == rig.dockerd.memory
 
     rig.run(scenario)
@@ -274,20 +279,20 @@ def test_without_engine_at_start_the_node_waits() -> None:
 
 @pytest.mark.parametrize("trouble", ["dies", "hangs"])
 def test_an_engine_away_in_the_middle_ends_no_task(trouble: str) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        said, beats = list(rig.leader.history["t1"]), rig.leader.beats
-        rig.dockerd.die() if trouble == "dies" else rig.dockerd.hang()
-        await rig.leader.assign(task("t2"))
+        said, beats = list(rig.leader.history["t1"]), rig.leader.heartbeats
+        rig.dockerd.crash() if trouble == "dies" else rig.dockerd.hang()
+        await rig.leader.assign(make_task("t2"))
         await asyncio.sleep(120)
         assert rig.leader.history["t1"] == said
         assert "t2" not in rig.leader.history or rig.leader.state("t2") in ("accepted", "preparing")
-        assert rig.leader.beats > beats + 100, "the session lives on"
+        assert rig.leader.heartbeats > beats + 100, "the session lives on"
         assert len(rig.leader.hellos) == 1
-        rig.dockerd.revive() if trouble == "dies" else rig.dockerd.unhang()
-        await rig.reaches("t2", "running", 10)
+        rig.dockerd.restart() if trouble == "dies" else rig.dockerd.unhang()
+        await rig.wait_for_state("t2", "running", 10)
         assert rig.leader.history["t1"] == said
 
     rig.run(scenario)
@@ -296,42 +301,42 @@ def test_an_engine_away_in_the_middle_ends_no_task(trouble: str) -> None:
 @pytest.mark.parametrize("trouble", ["dies", "hangs"])
 @pytest.mark.parametrize("action", ["pull", "create", "start", "stop", "remove"])
 def test_an_engine_away_during_an_action(action: str, trouble: str) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         def before(name: str) -> None:
             if name == action:
-                rig.before = lambda name: None
-                away = rig.dockerd.die if trouble == "dies" else rig.dockerd.hang
-                back = rig.dockerd.revive if trouble == "dies" else rig.dockerd.unhang
+                rig.before_call = lambda name: None
+                away = rig.dockerd.crash if trouble == "dies" else rig.dockerd.hang
+                back = rig.dockerd.restart if trouble == "dies" else rig.dockerd.unhang
                 rig.loop.call_later(0.0001, away)
                 rig.loop.call_later(20, back)
 
-        rig.before = before
-        await rig.leader.assign(task("t1"))
+        rig.before_call = before
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.reaches("t1", "running")
-        await rig.leader.assign(task("t1", SHUTDOWN))
-        await rig.reaches("t1", "shutdown")
-        await rig.leader.drop("t1")
-        await rig.until(lambda: not rig.dockerd.listed)
-        assert rig.asked.count(action) <= 2
+        await rig.wait_for_state("t1", "running")
+        await rig.leader.assign(make_task("t1", SHUTDOWN))
+        await rig.wait_for_state("t1", "shutdown")
+        await rig.leader.unassign("t1")
+        await rig.wait_until(lambda: not rig.dockerd.all_containers)
+        assert rig.engine_calls.count(action) <= 2
         assert not {"failed", "rejected"} & set(rig.leader.history["t1"])
 
     rig.run(scenario)
 
 
 def test_an_engine_that_kills_its_containers_with_itself_is_told_of_truly() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
         rig.dockerd.live_restore = False
-        rig.dockerd.die()
+        rig.dockerd.crash()
         await asyncio.sleep(10)
         assert rig.leader.state("t1") == "running"
-        rig.dockerd.revive()
-        status = await rig.reaches("t1", "failed", 10)
+        rig.dockerd.restart()
+        status = await rig.wait_for_state("t1", "failed", 10)
         assert "137" in status.err
 
     rig.run(scenario)
@@ -341,55 +346,55 @@ def test_an_engine_that_kills_its_containers_with_itself_is_told_of_truly() -> N
 def test_a_start_that_an_earlier_life_asked_for_is_not_asked_for_again(takes: float, away: float) -> None:
     """A container that ended at once ran twice, where the daemon was killed just after it had asked. The longer the
     daemon is away, the longer may the Engine take: it waits for its network driver, which is the daemon."""
-    rig = Rig()
+    rig = AgentRig()
     rig.dockerd.behaviours["web:1"] = Behaviour(runs_for=(0.01, 0.01))
     rig.dockerd.start_time = (takes, takes)
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1"))
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.until(lambda: rig.of("t1"))
+        await rig.wait_until(lambda: rig.containers_of("t1"))
         await asyncio.sleep(0.1)
         rig.crash()
         await asyncio.sleep(away)
         await rig.boot()
-        await rig.reaches("t1", "complete", 20)
+        await rig.wait_for_state("t1", "complete", 20)
         await asyncio.sleep(1)
-        assert [one.life for one in rig.of("t1")] == [1]
+        assert [item.incarnation for item in rig.containers_of("t1")] == [1]
 
     rig.run(scenario)
 
 
 def test_a_prepared_container_starts_soon_after_a_restart() -> None:
     """Nobody had asked for its start, however long it has waited for its turn."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1", TaskState.READY))
+        await rig.leader.assign(make_task("t1", TaskState.READY))
         await rig.boot()
-        await rig.reaches("t1", "ready")
+        await rig.wait_for_state("t1", "ready")
         await asyncio.sleep(20)
         rig.crash()
         await rig.boot()
-        await rig.leader.assign(task("t1"))
-        await rig.reaches("t1", "running", 5)
+        await rig.leader.assign(make_task("t1"))
+        await rig.wait_for_state("t1", "running", 5)
 
     rig.run(scenario)
 
 
 def test_an_engine_that_stays_away_is_not_believed_to_run_what_has_ended() -> None:
     """A service kept its replicas, and traffic went to them, for as long as nobody started the Engine again."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
-        rig.dockerd.die()
+        rig.dockerd.crash()
         await asyncio.sleep(60)
         assert rig.leader.state("t1") == rig.leader.state("t2") == "running"
-        rig.dockerd.finish(rig.of("t1")[0], 137, quiet=True)
-        status = await rig.reaches("t1", "shutdown", 5)
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 137, quiet=True)
+        status = await rig.wait_for_state("t1", "shutdown", 5)
         assert status.message == "the container engine went away, and the container with it"
-        rig.dockerd.revive()
+        rig.dockerd.restart()
         await asyncio.sleep(10)
         assert rig.leader.state("t1") == "shutdown"
         assert rig.leader.state("t2") == "running"
@@ -400,26 +405,26 @@ def test_an_engine_that_stays_away_is_not_believed_to_run_what_has_ended() -> No
 @pytest.mark.parametrize(("code", "state"), [(0, "complete"), (1, "failed")])
 def test_a_clock_that_is_set_forward_ends_no_machine(code: int, state: str) -> None:
     """Its containers seemed to have begun before the machine did, and not to have ended by themselves."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
         rig.clock.jump(600 * 10**9)
         await asyncio.sleep(20)
-        rig.dockerd.finish(rig.of("t1")[0], code)
-        await rig.reaches("t1", state, 10)
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], code)
+        await rig.wait_for_state("t1", state, 10)
 
     rig.run(scenario)
 
 
 def test_a_death_while_events_are_taken_up_again_is_seen_soon() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.dockerd.die()
+        rig.dockerd.crash()
         await asyncio.sleep(3)
-        listen = rig.dockerd.listen
+        listen = rig.dockerd.subscribe
         calls: list[float] = []
 
         def late_listen() -> object:
@@ -427,28 +432,28 @@ def test_a_death_while_events_are_taken_up_again_is_seen_soon() -> None:
             if rig.dockerd.up:
                 calls.append(rig.loop.time())
                 if len(calls) == 1:
-                    raise rig.dockerd.absent()
+                    raise rig.dockerd.unavailable_error()
                 if len(calls) == 2:
-                    rig.dockerd.finish(rig.of("t1")[0], 9)
+                    rig.dockerd.exit_container(rig.containers_of("t1")[0], 9)
             return listen()
 
-        rig.dockerd.listen = late_listen  # type: ignore[method-assign,assignment]  # one moment is chosen
-        rig.dockerd.revive()
-        await rig.reaches("t1", "failed", 3)
+        rig.dockerd.subscribe = late_listen  # type: ignore[method-assign,assignment]  # one moment is chosen
+        rig.dockerd.restart()
+        await rig.wait_for_state("t1", "failed", 3)
 
     rig.run(scenario)
 
 
 def test_lost_events_are_healed_by_looking_round() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
-        rig.dockerd.deaf = 1.0
-        rig.dockerd.finish(rig.of("t1")[0], 1)
-        rig.dockerd.delete(rig.of("t2")[0].id)
-        await rig.reaches("t1", "failed", 15)
-        await rig.reaches("t2", "failed", 15)
+        rig.dockerd.event_loss_rate = 1.0
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 1)
+        rig.dockerd.delete(rig.containers_of("t2")[0].id)
+        await rig.wait_for_state("t1", "failed", 15)
+        await rig.wait_for_state("t2", "failed", 15)
 
     rig.run(scenario)
 
@@ -459,18 +464,18 @@ def test_lost_events_are_healed_by_looking_round() -> None:
 @pytest.mark.parametrize(
     ("meddle", "sentence"),
     [
-        (lambda rig, one: rig.dockerd.finish(one, 137), "non-zero exit (137)"),
-        (lambda rig, one: rig.dockerd.finish(one, 137, oom=True), "out of memory"),
-        (lambda rig, one: rig.dockerd.delete(one.id), "No such container"),
+        (lambda rig, item: rig.dockerd.exit_container(item, 137), "non-zero exit (137)"),
+        (lambda rig, item: rig.dockerd.exit_container(item, 137, oom=True), "out of memory"),
+        (lambda rig, item: rig.dockerd.delete(item.id), "No such container"),
     ],
 )
-def test_a_container_ended_by_hand(meddle: Callable[[Rig, object], None], sentence: str) -> None:
-    rig = Rig()
+def test_a_container_ended_by_hand(meddle: Callable[[AgentRig, object], None], sentence: str) -> None:
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        meddle(rig, rig.of("t1")[0])
-        status = await rig.reaches("t1", "failed", 2)
+        meddle(rig, rig.containers_of("t1")[0])
+        status = await rig.wait_for_state("t1", "failed", 2)
         assert sentence in status.err
         await asyncio.sleep(60)
         assert len(rig.dockerd.starts) == 1, "what ended is not started again: that is for the managers"
@@ -479,14 +484,14 @@ def test_a_container_ended_by_hand(meddle: Callable[[Rig, object], None], senten
 
 
 def test_a_container_started_again_by_hand_after_its_task_ended_is_stopped() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.dockerd.finish(rig.of("t1")[0], 1)
-        await rig.reaches("t1", "failed")
-        rig.dockerd.begin(rig.of("t1")[0].id)
-        await rig.until(lambda: rig.of("t1")[0].state == "exited", 5)
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 1)
+        await rig.wait_for_state("t1", "failed")
+        rig.dockerd.start(rig.containers_of("t1")[0].id)
+        await rig.wait_until(lambda: rig.containers_of("t1")[0].state == "exited", 5)
         assert rig.leader.history["t1"][-1] == "failed"
 
     rig.run(scenario)
@@ -500,54 +505,54 @@ def test_a_container_started_again_by_hand_after_its_task_ended_is_stopped() -> 
     [("missing:1", "pull access denied for missing:1"), ("reg:1/unreachable:1", "connection refused")],
 )
 def test_an_image_that_cannot_be_pulled_rejects_the_task(image: str, sentence: str) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1", image=image))
+        await rig.leader.assign(make_task("t1", image=image))
         await rig.boot()
-        status = await rig.reaches("t1", "rejected")
+        status = await rig.wait_for_state("t1", "rejected")
         assert sentence in status.err
-        assert rig.asked.count("pull") == 1
-        assert rig.dockerd.listed == []
+        assert rig.engine_calls.count("pull") == 1
+        assert rig.dockerd.all_containers == []
 
     rig.run(scenario)
 
 
 def test_a_local_image_will_do_where_the_registry_is_away() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         rig.dockerd.images.add("reg:1/unreachable:1")
-        await rig.leader.assign(task("t1", image="reg:1/unreachable:1", auth="secret"))
+        await rig.leader.assign(make_task("t1", image="reg:1/unreachable:1", auth="secret"))
         await rig.boot()
-        await rig.reaches("t1", "running")
+        await rig.wait_for_state("t1", "running")
         assert rig.pulls == [("reg:1/unreachable:1", "secret")]
 
     rig.run(scenario)
 
 
 def test_a_pinned_image_that_is_here_is_not_pulled() -> None:
-    rig, image = Rig(), "web@sha256:" + "0" * 64
+    rig, image = AgentRig(), "web@sha256:" + "0" * 64
 
     async def scenario() -> None:
         rig.dockerd.images.add(image)
-        await rig.leader.assign(task("t1", image=image))
+        await rig.leader.assign(make_task("t1", image=image))
         await rig.boot()
-        await rig.reaches("t1", "running")
+        await rig.wait_for_state("t1", "running")
         assert rig.pulls == []
 
     rig.run(scenario)
 
 
 def test_what_cannot_start_fails_with_the_engines_sentence() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1", image="broken:1"))
+        await rig.leader.assign(make_task("t1", image="broken:1"))
         await rig.boot()
-        status = await rig.reaches("t1", "failed")
+        status = await rig.wait_for_state("t1", "failed")
         assert "OCI runtime create failed" in status.err
-        assert rig.asked.count("start") == 1
+        assert rig.engine_calls.count("start") == 1
 
     rig.run(scenario)
 
@@ -555,18 +560,18 @@ def test_what_cannot_start_fails_with_the_engines_sentence() -> None:
 @pytest.mark.parametrize(("times", "state"), [(1, "running"), (2, "failed")])
 def test_a_container_that_can_start_no_more_is_made_anew_once(times: int, state: str) -> None:
     """An Engine that died in the middle of a start left something that is in the way of every other one."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         def before(name: str) -> Exception | None:
-            spent = name == "start" and rig.asked.count("start") <= times
+            spent = name == "start" and rig.engine_calls.count("start") <= times
             return EngineError("id already in use", conflict=True) if spent else None
 
-        rig.before = before
-        await rig.leader.assign(task("t1"))
+        rig.before_call = before
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.reaches("t1", state)
-        assert (rig.asked.count("create"), len(rig.of("t1"))) == (2, 1)
+        await rig.wait_for_state("t1", state)
+        assert (rig.engine_calls.count("create"), len(rig.containers_of("t1"))) == (2, 1)
         assert "failed" not in rig.leader.history["t1"][:-1]
 
     rig.run(scenario)
@@ -574,188 +579,188 @@ def test_a_container_that_can_start_no_more_is_made_anew_once(times: int, state:
 
 def test_a_container_that_an_earlier_request_made_is_adopted() -> None:
     """A create that was given up may be carried out later: the second meets a conflict with the first."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         def before(name: str) -> None:
             if name == "create":
-                rig.before = lambda name: None
-                rig.plant("t1", start=False)
+                rig.before_call = lambda name: None
+                rig.add_container("t1", start=False)
 
-        rig.before = before
-        await rig.leader.assign(task("t1"))
+        rig.before_call = before
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.reaches("t1", "running", 10)
-        assert len(rig.of("t1")) == 1
+        await rig.wait_for_state("t1", "running", 10)
+        assert len(rig.containers_of("t1")) == 1
 
     rig.run(scenario)
 
 
 def test_a_container_that_is_still_being_made_is_waited_for() -> None:
     """The Engine fills new volumes first: the name is taken for minutes, and nobody is listed."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        taken = NameTakenError("Conflict. The container name is already in use")
-        rig.before = lambda name: taken if name == "create" else None
-        await rig.leader.assign(task("t1"))
+        taken = NameConflictError("Conflict. The container name is already in use")
+        rig.before_call = lambda name: taken if name == "create" else None
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
         await asyncio.sleep(300)
         assert rig.leader.state("t1") == "preparing"
-        assert rig.asked.count("create") < 1000
-        rig.plant("t1", start=False)
-        await rig.reaches("t1", "running", 10)
-        assert len(rig.of("t1")) == 1
+        assert rig.engine_calls.count("create") < 1000
+        rig.add_container("t1", start=False)
+        await rig.wait_for_state("t1", "running", 10)
+        assert len(rig.containers_of("t1")) == 1
 
     rig.run(scenario)
 
 
 def test_a_network_of_the_same_name_rejects_the_task() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         clash = EngineError("this node's Engine has a network web of its own", conflict=True)
-        rig.before = lambda name: clash if name == "create" else None
-        await rig.leader.assign(task("t1"))
+        rig.before_call = lambda name: clash if name == "create" else None
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        assert (await rig.reaches("t1", "rejected")).err == str(clash)
+        assert (await rig.wait_for_state("t1", "rejected")).err == str(clash)
 
     rig.run(scenario)
 
 
 def test_a_port_on_an_interface_needs_one_with_an_address() -> None:
     """The simulated machine has a loopback only."""
-    rig = Rig()
+    rig = AgentRig()
 
     def on(interface: str) -> str:
         return json.dumps({"Ports": [{"TargetPort": 80, "PublishMode": "host", "HostIP": interface}]})
 
     async def scenario() -> None:
         await rig.leader.assign(
-            *(replace(task(key), endpoint=on(name)) for key, name in (("t1", "lo"), ("t2", "eth7")))
+            *(replace(make_task(key), endpoint=on(name)) for key, name in (("t1", "lo"), ("t2", "eth7")))
         )
         await rig.boot()
-        await rig.reaches("t1", "running")
-        [made] = rig.of("t1")
+        await rig.wait_for_state("t1", "running")
+        [made] = rig.containers_of("t1")
         assert made.config["HostConfig"]["PortBindings"] == {
             "80/tcp": [{"HostIp": "127.0.0.1", "HostPort": ""}, {"HostIp": "::1", "HostPort": ""}]
         }
-        refused = await rig.reaches("t2", "rejected")
+        refused = await rig.wait_for_state("t2", "rejected")
         assert "port 80/tcp cannot be published on eth7: this node has no network interface" in refused.err
 
     rig.run(scenario)
 
 
 def test_a_strangers_container_of_the_same_name_rejects_the_task() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        rig.plant("t1", cluster="")
-        await rig.leader.assign(task("t1"))
+        rig.add_container("t1", cluster="")
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        status = await rig.reaches("t1", "rejected")
+        status = await rig.wait_for_state("t1", "rejected")
         assert "already in use" in status.err
-        assert [one.state for one in rig.dockerd.listed] == ["running"]
+        assert [container.state for container in rig.dockerd.all_containers] == ["running"]
 
     rig.run(scenario)
 
 
 @pytest.mark.parametrize("action", ["pull", "create", "start"])
 def test_a_defect_in_an_action_ends_the_task_and_nothing_else(action: str) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        rig.before = lambda name: ZeroDivisionError("a defect") if name == action else None
-        await rig.leader.assign(task("t1"))
+        rig.before_call = lambda name: ZeroDivisionError("a defect") if name == action else None
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.until(lambda: rig.leader.state("t1") in ("rejected", "failed"), 10)
+        await rig.wait_until(lambda: rig.leader.state("t1") in ("rejected", "failed"), 10)
         assert "a defect" in rig.leader.statuses["t1"].err
-        assert rig.asked.count(action) == 1
-        rig.before = lambda name: None
+        assert rig.engine_calls.count(action) == 1
+        rig.before_call = lambda name: None
         await settled(rig, "t2")
-        assert rig.loop.problems, "and it is not kept quiet"
-        rig.loop.problems.clear()
+        assert rig.loop.unhandled_errors, "and it is not kept quiet"
+        rig.loop.unhandled_errors.clear()
 
     rig.run(scenario)
 
 
 def test_a_defect_in_looking_does_not_end_the_worker() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.before = lambda name: ZeroDivisionError("a defect") if name == "containers" else None
-        await rig.leader.assign(task("t2"))
+        rig.before_call = lambda name: ZeroDivisionError("a defect") if name == "containers" else None
+        await rig.leader.assign(make_task("t2"))
         await asyncio.sleep(30)
         assert rig.leader.state("t1") == "running"
-        rig.before = lambda name: None
-        await rig.reaches("t2", "running", 10)
-        assert rig.loop.problems
-        rig.loop.problems.clear()
+        rig.before_call = lambda name: None
+        await rig.wait_for_state("t2", "running", 10)
+        assert rig.loop.unhandled_errors
+        rig.loop.unhandled_errors.clear()
 
     rig.run(scenario)
 
 
 def test_removals_that_fail_are_tried_until_they_succeed() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.before = lambda name: EngineError("device or resource busy") if name == "remove" else None
-        await rig.leader.drop("t1")
+        rig.before_call = lambda name: EngineError("device or resource busy") if name == "remove" else None
+        await rig.leader.unassign("t1")
         await asyncio.sleep(30)
-        assert 5 < rig.asked.count("remove") <= 61, "tried again, and not without pause"
-        rig.before = lambda name: None
-        await rig.until(lambda: not rig.dockerd.listed, 5)
+        assert 5 < rig.engine_calls.count("remove") <= 61, "tried again, and not without pause"
+        rig.before_call = lambda name: None
+        await rig.wait_until(lambda: not rig.dockerd.all_containers, 5)
 
     rig.run(scenario)
 
 
 def test_what_fails_for_days_is_told_once_and_tried_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    rig = Rig()
+    rig = AgentRig()
     hour = 3600
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
-        rig.platter.capacity = rig.platter.used
-        rig.before = lambda name: EngineError("device or resource busy") if name == "remove" else None
-        await rig.leader.drop("t1")
+        rig.disk_state.capacity = rig.disk_state.used
+        rig.before_call = lambda name: EngineError("device or resource busy") if name == "remove" else None
+        await rig.leader.unassign("t1")
         await asyncio.sleep(hour)
-        assert 50 < rig.asked.count("remove") < 80
-        rig.before = lambda name: EngineError("permission denied") if name == "remove" else None
+        assert 50 < rig.engine_calls.count("remove") < 80
+        rig.before_call = lambda name: EngineError("permission denied") if name == "remove" else None
         await asyncio.sleep(hour)
-        rig.before, rig.platter.capacity = lambda name: None, None
-        await rig.until(lambda: not rig.of("t1"), 61)
+        rig.before_call, rig.disk_state.capacity = lambda name: None, None
+        await rig.wait_until(lambda: not rig.containers_of("t1"), 61)
         assert rig.running() == {"t2"}
 
     rig.run(scenario)
-    for sentence in ("resource busy", "permission denied", "memory cannot be saved"):
-        assert caplog.text.count(sentence) == 1, sentence
+    for message in ("resource busy", "permission denied", "memory cannot be saved"):
+        assert caplog.text.count(message) == 1, message
 
 
 def test_a_container_that_cannot_be_stopped_and_ends_by_itself_is_reported_at_once() -> None:
     """Its next stop may be a minute away."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.before = lambda name: EngineError("permission denied") if name == "stop" else None
-        await rig.leader.assign(task("t1", SHUTDOWN))
+        rig.before_call = lambda name: EngineError("permission denied") if name == "stop" else None
+        await rig.leader.assign(make_task("t1", SHUTDOWN))
         await asyncio.sleep(300)
-        rig.dockerd.finish(rig.of("t1")[0], 0)
-        await rig.reaches("t1", "shutdown", 2)
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 0)
+        await rig.wait_for_state("t1", "shutdown", 2)
 
     rig.run(scenario)
 
 
 def test_an_engine_that_is_away_for_an_hour_fills_no_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
         caplog.clear()
-        rig.dockerd.die()
+        rig.dockerd.crash()
         await asyncio.sleep(3600)
 
     rig.run(scenario)
@@ -768,24 +773,26 @@ def test_an_engine_that_is_away_for_an_hour_fills_no_log(caplog: pytest.LogCaptu
 @pytest.mark.parametrize("action", ["pull", "create", "start"])
 @pytest.mark.parametrize("how", ["shutdown", "dropped"])
 def test_a_stop_while_an_action_is_under_way(action: str, how: str) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         rig.dockerd.pull_time = rig.dockerd.start_time = (5, 5)
         rig.dockerd.latency = (1, 1)
-        await rig.leader.assign(task("t1"))
+        await rig.leader.assign(make_task("t1"))
         await rig.boot()
-        await rig.until(lambda: action in rig.asked)
+        await rig.wait_until(lambda: action in rig.engine_calls)
         await asyncio.sleep(0.1)
-        began = rig.loop.time()
-        await (rig.leader.assign(task("t1", SHUTDOWN)) if how == "shutdown" else rig.leader.drop("t1"))
+        started = rig.loop.time()
+        await (
+            rig.leader.assign(make_task("t1", SHUTDOWN)) if how == "shutdown" else rig.leader.unassign("t1")
+        )
         if how == "shutdown":
-            await rig.reaches("t1", "shutdown", 30)
+            await rig.wait_for_state("t1", "shutdown", 30)
         else:
-            await rig.until(lambda: "t1" not in rig.agent._worker.tasks, 30)
-            assert rig.dockerd.listed == []
+            await rig.wait_until(lambda: "t1" not in rig.agent._worker.tasks, 30)
+            assert rig.dockerd.all_containers == []
         if action == "pull":
-            assert rig.loop.time() - began < 4, "a pull that nobody wants is given up"
+            assert rig.loop.time() - started < 4, "a pull that nobody wants is given up"
             await asyncio.sleep(30)
             assert rig.dockerd.images == set()
         await asyncio.sleep(30)
@@ -798,35 +805,35 @@ def test_a_stop_while_an_action_is_under_way(action: str, how: str) -> None:
 
 
 def test_a_full_disk_stops_no_work_and_is_written_to_later(caplog: pytest.LogCaptureFixture) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        rig.platter.capacity = 0
+        rig.disk_state.capacity = 0
         await settled(rig, "t1")
-        assert journal.FILE not in rig.platter.live
-        rig.platter.capacity = None
-        await rig.until(lambda: journal.FILE in rig.platter.live, 15)
+        assert journal.TASKS_FILE not in rig.disk_state.live
+        rig.disk_state.capacity = None
+        await rig.wait_until(lambda: journal.TASKS_FILE in rig.disk_state.live, 15)
         await asyncio.sleep(1)
         rig.crash()
-        rig.net.wall(["10.0.0.9"], ["10.0.0.1"])
-        rig.dockerd.finish(rig.of("t1")[0], 3)
+        rig.net.partition(["10.0.0.9"], ["10.0.0.1"])
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 3)
         await rig.boot()
-        await rig.until(lambda: rig.agent._worker.tasks["t1"].status.state == TaskState.FAILED)
+        await rig.wait_until(lambda: rig.agent._worker.tasks["t1"].status.state == TaskState.FAILED)
 
     rig.run(scenario)
     assert "memory cannot be saved" in caplog.text
 
 
 def test_credentials_are_never_written() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
-        await rig.leader.assign(task("t1", auth="hunter2"))
+        await rig.leader.assign(make_task("t1", auth="hunter2"))
         await rig.boot()
-        await rig.reaches("t1", "running")
+        await rig.wait_for_state("t1", "running")
         await asyncio.sleep(1)
         assert rig.pulls == [("web:1", "hunter2")]
-        assert b"hunter2" not in bytes(rig.platter.live[journal.FILE].data)
+        assert b"hunter2" not in bytes(rig.disk_state.live[journal.TASKS_FILE].data)
 
     rig.run(scenario)
 
@@ -835,13 +842,15 @@ def test_credentials_are_never_written() -> None:
 
 
 def test_wipe_leaves_nothing_of_the_cluster() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1", "t2")
-        rig.plant("theirs", cluster="another")
+        rig.add_container("theirs", cluster="another")
         await rig.loop.spawn(rig.process, rig.agent.wipe())
-        assert [one.labels["com.docker.swarm.task.id"] for one in rig.dockerd.listed] == ["theirs"]
+        assert [container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers] == [
+            "theirs"
+        ]
         await rig.loop.spawn(rig.process, rig.agent.stop())
 
     rig.run(scenario)
@@ -849,18 +858,20 @@ def test_wipe_leaves_nothing_of_the_cluster() -> None:
 
 def test_a_container_that_takes_too_long_to_end_is_removed_with_its_cluster() -> None:
     """It was left for good, on a node that had left."""
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         rig.dockerd.images.add("slow:1")
         rig.dockerd.behaviours["slow:1"] = Behaviour(stop_time=(900, 900))
-        slow = task("t1", image="slow:1")
+        slow = make_task("t1", image="slow:1")
         await rig.leader.assign(replace(slow, template=slow.template.replace("2000000000", "900000000000")))
         await rig.boot()
-        await rig.reaches("t1", "running")
-        rig.plant("theirs", cluster="another")
+        await rig.wait_for_state("t1", "running")
+        rig.add_container("theirs", cluster="another")
         await rig.loop.spawn(rig.process, rig.agent.wipe())
-        assert [one.labels["com.docker.swarm.task.id"] for one in rig.dockerd.listed] == ["theirs"]
+        assert [container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers] == [
+            "theirs"
+        ]
         await rig.loop.spawn(rig.process, rig.agent.stop())
 
     rig.run(scenario)
@@ -869,33 +880,35 @@ def test_a_container_that_takes_too_long_to_end_is_removed_with_its_cluster() ->
 def test_a_node_that_leaves_while_its_engine_is_away_removes_its_containers_later(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig, "t1")
-        rig.dockerd.die()
+        rig.dockerd.crash()
         await rig.loop.spawn(rig.process, rig.agent.wipe())
         await rig.loop.spawn(rig.process, rig.agent.stop())
-        rig.dockerd.revive()
-        await rig.until(lambda: not rig.dockerd.listed)
+        rig.dockerd.restart()
+        await rig.wait_until(lambda: not rig.dockerd.all_containers)
 
     rig.run(scenario)
     assert "docker rm -f $(docker ps -aq --filter label=io.swarmpy.cluster=cluster1)" in caplog.text
 
 
 def test_many_tasks_with_few_at_a_time() -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         keys = [f"t{number:04}" for number in range(150)]
-        await rig.leader.assign(*(task(key, image=f"web{key}:1") for key in keys))
+        await rig.leader.assign(*(make_task(key, image=f"web{key}:1") for key in keys))
         await rig.boot()
-        await rig.until(lambda: all(rig.leader.state(key) == "running" for key in keys), 900)
-        assert rig.asked.count("create") == len(keys), "a look that is older than an action decides nothing"
-        assert rig.most["start"] <= 2
-        assert rig.most["pull"] <= 3
-        await rig.leader.drop(*keys)
-        await rig.until(lambda: not rig.dockerd.listed, 900)
+        await rig.wait_until(lambda: all(rig.leader.state(key) == "running" for key in keys), 900)
+        assert rig.engine_calls.count("create") == len(keys), (
+            "a look that is older than an action decides nothing"
+        )
+        assert rig.max_in_flight["start"] <= 2
+        assert rig.max_in_flight["pull"] <= 3
+        await rig.leader.unassign(*keys)
+        await rig.wait_until(lambda: not rig.dockerd.all_containers, 900)
 
     rig.run(scenario)
 
@@ -913,40 +926,40 @@ STEPS = st.one_of(
 )  # fmt: skip
 
 
-async def step(rig: Rig, what: str, key: str, image: str, number: int) -> None:
+async def step(rig: AgentRig, what: str, key: str, image: str, number: int) -> None:
     daemon, leader = rig.dockerd, rig.leader
-    current = {one.partition("-")[0]: one for one in leader.want}
+    current = {assignment.partition("-")[0]: assignment for assignment in leader.assignments}
     match what:
         case "assign" if key not in current:
-            await leader.assign(task(f"{key}-{number}", image=image))
+            await leader.assign(make_task(f"{key}-{number}", image=image))
         case "shut" if key in current:
-            await leader.assign(task(current[key], SHUTDOWN))
+            await leader.assign(make_task(current[key], SHUTDOWN))
         case "drop" if key in current:
-            await leader.drop(current[key])
+            await leader.unassign(current[key])
         case "kill" if key in current:
-            for one in rig.of(current[key]):
-                if one.state == "running":
-                    daemon.finish(one, 9)
+            for item in rig.containers_of(current[key]):
+                if item.state == "running":
+                    daemon.exit_container(item, 9)
         case "remove" if key in current:
-            for one in rig.of(current[key]):
-                daemon.delete(one.id)
+            for item in rig.containers_of(current[key]):
+                daemon.delete(item.id)
         case "die" if daemon.up:
-            daemon.die()
+            daemon.crash()
         case "revive" if not daemon.up:
-            daemon.revive()
+            daemon.restart()
         case "hang":
             daemon.hang()
         case "unhang":
             daemon.unhang()
         case "deaf":
-            daemon.deaf = 0.7
+            daemon.event_loss_rate = 0.7
         case "crash":
             rig.crash()
             await rig.boot()
         case "cut":
             rig.net.reset("10.0.0.1", "10.0.0.9")
         case "plant":
-            rig.plant(f"orphan{number}", name=f"orphan{number}")
+            rig.add_container(f"orphan{number}", name=f"orphan{number}")
 
 
 @settings(max_examples=40, deadline=None)
@@ -955,7 +968,7 @@ async def step(rig: Rig, what: str, key: str, image: str, number: int) -> None:
 def test_whatever_happens_containers_become_what_is_wanted(
     steps: list[tuple[tuple[str, str, str], float]],
 ) -> None:
-    rig = Rig()
+    rig = AgentRig()
 
     async def scenario() -> None:
         await rig.boot()
@@ -963,7 +976,7 @@ def test_whatever_happens_containers_become_what_is_wanted(
             await step(rig, what, key, image, number)
             await asyncio.sleep(pause)
         rig.dockerd.heal()
-        await rig.until(lambda: right(rig), 120)
+        await rig.wait_until(lambda: right(rig), 120)
         await asyncio.sleep(30)
         assert right(rig)
         starts: dict[str, int] = {}
@@ -978,31 +991,31 @@ def test_whatever_happens_containers_become_what_is_wanted(
     rig.run(scenario)
 
 
-def right(rig: Rig) -> bool:
+def right(rig: AgentRig) -> bool:
     """Running are the wanted tasks that have not ended; nothing is left of tasks that are gone; all is told."""
     ended = {key for key, status in rig.leader.statuses.items() if status.state in TERMINAL}
-    wanted = {key for key, one in rig.leader.want.items() if one.desired == TaskState.RUNNING} - ended
-    present = {one.labels["com.docker.swarm.task.id"] for one in rig.dockerd.listed}
-    told = all(rig.leader.state(key) for key in rig.leader.want)
-    shut = {key for key, one in rig.leader.want.items() if one.desired == SHUTDOWN}
-    return told and rig.running() == wanted and present <= set(rig.leader.want) and shut <= ended
+    wanted = {key for key, one in rig.leader.assignments.items() if one.desired == TaskState.RUNNING} - ended
+    present = {container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers}
+    told = all(rig.leader.state(key) for key in rig.leader.assignments)
+    shut = {key for key, one in rig.leader.assignments.items() if one.desired == SHUTDOWN}
+    return told and rig.running() == wanted and present <= set(rig.leader.assignments) and shut <= ended
 
 
 def test_looks_leave_time_for_the_rest() -> None:
     """Each start wants looks, and each look costs as much as there are containers: that 40 tasks start is no reason
     to look at them all the time."""
-    rig = Rig()
+    rig = AgentRig()
     keys = [f"t{number:02}" for number in range(40)]
 
     async def scenario() -> None:
         await settled(rig, "first")
         rig.dockerd.latency = (0.05, 0.05)
-        rig.asked.clear()
-        began = rig.loop.time()
-        await rig.leader.assign(*map(task, keys))
-        await rig.until(lambda: rig.running() >= {*keys})
-        passed = rig.loop.time() - began
-        looks = rig.asked.count("containers") * 0.05
+        rig.engine_calls.clear()
+        started = rig.loop.time()
+        await rig.leader.assign(*map(make_task, keys))
+        await rig.wait_until(lambda: rig.running() >= {*keys})
+        passed = rig.loop.time() - started
+        looks = rig.engine_calls.count("containers") * 0.05
         assert passed / 10 < looks < passed / 2
 
     rig.run(scenario)

@@ -10,14 +10,14 @@ from urllib.parse import parse_qs, quote, urlsplit
 import pytest
 
 from swarmpy.api.proxy import endpoints, forward
-from swarmpy.api.resources.networks import LABEL
-from swarmpy.plan.agent.network.endpoints import ALIASES, OPTION, SERVERS
+from swarmpy.api.resources.networks import NETWORK_LABEL
+from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, DNS_OPTION, OPTION_PREFIX
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeLocal
-from tests.api.resources.test_networks import create, local, refusal
+from tests.api.resources.test_networks import create, error, local
 
 RUN: dict[str, Any] = {"Image": "x", "HostConfig": {"NetworkMode": "front", "Dns": ["192.0.2.53"]},
-       "NetworkingConfig": {"EndpointsConfig": {"front": {"Aliases": ["a"], "DriverOpts": {OPTION + "task": "z"}}}}}  # fmt: skip
+       "NetworkingConfig": {"EndpointsConfig": {"front": {"Aliases": ["a"], "DriverOpts": {OPTION_PREFIX + "task": "z"}}}}}  # fmt: skip
 
 
 async def test_a_container_on_a_network_of_ours_gets_its_place_and_the_engine_is_told(rig: Rig) -> None:
@@ -25,24 +25,26 @@ async def test_a_container_on_a_network_of_ours_gets_its_place_and_the_engine_is
     for body in (RUN, json.loads(json.dumps(RUN).replace('"front"', f'"{key}"'))):
         status, _ = await rig.call("POST", "/v1.41/containers/create?name=box", body)
         assert status == 201
-        guest = list(rig.control.current.guests)[-1]
+        standalone = list(rig.control.current.standalone_containers)[-1]
         sent = json.loads(rig.engine.bodies[-1])
         assert sent["HostConfig"] == {
             "NetworkMode": "front", "Dns": ["10.0.1.1"], "DnsOptions": ["attempts:2"],
         }  # fmt: skip
         ((name, config),) = sent["NetworkingConfig"]["EndpointsConfig"].items()
         options = config["DriverOpts"]
-        assert (name, config["Aliases"], options[ALIASES], options[SERVERS]) == (
+        assert (name, config["Aliases"], options[ALIASES_OPTION], options[DNS_OPTION]) == (
             "front",
             ["a"],
             "a",
             "192.0.2.53",
         )
-        assert options[OPTION + "task"] in rig.control.current.guests
-        assert options[OPTION + "network"] == key
-        assert options[OPTION + "addresses"].startswith("10.0.1.")
-        assert (guest.name, guest.networks[0].aliases) == ("box", ("a",))
-    assert len({one.networks[0].addresses for one in rig.control.current.guests}) == 2
+        assert options[OPTION_PREFIX + "task"] in rig.control.current.standalone_containers
+        assert options[OPTION_PREFIX + "network"] == key
+        assert options[OPTION_PREFIX + "addresses"].startswith("10.0.1.")
+        assert (standalone.name, standalone.networks[0].aliases) == ("box", ("a",))
+    assert (
+        len({container.networks[0].addresses for container in rig.control.current.standalone_containers}) == 2
+    )
     assert rig.local.expected == set()
 
 
@@ -56,7 +58,9 @@ async def test_a_worker_knows_networks_by_the_beginning_of_their_id(
     assert (await rig.call("POST", "/containers/create", body))[0] == 201
     sent = json.loads(rig.engine.bodies[-1])
     assert sent["HostConfig"]["NetworkMode"] == "front"
-    assert sent["NetworkingConfig"]["EndpointsConfig"]["front"]["DriverOpts"][OPTION + "network"] == key
+    assert (
+        sent["NetworkingConfig"]["EndpointsConfig"]["front"]["DriverOpts"][OPTION_PREFIX + "network"] == key
+    )
 
 
 async def test_a_name_server_on_the_container_s_network_is_asked_after_ours(rig: Rig) -> None:
@@ -65,24 +69,22 @@ async def test_a_name_server_on_the_container_s_network_is_asked_after_ours(rig:
     assert (await rig.call("POST", "/containers/create", body))[0] == 201
     sent = json.loads(rig.engine.bodies[-1])
     assert sent["HostConfig"]["Dns"] == ["10.0.1.1", "10.0.1.53"]
-    assert sent["NetworkingConfig"]["EndpointsConfig"]["front"]["DriverOpts"][SERVERS] == ""
+    assert sent["NetworkingConfig"]["EndpointsConfig"]["front"]["DriverOpts"][DNS_OPTION] == ""
 
 
 async def test_what_is_refused_leaves_nothing(rig: Rig) -> None:
     await create(rig, "closed")
     await create(rig, "front", Attachable=True)
     body = {"Image": "x", "HostConfig": {"NetworkMode": "closed"}}
-    assert await refusal(rig, "POST", "/containers/create", body) == (
+    assert await error(rig, "POST", "/containers/create", body) == (
         500, "Could not attach to network closed: rpc error: code = PermissionDenied desc = network closed "
         "not manually attachable",
     )  # fmt: skip
     rig.engine.refusing = True  # it has no such image
     assert (await rig.call("POST", "/containers/create", RUN))[0] == 404
-    status, text = await refusal(
-        rig, "POST", "/containers/create", {**RUN, "MacAddress": "02:00:00:00:00:01"}
-    )
+    status, text = await error(rig, "POST", "/containers/create", {**RUN, "MacAddress": "02:00:00:00:00:01"})
     assert (status, "MAC address cannot be chosen" in text) == (400, True)
-    assert not rig.control.current.guests.rows
+    assert not rig.control.current.standalone_containers.rows
     assert rig.local.expected == set()
 
 
@@ -101,14 +103,14 @@ async def test_a_name_of_ours_is_no_beginning_of_another_network_s_id(rig: Rig) 
     rig.engine.networks["own"] = {**local("own"), "Id": "db" + "0" * 62}
     body = {"Image": "x", "HostConfig": {"NetworkMode": "db"}}
     assert (await rig.call("POST", "/containers/create", body))[0] == 201
-    assert len(rig.control.current.guests.rows) == 1
+    assert len(rig.control.current.standalone_containers.rows) == 1
 
 
 async def test_a_container_whose_volumes_take_long_to_fill_is_waited_for(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forward, "SECONDS", 0.1)
-    monkeypatch.setattr(forward, "QUIET_SECONDS", 0.1, raising=False)
+    monkeypatch.setattr(forward, "GET_TIMEOUT", 0.1)
+    monkeypatch.setattr(forward, "ENGINE_IDLE_TIMEOUT", 0.1, raising=False)
     rig.engine.slow = 0.5
     assert await rig.call("POST", "/containers/create", {"Image": "x"}) == (201, {"Id": "c" * 64})
     assert sum("/_ping" in head for head in rig.engine.heads) > 1
@@ -119,16 +121,20 @@ async def test_connect_and_disconnect(rig: Rig) -> None:
     assert (await rig.call("POST", f"/v1.41/networks/{key}/connect", {"Container": "c1"}))[0] == 200
     assert rig.engine.heads[-1].startswith("POST /v1.41/networks/front/connect ")
     options = json.loads(rig.engine.bodies[-1])["EndpointConfig"]["DriverOpts"]
-    (guest,) = rig.control.current.guests
-    assert (options[OPTION + "task"], guest.container_id, guest.name) == (guest.id, "c" * 64, "one")
+    (standalone,) = rig.control.current.standalone_containers
+    assert (options[OPTION_PREFIX + "task"], standalone.container_id, standalone.name) == (
+        standalone.id,
+        "c" * 64,
+        "one",
+    )
     rig.engine.connected = {"front": {"NetworkID": "ab", "DriverOpts": options}}
-    status, text = await refusal(rig, "POST", "/networks/front/connect", {"Container": "c1"})
+    status, text = await error(rig, "POST", "/networks/front/connect", {"Container": "c1"})
     assert (status, text) == (403, "endpoint with name one already exists in network front")
-    assert rig.control.current.guests.rows, "it keeps the place that it had"
+    assert rig.control.current.standalone_containers.rows, "it keeps the place that it had"
     _, shown = await rig.call("GET", "/v1.41/containers/c1/json")
     assert shown["NetworkSettings"]["Networks"] == {"front": {"NetworkID": key, "DriverOpts": None}}
     assert (await rig.call("POST", f"/networks/{key[:10]}/disconnect", {"Container": "c1"}))[0] == 200
-    assert not rig.control.current.guests.rows
+    assert not rig.control.current.standalone_containers.rows
 
 
 async def test_a_list_shows_networks_as_inspect_does(rig: Rig) -> None:
@@ -161,28 +167,28 @@ async def test_the_address_of_a_container_that_was_just_removed_is_waited_for(
         "NetworkingConfig": {"EndpointsConfig": fixed},
     }
     assert (await rig.call("POST", "/containers/create", run))[0] == 201
-    (old,) = rig.control.current.guests
+    (old,) = rig.control.current.standalone_containers
     again = asyncio.ensure_future(rig.call("POST", "/containers/create", run))
     await asyncio.sleep(0.1)
     assert not again.done()
     await rig.local.detach(old.id)
     assert (await asyncio.wait_for(again, 5))[0] == 201
-    monkeypatch.setattr("swarmpy.api.proxy.containers.FREED_SECONDS", 0.1)
-    status, text = await refusal(rig, "POST", "/containers/create", run)
+    monkeypatch.setattr("swarmpy.api.proxy.containers.DETACH_TIMEOUT", 0.1)
+    status, text = await error(rig, "POST", "/containers/create", run)
     assert (status, "Address already in use: 10.77.0.50 in network front" in text) == (500, True)
 
 
 async def test_tasks_are_connected_by_their_services(rig: Rig) -> None:
     await create(rig, "front", Attachable=True)
     rig.engine.labels = {"com.docker.swarm.task.id": "t"}
-    status, text = await refusal(rig, "POST", "/networks/front/connect", {"Container": "c1"})
+    status, text = await error(rig, "POST", "/networks/front/connect", {"Container": "c1"})
     assert (status, "is a task of the cluster" in text) == (403, True)
 
 
 def test_bodies_of_any_shape_are_read() -> None:
     for odd in ({}, {"HostConfig": None}, {"HostConfig": {"NetworkMode": 5}},
                 {"NetworkingConfig": {"EndpointsConfig": None}}, {"NetworkingConfig": []}):  # fmt: skip
-        assert endpoints.wanted(odd) == {}
-    assert endpoints.wanted({"NetworkingConfig": {"EndpointsConfig": {"x": None}}}) == {"x": {}}
-    assert not endpoints.shown({"NetworkSettings": {"Networks": {"x": None}}})
-    assert LABEL == OPTION + "network"
+        assert endpoints.requested_networks(odd) == {}
+    assert endpoints.requested_networks({"NetworkingConfig": {"EndpointsConfig": {"x": None}}}) == {"x": {}}
+    assert not endpoints.rewrite_inspect({"NetworkSettings": {"Networks": {"x": None}}})
+    assert NETWORK_LABEL == OPTION_PREFIX + "network"

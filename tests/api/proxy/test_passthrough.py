@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.api.proxy import passthrough
-from swarmpy.api.proxy.passthrough import FrontDoor, closing, is_ours
+from swarmpy.api.proxy.passthrough import ConnectionRouter, is_cluster_request, with_connection_close
 from swarmpy.api.server import AddressInUseError, ApiServer, engine_path
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeClock, FakeEntropy, FakeLocal
@@ -189,27 +189,27 @@ def test_engine_addresses() -> None:
     ],
 )  # fmt: skip
 def test_who_answers(method: str, path: str, ours: bool) -> None:
-    assert is_ours(method, path) is ours
+    assert is_cluster_request(method, path) is ours
 
 
 def test_heads_ask_to_close() -> None:
-    assert closing(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n") == (
+    assert with_connection_close(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n") == (
         b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     )
-    assert closing(b"GET / HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n") == (
+    assert with_connection_close(b"GET / HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n") == (
         b"GET / HTTP/1.1\r\nConnection: Upgrade, close\r\nUpgrade: tcp\r\n\r\n"
     )
 
 
 @given(st.binary(max_size=200))
 def test_any_path_is_decided(data: bytes) -> None:
-    assert is_ours("GET", data.decode("latin-1")) in {True, False}
+    assert is_cluster_request("GET", data.decode("latin-1")) in {True, False}
 
 
 @asynccontextmanager
-async def door_to(engine: Path, front: Path) -> AsyncIterator[FrontDoor]:
+async def door_to(engine: Path, front: Path) -> AsyncIterator[ConnectionRouter]:
     """A front door with nothing but an Engine behind it."""
-    door = FrontDoor(str(engine), asyncio.Protocol)
+    door = ConnectionRouter(str(engine), asyncio.Protocol)
     server = await asyncio.get_running_loop().create_unix_server(door, str(front))
     try:
         yield door
@@ -230,9 +230,9 @@ async def ask(front: Path) -> bytes:
 async def test_an_engine_that_hangs_is_told_in_a_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(passthrough, "QUIET_SECONDS", 0.1)
-    monkeypatch.setattr(passthrough, "PING_SECONDS", 0.1)
-    monkeypatch.setattr(passthrough, "LINGER_SECONDS", 0.1)
+    monkeypatch.setattr(passthrough, "ENGINE_IDLE_TIMEOUT", 0.1)
+    monkeypatch.setattr(passthrough, "PING_TIMEOUT", 0.1)
+    monkeypatch.setattr(passthrough, "LINGER_TIMEOUT", 0.1)
     with socket.socket(socket.AF_UNIX) as hanging:
         hanging.bind(str(tmp_path / "e"))
         hanging.listen()
@@ -249,7 +249,7 @@ async def test_an_engine_that_hangs_is_told_in_a_sentence(
 async def test_an_engine_that_takes_its_time_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(passthrough, "QUIET_SECONDS", 0.05)
+    monkeypatch.setattr(passthrough, "ENGINE_IDLE_TIMEOUT", 0.05)
     pings: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -291,7 +291,7 @@ async def test_nothing_is_left_of_an_upgraded_connection(tmp_path: Path, first: 
         assert (await reader.read()).endswith(b"hello" if first == "engine" else b"hello and goodbye")
         writer.close()
         async with asyncio.timeout(5):
-            while door.open:
+            while door.transports:
                 await asyncio.sleep(0.01)
 
 
@@ -316,5 +316,5 @@ async def test_an_upload_that_the_engine_refuses_half_way_hears_why(tmp_path: Pa
             await asyncio.sleep(0.02)
         writer.close()
         async with asyncio.timeout(5):
-            while door.open:
+            while door.transports:
                 await asyncio.sleep(0.01)

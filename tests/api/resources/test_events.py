@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.api.resources import events
 from swarmpy.model.errors import Unavailable
-from swarmpy.ports import Control
+from swarmpy.ports import ControlPlane
 
 
 class Leaderless:
@@ -18,7 +18,7 @@ class Leaderless:
     def __init__(self) -> None:
         self.asked, self.enough = 0, asyncio.Event()
 
-    async def world(self) -> None:
+    async def read_state(self) -> None:
         self.asked += 1
         if self.asked == 20:
             self.enough.set()
@@ -27,13 +27,13 @@ class Leaderless:
 
 async def test_a_reason_to_wait_is_said_once(caplog: pytest.LogCaptureFixture, monkeypatch) -> None:
     """A manager without room for its log wrote it there each second."""
-    monkeypatch.setattr(events, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(events, "RETRY_INTERVAL", 0)
     caplog.set_level("INFO", "swarmpy.api")
-    hub, control = events.SwarmEvents(), Leaderless()
-    hub.watch(cast("Control", control))
+    hub, control = events.EventHub(), Leaderless()
+    hub.watch(cast("ControlPlane", control))
     await control.enough.wait()
     await hub.close()
-    assert [one.message for one in caplog.records] == [
+    assert [record.message for record in caplog.records] == [
         "cluster events wait: nobody leads",
         "cluster events wait: the disk is full",
     ]

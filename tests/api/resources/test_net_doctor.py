@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from swarmpy.model.diagnostics import Finding, Held
+from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network_tables import digest
 from swarmpy.plan.network import tables
-from swarmpy.ports import Examination
+from swarmpy.ports import Diagnosis
 from tests.api.conftest import SPEC, Rig
 
 NODES = [f"node{number}".ljust(25, "0") for number in (1, 2, 3)]
@@ -22,7 +22,7 @@ async def made(rig: Rig) -> str:
 async def test_all_networks_or_one_are_examined(rig: Rig) -> None:
     key = await made(rig)
     finding = Finding("problem", "host2", "front", "it is ill", "a rest")
-    rig.control.examination = Examination((key,), (NODES[0],), (NODES[1],), 4, (finding,))
+    rig.control.examination = Diagnosis((key,), (NODES[0],), (NODES[1],), 4, (finding,))
     assert await rig.call("GET", PATH) == (
         200,
         {
@@ -42,7 +42,7 @@ async def test_all_networks_or_one_are_examined(rig: Rig) -> None:
             ],
         },
     )
-    rig.control.examination = Examination((key,), (), (), 0, (Finding("mended", "host1", "", "x"),))
+    rig.control.examination = Diagnosis((key,), (), (), 0, (Finding("mended", "host1", "", "x"),))
     status, body = await rig.call("GET", f"{PATH}?network=front")
     assert (status, body["healthy"]) == (200, True)
     assert rig.control.examined == [(), (key,)]
@@ -62,16 +62,16 @@ async def test_verbose_inspection_shows_how_far_each_node_is(rig: Rig) -> None:
     key = await made(rig)
     template = {**SPEC["TaskTemplate"], "Networks": [{"Target": key}]}
     await rig.create(TaskTemplate=template)
-    world = rig.control.current
-    present = digest(tables.table(world, world.networks[key]))
-    carrying = sorted({task.node_id for task in world.tasks})
-    rig.control.held = {carrying[0]: Held(digest=present, version=7)}
+    state = rig.control.current
+    present = digest(tables.build_table(state, state.networks[key]))
+    carrying = sorted({task.node_id for task in state.tasks})
+    rig.control.held = {carrying[0]: NetworkSyncStatus(digest=present, version=7)}
     for verbose, shown in (("0", False), ("1", True)):
         _, body = await rig.call("GET", f"/networks/front?verbose={verbose}")
         assert ("Nodes" in body) is shown
-    first, second = (next(one for one in body["Nodes"] if one["ID"] == key) for key in carrying)
+    first, second = (next(item for item in body["Nodes"] if item["ID"] == key) for key in carrying)
     assert (first["Digest"], first["Current"], first["Version"]) == (present, True, 7)
     assert (second["Digest"], second["Current"], second["Version"]) == ("", False, 0)
-    rig.control.held = {carrying[0]: Held(digest="old", version=3)}
+    rig.control.held = {carrying[0]: NetworkSyncStatus(digest="old", version=3)}
     _, body = await rig.call("GET", "/networks/front?verbose=1")
-    assert [one["Current"] for one in body["Nodes"]] == [False, False]
+    assert [item["Current"] for item in body["Nodes"]] == [False, False]

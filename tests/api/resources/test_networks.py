@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.resources.networks import FREED_SECONDS, LABEL
+from swarmpy.api.resources.networks import DETACH_TIMEOUT, NETWORK_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Network, Task
 from swarmpy.model.specs import VNI_OPTION
@@ -42,10 +42,10 @@ def the(rig: Rig, name: str) -> Network:
 async def listed(rig: Rig, **asked: list[str]) -> list[str]:
     status, found = await rig.call("GET", f"/networks?filters={quote(json.dumps(asked))}")
     assert status == 200, found
-    return sorted(one["Name"] for one in found)
+    return sorted(item["Name"] for item in found)
 
 
-async def refusal(rig: Rig, method: str, path: str, body: object = None) -> tuple[int, str]:
+async def error(rig: Rig, method: str, path: str, body: object = None) -> tuple[int, str]:
     status, said = await rig.call(method, path, body)
     return status, said["message"]
 
@@ -151,7 +151,7 @@ async def test_refused(rig: Rig, body: dict[str, Any], status: int, text: str) -
     await create(rig)
     rig.engine.networks["web"] = local("web")  # the Engine's own: the name is taken on this node
     before = rig.control.current
-    got, said = await refusal(rig, "POST", "/networks/create", {"Driver": "overlay", **body})
+    got, said = await error(rig, "POST", "/networks/create", {"Driver": "overlay", **body})
     assert got == status
     assert text in said
     assert rig.control.current is before
@@ -159,7 +159,7 @@ async def test_refused(rig: Rig, body: dict[str, Any], status: int, text: str) -
 
 async def test_one_space_of_names(rig: Rig) -> None:
     await create(rig)
-    status, text = await refusal(rig, "POST", "/networks/create", {"Name": "back", "Driver": "bridge"})
+    status, text = await error(rig, "POST", "/networks/create", {"Name": "back", "Driver": "bridge"})
     assert (status, text) == (409, "network with name back already exists")
     assert not any("/networks/create" in head for head in rig.engine.heads)
 
@@ -198,11 +198,11 @@ async def test_removal_answers_at_once_and_the_subnet_is_free_when_the_tasks_hav
 async def test_removal_does_not_wait_for_ever_for_a_node_that_is_down(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmpy.api.resources.networks.LEAVING_SECONDS", 0.2)
+    monkeypatch.setattr("swarmpy.api.resources.networks.TASK_STOP_TIMEOUT", 0.2)
     task = await leaving(rig)
     node = rig.control.current.nodes[task.node_id]
     rig.control.evolve([Put(replace(node, status=replace(node.status, state=NodeState.DOWN)))])
-    status, said = await refusal(rig, "DELETE", "/networks/back")
+    status, said = await error(rig, "DELETE", "/networks/back")
     assert (status, f"is in use by task {task.id} on node " in said) == (400, True)
 
 
@@ -216,20 +216,20 @@ async def test_removal_waits_for_containers_that_were_just_removed(
     service = await rig.create(
         TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]}
     )
-    async with asyncio.timeout(FREED_SECONDS / 2):  # a service keeps it anyway
-        assert f"is in use by service {service}" in (await refusal(rig, "DELETE", "/networks/back"))[1]
+    async with asyncio.timeout(DETACH_TIMEOUT / 2):  # a service keeps it anyway
+        assert f"is in use by service {service}" in (await error(rig, "DELETE", "/networks/back"))[1]
     await rig.call("DELETE", f"/services/{service}")
     removal = asyncio.ensure_future(rig.call("DELETE", "/networks/back"))
     await asyncio.sleep(0.1)
     assert not removal.done()
-    (guest,) = rig.control.current.guests
-    await rig.local.detach(guest.id)
+    (standalone,) = rig.control.current.standalone_containers
+    await rig.local.detach(standalone.id)
     assert await asyncio.wait_for(removal, 5) == (204, None)
 
     key = await create(rig, Attachable=True)
     assert (await rig.call("POST", "/containers/create?name=shell", body))[0] == 201
-    monkeypatch.setattr("swarmpy.api.resources.networks.FREED_SECONDS", 0.1)
-    status, text = await refusal(rig, "DELETE", "/networks/back")
+    monkeypatch.setattr("swarmpy.api.resources.networks.DETACH_TIMEOUT", 0.1)
+    status, text = await error(rig, "DELETE", "/networks/back")
     assert (status, f"network {key} is in use by container shell on node" in text) == (400, True)
 
 
@@ -238,25 +238,25 @@ async def test_removal(rig: Rig) -> None:
     service = await rig.create(
         TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]}
     )
-    assert await refusal(rig, "DELETE", "/networks/back") == (
+    assert await error(rig, "DELETE", "/networks/back") == (
         400, f"rpc error: code = FailedPrecondition desc = network {key} is in use by service {service}",
     )  # fmt: skip
     assert (await rig.call("DELETE", f"/services/{service}"))[0] == 200
     assert await rig.call("DELETE", "/v1.41/networks/back") == (204, None)
-    assert await refusal(rig, "DELETE", "/networks/back") == (404, "network back not found")
-    assert await refusal(rig, "GET", f"/networks/{key}") == (404, f"network {key} not found")
+    assert await error(rig, "DELETE", "/networks/back") == (404, "network back not found")
+    assert await error(rig, "GET", f"/networks/{key}") == (404, f"network {key} not found")
 
 
 async def test_the_mesh_stays_while_a_service_needs_it(rig: Rig) -> None:
     service = await rig.create(EndpointSpec={"Ports": [{"TargetPort": 80}]})
     ingress = the(rig, "ingress").id
-    assert await refusal(rig, "DELETE", "/networks/ingress") == (
+    assert await error(rig, "DELETE", "/networks/ingress") == (
         400, f"rpc error: code = FailedPrecondition desc = ingress network {ingress} cannot be removed because "
         f"service {service} depends on it",
     )  # fmt: skip
     await rig.call("DELETE", f"/services/{service}")
     assert (await rig.call("DELETE", "/networks/ingress"))[0] == 204
-    status, text = await refusal(rig, "POST", "/services/create", {
+    status, text = await error(rig, "POST", "/services/create", {
         "Name": "b", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}, "EndpointSpec": {"Ports": [{"TargetPort": 80}]},
     })  # fmt: skip
     assert (status, "no ingress network is present" in text) == (400, True)
@@ -271,18 +271,18 @@ async def test_names_ids_and_prefixes(rig: Rig) -> None:
         for query in ("", "?scope=swarm"):
             status, shown = await rig.call("GET", f"/networks/{reference}{query}")
             assert (status, shown["Name"]) == (200, found)
-    assert await refusal(rig, "DELETE", "/networks/BACK") == (404, "network BACK not found")
+    assert await error(rig, "DELETE", "/networks/BACK") == (404, "network BACK not found")
 
 
 async def test_scopes(rig: Rig) -> None:
     await create(rig)
     rig.engine.networks["web"] = local("web")
     assert (await rig.call("GET", "/networks/web"))[1]["Id"] == HEX
-    assert await refusal(rig, "GET", "/networks/web?scope=swarm") == (404, "network web not found")
+    assert await error(rig, "GET", "/networks/web?scope=swarm") == (404, "network web not found")
     assert (await rig.call("GET", "/networks/web?scope=local"))[0] == 200
-    assert await refusal(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
-    rig.engine.networks["back"] = local("back", "cd" * 32, **{LABEL: the(rig, "back").id})
-    assert await refusal(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
+    assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
+    rig.engine.networks["back"] = local("back", "cd" * 32, **{NETWORK_LABEL: the(rig, "back").id})
+    assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
 
 
 # ------------------------------------------------------------ ours and the Engine's
@@ -290,7 +290,7 @@ async def test_scopes(rig: Rig) -> None:
 
 async def test_counterparts_are_seen_as_the_clusters(rig: Rig) -> None:
     key = await create(rig, Labels={"a": "b"})
-    below = local("back", HEX, **{LABEL: key})
+    below = local("back", HEX, **{NETWORK_LABEL: key})
     below["Containers"] = {"c1": {"Name": "web.1.x"}}
     rig.engine.networks = {"back": below, "bridge": local("bridge", "cd" * 32)}
     assert await listed(rig) == ["back", "bridge", "ingress"]
@@ -327,14 +327,14 @@ async def test_filters(rig: Rig) -> None:
     await rig.create(TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]})
     assert await listed(rig, dangling=["true"]) == sorted(["front", own])
     assert await listed(rig, dangling=["0"]) == sorted(["ingress", "back", own])
-    status, text = await refusal(rig, "GET", f"/networks?filters={quote(json.dumps({'x': ['y']}))}")
+    status, text = await error(rig, "GET", f"/networks?filters={quote(json.dumps({'x': ['y']}))}")
     assert (status, text) == (400, "Invalid filter 'x'")
 
 
 async def test_a_list_has_no_containers_and_comes_without_an_engine_too(rig: Rig) -> None:
     await create(rig)
     status, found = await rig.call("GET", "/networks")
-    assert [one["Containers"] for one in found] == [None, None]
+    assert [item["Containers"] for item in found] == [None, None]
     await rig.engine.stop()
     status, said = await rig.call("GET", "/networks")
     assert (status, "Engine" in said["message"]) == (503, True)
@@ -352,15 +352,15 @@ async def test_verbose_shows_who_is_there(rig: Rig) -> None:
     entry = shown["Services"]["web"]
     assert (status, entry["VIP"], entry["Ports"]) == (200, "10.0.1.2", [])
     tasks = rig.control.current.tasks_of(service)
-    assert {(one["Name"], one["EndpointID"]) for one in entry["Tasks"]} == {(t.name, t.id) for t in tasks}
+    assert {(item["Name"], item["EndpointID"]) for item in entry["Tasks"]} == {(t.name, t.id) for t in tasks}
     nodes = {rig.control.current.nodes[task.node_id].vtep for task in tasks}
-    assert {one["Info"]["Host IP"] for one in entry["Tasks"]} == nodes
-    assert {one["IP"] for one in shown["Peers"]} == nodes
+    assert {item["Info"]["Host IP"] for item in entry["Tasks"]} == nodes
+    assert {item["IP"] for item in shown["Peers"]} == nodes
     _, mesh = await rig.call("GET", "/networks/ingress?verbose=1")
     assert mesh["Services"]["web"]["Ports"] == ["Target: 80, Publish: 8080"]
     assert len(mesh["Peers"]) == 3
     assert "Services" not in (await rig.call("GET", "/networks/back"))[1]
-    status, text = await refusal(rig, "GET", "/networks/back?verbose=maybe")
+    status, text = await error(rig, "GET", "/networks/back?verbose=maybe")
     assert (status, "verbose" in text) == (400, True)
 
 
@@ -374,16 +374,16 @@ async def test_services_and_tasks_show_their_places(rig: Rig) -> None:
     )
     _, shown = await rig.call("GET", "/services/web")
     assert shown["Spec"]["TaskTemplate"]["Networks"] == [{"Target": key}]
-    assert [one["PublishedPort"] for one in shown["Endpoint"]["Ports"]] == [30000, 53]
+    assert [item["PublishedPort"] for item in shown["Endpoint"]["Ports"]] == [30000, 53]
     assert "PublishedPort" not in shown["Spec"]["EndpointSpec"]["Ports"][0]
-    vips = {one["NetworkID"]: one["Addr"] for one in shown["Endpoint"]["VirtualIPs"]}
+    vips = {item["NetworkID"]: item["Addr"] for item in shown["Endpoint"]["VirtualIPs"]}
     assert set(vips) == {key, the(rig, "ingress").id}
     assert vips[key] == "10.0.1.2/24"
     _, tasks = await rig.call("GET", f"/tasks?filters={quote(json.dumps({'service': [service]}))}")
-    places = [[one["Network"]["Spec"]["Name"] for one in task["NetworksAttachments"]] for task in tasks]
+    places = [[item["Network"]["Spec"]["Name"] for item in task["NetworksAttachments"]] for task in tasks]
     assert places == [["ingress", "back"]] * 2
-    addresses = [one["Addresses"] for task in tasks for one in task["NetworksAttachments"]]
-    assert [len(one) for one in addresses] == [1] * 4
+    addresses = [item["Addresses"] for task in tasks for item in task["NetworksAttachments"]]
+    assert [len(address) for address in addresses] == [1] * 4
     assert sorted(addresses)[2:] == [["10.0.1.3/24"], ["10.0.1.4/24"]]
 
 
@@ -401,11 +401,14 @@ async def test_prune(rig: Rig) -> None:
     )  # fmt: skip
     asked = rig.engine.heads[-1].split(" ")[1]
     path, _, said = unquote(asked).partition("?filters=")
-    assert (path, json.loads(said)) == ("/v1.41/networks/prune", {"label!": {"keep": True, LABEL: True}})
+    assert (path, json.loads(said)) == (
+        "/v1.41/networks/prune",
+        {"label!": {"keep": True, NETWORK_LABEL: True}},
+    )
     until = quote(json.dumps({"until": ["24h"]}))
     assert (await rig.call("POST", f"/networks/prune?filters={until}"))[1] == {"NetworksDeleted": ["idle"]}
     assert (await rig.call("POST", "/networks/prune"))[1] == {"NetworksDeleted": ["idle", "idle1"]}
-    assert {one.name for one in rig.control.current.networks} == {"ingress", "back"}
+    assert {network.name for network in rig.control.current.networks} == {"ingress", "back"}
 
 
 # ------------------------------------------------------------ events
@@ -437,8 +440,8 @@ async def test_events(rig: Rig) -> None:
     while seen[-1]["Action"] != "remove" or seen[-1]["Type"] != "network":
         seen.append(json.loads(await reply.content.readline()))
     reply.close()
-    networks = [one for one in seen if one["Type"] == "network"]
-    assert [(one["Action"], one["scope"], one["Actor"]) for one in networks] == [
+    networks = [item for item in seen if item["Type"] == "network"]
+    assert [(network["Action"], network["scope"], network["Actor"]) for network in networks] == [
         (action, "swarm", {"ID": key, "Attributes": {"name": "back"}}) for action in ("create", "remove")
     ]  # giving addresses away is no update of the network
 
@@ -450,23 +453,23 @@ async def test_on_a_worker(rig: Rig) -> None:
     key = the(rig, "ingress").id
     rig.local.become("active")
     rig.engine.networks = {
-        "back": local("back", HEX, **{LABEL: key, "a": "b"}) | {"Driver": "swarmpy"}, "bridge": local("bridge", "cd" * 32),
+        "back": local("back", HEX, **{NETWORK_LABEL: key, "a": "b"}) | {"Driver": "swarmpy"}, "bridge": local("bridge", "cd" * 32),
     }  # fmt: skip
     _, found = await rig.call("GET", "/networks")
-    assert [(one["Name"], one["Id"], one["Scope"], one["Driver"]) for one in found] == [
+    assert [(item["Name"], item["Id"], item["Scope"], item["Driver"]) for item in found] == [
         ("back", key, "swarm", "overlay"), ("bridge", "cd" * 32, "local", "bridge"),
     ]  # fmt: skip
     for asked in ({"driver": ["overlay"]}, {"scope": ["swarm"]}, {"label": ["a=b"]}, {"id": [key[:12]]}):
         # The Engine filters its own; this one does not.
         assert await listed(rig, **asked) == ["back", "bridge"]
-    for asked in ({"driver": ["bridge"]}, {"scope": ["local"]}, {"label": [LABEL]}, {"id": [HEX]}):
+    for asked in ({"driver": ["bridge"]}, {"scope": ["local"]}, {"label": [NETWORK_LABEL]}, {"id": [HEX]}):
         assert await listed(rig, **asked) == ["bridge"]
     _, shown = await rig.call("GET", "/networks/back")
     assert (shown["Id"], shown["Scope"], shown["Labels"]) == (key, "swarm", {"a": "b"})
     for method, path, body in (
         ("POST", "/networks/create", {"Name": "x", "Driver": "overlay"}), ("DELETE", "/networks/back", None),
     ):  # fmt: skip
-        status, text = await refusal(rig, method, path, body)
+        status, text = await error(rig, method, path, body)
         assert (status, "Worker nodes can't be used to view or modify cluster state" in text) == (503, True)
     assert "back" in rig.engine.networks
     assert (await rig.call("DELETE", "/networks/bridge"))[0] == 204
@@ -477,7 +480,7 @@ async def test_outside_a_cluster(rig: Rig) -> None:
     rig.local.become("inactive")
     rig.engine.networks["bridge"] = local("bridge")
     assert await listed(rig) == ["bridge"]
-    status, text = await refusal(rig, "POST", "/networks/create", {"Name": "x", "Driver": "overlay"})
+    status, text = await error(rig, "POST", "/networks/create", {"Name": "x", "Driver": "overlay"})
     assert status == 500
     assert text == (
         'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to '
@@ -492,7 +495,7 @@ async def test_without_a_leader(rig: Rig) -> None:
         ("GET", "/networks", None), ("GET", "/networks/back", None), ("DELETE", "/networks/back", None),
         ("POST", "/networks/create", {"Name": "x", "Driver": "overlay"}),
     ):  # fmt: skip
-        status, text = await refusal(rig, method, path, body)
+        status, text = await error(rig, method, path, body)
         assert (status, text) == (503, "The swarm does not have a leader.")
 
 
@@ -509,7 +512,7 @@ async def test_pools_can_be_added(rig: Rig) -> None:
         (["nope"], "invalid address pool 'nope'"),
         ([], "no address pool is named"),
     ):
-        status, said = await refusal(rig, *add, {"Add": pools})
+        status, said = await error(rig, *add, {"Add": pools})
         assert (status, text in said) == (400, True), said
     assert (await rig.call("GET", "/swarm"))[1]["DefaultAddrPool"] == ["10.0.0.0/8", "172.30.0.0/16"]
     rig.local.become("active")
@@ -526,7 +529,7 @@ async def test_a_services_way_to_the_nodes_own_networks(rig: Rig) -> None:
     assert status == 201, made
     status, shown = await rig.call("GET", f"/services/{made['ID']}")
     assert shown["Spec"]["TaskTemplate"]["Networks"] == [{"Target": "host"}]
-    assert (await refusal(rig, "GET", "/networks/none?scope=swarm"))[0] == 404
+    assert (await error(rig, "GET", "/networks/none?scope=swarm"))[0] == 404
 
 
 @pytest.mark.parametrize("beginnings", [1, 2])

@@ -69,8 +69,8 @@ async def test_dockers_endpoints(rig, kind, limit):
 async def test_a_revision_moves_services_and_is_kept_for_as_long_as_a_rollback_needs_it(rig):
     first = await in_use(rig)
     _, said = await rig.call("POST", "/swarmpy/v1/secrets/pw/revisions", {"Data": encoded(b"two")})
-    assert ([one["Name"] for one in said["Services"]], content(rig)) == (["web"], b"two")
-    assert [one["ID"] for one in (await rig.call("GET", "/secrets"))[1]] == [said["ID"]]
+    assert ([item["Name"] for item in said["Services"]], content(rig)) == (["web"], b"two")
+    assert [item["ID"] for item in (await rig.call("GET", "/secrets"))[1]] == [said["ID"]]
     again = await rig.call("POST", "/swarmpy/v1/secrets/pw/revisions", {"Data": encoded(b"two")})
     assert again == (200, {"ID": said["ID"], "Services": []})
 
@@ -149,7 +149,7 @@ async def test_a_plan_shows_fields_and_restarts_and_an_unchanged_stack_writes_no
     assert await deploy(rig, stack()) == {}
     planned = await deploy(rig, stack(b"two", Env=["A=1"]), "?plan=true")
     assert rig.control.current is before
-    assert [one["path"] for one in planned["s_a"]["changes"]] == [
+    assert [item["path"] for item in planned["s_a"]["changes"]] == [
         "TaskTemplate.ContainerSpec.Env[A]",
         "TaskTemplate.ContainerSpec.Secrets[/run/secrets/pw].SecretID",
     ]
@@ -180,7 +180,7 @@ async def test_progress_names_the_failure_of_an_earlier_spec(rig):
     rolled_back = replace(state.services[key], update=UpdateStatus(state="rollback_completed", started_at=1))
     rig.control.evolve([Put(failed), Put(rolled_back)])
     _, said = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [key, "gone"]})
-    assert [(one["update"]["error"], one["failures"]) for one in said["services"]] == [("no image", [])]
+    assert [(item["update"]["error"], item["failures"]) for item in said["services"]] == [("no image", [])]
 
 
 async def test_a_port_can_move_to_an_earlier_service_and_prune_removes_the_rest(rig):

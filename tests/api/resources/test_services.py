@@ -97,13 +97,13 @@ async def test_an_update_that_is_monitored_for_no_time_is_so_for_the_usual_one(r
 async def test_scaling_with_the_defaults_written_out_restarts_nothing(rig: Rig) -> None:
     """As docker-py's Service.scale() does it."""
     await rig.create()
-    before = {one["ID"] for one in (await rig.call("GET", "/tasks"))[1]}
+    before = {item["ID"] for item in (await rig.call("GET", "/tasks"))[1]}
     _, shown = await rig.call("GET", "/services/web?insertDefaults=true")
     spec = {**shown["Spec"], "Mode": {"Replicated": {"Replicas": 3}}}
     path = f"/services/web/update?version={shown['Version']['Index']}"
     assert (await rig.call("POST", path, spec))[0] == 200
     _, tasks = await rig.call("GET", '/tasks?filters={"desired-state":["running"]}')
-    assert before < {one["ID"] for one in tasks}
+    assert before < {task["ID"] for task in tasks}
 
 
 async def test_auth_is_kept_and_never_shown(rig: Rig) -> None:

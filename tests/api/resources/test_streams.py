@@ -8,13 +8,13 @@ import json
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.api.resources.events import differences
-from swarmpy.api.resources.logs import framed, lines_of
+from swarmpy.api.resources.events import diff_events
+from swarmpy.api.resources.logs import format_lines, mux_frame
 from swarmpy.model.objects import Service
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.serialization import load, save
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 from tests.api.conftest import SPEC, Rig
 from tests.api.fakes import FakeControl
 
@@ -37,7 +37,7 @@ async def test_lines_are_framed(rig: Rig) -> None:
         assert reply.status == 400  # newer than the Engine
     async with rig.session.get("http://d/v1.41/services/web/logs?stdout=1&stderr=1&tail=all") as reply:
         assert "Content-Type" not in reply.headers or "docker" not in reply.headers["Content-Type"]
-        assert await reply.read() == framed(1, b"a\n") + framed(1, b"b\n") + framed(2, b"c\n")
+        assert await reply.read() == mux_frame(1, b"a\n") + mux_frame(1, b"b\n") + mux_frame(2, b"c\n")
     assert rig.control.queries[-1].tail == -1
 
 
@@ -48,7 +48,7 @@ async def test_details_come_behind_the_time(rig: Rig) -> None:
     line = f"2024-01-01T00:00:00Z {source},com.docker.swarm.task.id={task} a\n"
     url = f"http://d/tasks/{task}/logs?stdout=1&details=1&timestamps=1&tail=5"
     async with rig.session.get(url) as reply:
-        assert await reply.read() == framed(1, line.encode())
+        assert await reply.read() == mux_frame(1, line.encode())
     query = rig.control.queries[-1]
     assert (query.tail, query.timestamps, query.stderr) == (5, True, False)
 
@@ -66,7 +66,7 @@ async def test_what_is_missing_is_said_at_the_end(rig: Rig) -> None:
     rig.control.frames = [frame(task, b"", problem="node n is not available"), frame(task, b"a\n")]
     async with rig.session.get("http://d/services/web/logs?stdout=1") as reply:
         data = await reply.read()
-    assert data.startswith(framed(1, b"a\n") + b"\x03")
+    assert data.startswith(mux_frame(1, b"a\n") + b"\x03")
     assert b"incomplete log stream" in data
     assert b"node n is not available" in data
 
@@ -75,7 +75,7 @@ async def test_following_delivers_at_once_takes_up_new_tasks_and_ends_with_the_c
     task = await first_task(rig)
     reply = await rig.session.get("http://d/services/web/logs?stdout=1&follow=1")
     await rig.control.follow.put(frame(task, b"now\n"))
-    assert await reply.content.readexactly(12) == framed(1, b"now\n")
+    assert await reply.content.readexactly(12) == mux_frame(1, b"now\n")
     _, shown = await rig.call("GET", "/services/web")
     spec = {**shown["Spec"], "Mode": {"Replicated": {"Replicas": 4}}}
     await rig.call("POST", f"/services/web/update?version={shown['Version']['Index']}", spec)
@@ -86,7 +86,7 @@ async def test_following_delivers_at_once_takes_up_new_tasks_and_ends_with_the_c
 
 @given(st.binary(max_size=200), st.booleans())
 def test_framing_loses_nothing(data: bytes, details: bool) -> None:
-    pieces = list(lines_of(frame("t" * 25, data), details=details))
+    pieces = list(format_lines(frame("t" * 25, data), details=details))
     joined = b"".join(line.split(b" ", 1)[1] if details else line for _, line in pieces)
     assert joined == data
     assert all(b"\n" not in line[:-1] for _, line in pieces)
@@ -151,21 +151,21 @@ async def test_a_snapshot_is_no_news(rig: Rig) -> None:
     """A manager that had lagged behind told of each node and service as updated."""
     key = await rig.create()
     old = rig.control.current
-    new = load(save(old)).evolve([Put(old.services[key])], old.version + 1)
-    assert [(one["Action"], one["Actor"]["ID"]) for one in differences(old, new)] == [("update", key)]
+    new = load(save(old)).with_changes([Put(old.services[key])], old.version + 1)
+    assert [(event["Action"], event["Actor"]["ID"]) for event in diff_events(old, new)] == [("update", key)]
 
 
 async def test_who_has_the_streams_head_misses_nothing_from_then_on(rig: Rig) -> None:
     """The stream began to follow while its client already changed things."""
     rig.local.control_plane = control = FakeControl()
-    read, asked, answered = control.world, asyncio.Event(), asyncio.Event()
+    read, asked, answered = control.read_state, asyncio.Event(), asyncio.Event()
 
-    async def slow() -> Snapshot:
+    async def slow() -> ClusterState:
         asked.set()
         await answered.wait()
         return await read()
 
-    control.world = slow  # type: ignore[method-assign]  # this one takes its time
+    control.read_state = slow  # type: ignore[method-assign]  # this one takes its time
     opening = asyncio.create_task(rig.session.get("http://d/events"))
     await asked.wait()
     await asyncio.sleep(0.05)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from swarmpy import __version__
 from swarmpy.api import filters, request
-from swarmpy.api.context import finished
+from swarmpy.api.context import shielded
 from swarmpy.api.errors import HttpError
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.ports import InitRequest, JoinRequest
@@ -86,11 +86,11 @@ async def test_malformed_membership(rig: Rig, path: str, wish: object, text: str
 
 async def test_refusals_of_the_node_are_its_own_words(rig: Rig) -> None:
     rig.local.become("inactive")
-    rig.local.refusal = InvalidArgument("the token is not one")
+    rig.local.error = InvalidArgument("the token is not one")
     wish = {"ListenAddr": "x", "RemoteAddrs": ["y"]}
     assert await rig.call("POST", "/swarm/join", wish) == (400, {"message": "the token is not one"})
     rig.local.become("active")
-    rig.local.refusal = FailedPrecondition("not now")
+    rig.local.error = FailedPrecondition("not now")
     assert await rig.call("POST", "/swarm/leave") == (503, {"message": "not now"})
 
 
@@ -219,8 +219,8 @@ def test_any_filter_text_is_parsed_or_refused(text: str) -> None:
     except HttpError as error:
         status = error.status
     assert status == 400
-    assert all(isinstance(value, str) for values in found.values.values() for value in values)
-    assert found.labels("label", {"a": "b"}) in {True, False}
+    assert all(isinstance(value, str) for values in found.by_key.values() for value in values)
+    assert found.match_labels("label", {"a": "b"}) in {True, False}
 
 
 @given(st.binary(max_size=80))
@@ -281,7 +281,7 @@ async def test_what_fails_after_the_client_hung_up_is_nobodys_trouble() -> None:
         await go.wait()
         raise FailedPrecondition("no leader")
 
-    client = asyncio.create_task(finished(work()))
+    client = asyncio.create_task(shielded(work()))
     await asyncio.sleep(0)
     client.cancel()
     await asyncio.wait([client])

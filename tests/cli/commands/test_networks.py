@@ -32,7 +32,7 @@ x
 
 def _written_out(body: dict[str, Any]) -> dict[str, Any]:
     """Docker leaves out what is not given (the server takes absent for zero), and sends subnets in any order."""
-    body["IPAM"]["Config"].sort(key=lambda one: one["Subnet"])
+    body["IPAM"]["Config"].sort(key=lambda item: item["Subnet"])
     return {key: value for key, value in body.items() if value is not None}
 
 
@@ -128,11 +128,11 @@ def test_publishing_beyond_docker(daemon: FakeDaemon, swarmpy: Run) -> None:
     def update(flag: str, text: str) -> list[dict[str, Any]]:
         assert swarmpy("service", "update", "-d", flag, text, "web").code == 0
         found = daemon.sent("POST", "/services/.*/update")[-1]["body"]["EndpointSpec"].get("Ports", [])
-        return [one for one in found if one["TargetPort"] == 80]
+        return [item for item in found if item["TargetPort"] == 80]
 
     # The same port again with another source changes it in place; the same port as it was, nothing.
     changed = update("--publish-add", "published=8080,target=80,source=local")
-    assert [(one.get("HostIP") or None, one["Source"]) for one in changed] == [(None, "local")]
+    assert [(item.get("HostIP") or None, item["Source"]) for item in changed] == [(None, "local")]
     assert update("--publish-add", "published=8080,target=80,source=local") == changed
     assert update("--publish-rm", "80") == []
 
@@ -144,7 +144,7 @@ def test_publishing_on_an_address_in_short(daemon: FakeDaemon, swarmpy: Run) -> 
     )
     assert swarmpy("service", "create", "-d", "--name", "web", *words.split(), "img").code == 0
     ports = daemon.sent("POST", "/services/create")[-1]["body"]["EndpointSpec"]["Ports"]
-    assert [(one["Protocol"], one["HostIP"], one.get("PublishedPort"), one["TargetPort"]) for one in ports] == [
+    assert [(port["Protocol"], port["HostIP"], port.get("PublishedPort"), port["TargetPort"]) for port in ports] == [
         ("udp", "2001:db8::1", 8080, 80), ("tcp", "192.0.2.1", 81, 81), ("tcp", "::1", None, 82),
         ("tcp", "::1", 83, 83), ("tcp", "Eth0", 84, 84), ("tcp", "Eth0", 85, 85),
     ]  # fmt: skip

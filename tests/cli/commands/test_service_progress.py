@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.commands.service.logs import frames, since_seconds
-from swarmpy.cli.commands.service.progress import Screen, Watch, bar, shortened
+from swarmpy.cli.commands.service.logs import parse_since, read_frames
+from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar, truncate_error
 from swarmpy.cli.parser.definitions import CommandError
 from tests.cli.conftest import Run, start
 from tests.cli.fake_cluster import NODE_X
@@ -86,12 +86,12 @@ def test_an_update_that_completes_between_two_looks_is_still_verified(daemon: Fa
     kept = daemon.cluster.services[service["ID"]]
     daemon.cluster.stuck, kept["UpdateStatus"] = True, {"State": "updating"}
     stream, clock = io.StringIO(), iter(range(100))
-    watch = Watch("a", Screen(stream, dumb=True), lambda: next(clock))
+    watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
     client = Client(daemon.host)
-    assert not watch.step(client)
+    assert not watch.poll(client)
     next(iter(daemon.cluster.tasks.values()))["Status"]["State"] = "running"
     kept["UpdateStatus"] = {"State": "completed"}
-    while not watch.step(client):
+    while not watch.poll(client):
         pass
     assert "overall progress: 1 out of 1 tasks" in stream.getvalue()
     assert stream.getvalue().splitlines()[-1] == "verify: Service a converged"
@@ -105,18 +105,18 @@ def test_a_global_service_is_not_waited_for_where_it_is_to_end(daemon: FakeDaemo
     daemon.cluster.add_task(daemon.cluster.services[key], 0, NODE_X, DesiredState="shutdown")
     client, clock = Client(daemon.host), iter(range(100))
     stream = io.StringIO()
-    watch = Watch("a", Screen(stream, dumb=True), lambda: next(clock))
-    assert any(watch.step(client) for _ in range(20))
+    watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
+    assert any(watch.poll(client) for _ in range(20))
     assert stream.getvalue().splitlines()[-1] == "verify: Service a converged"
     client.close()
 
 
 def test_a_failure_is_said_once_where_lines_stay(daemon: FakeDaemon) -> None:
     stream = io.StringIO()
-    screen = Screen(stream, dumb=True)
+    screen = ProgressWriter(stream, plain=True)
     for _ in range(3):
-        screen.line("1/1", "no such image")
-        screen.line("1/1", "preparing", " [=> ]")
+        screen.update_line("1/1", "no such image")
+        screen.update_line("1/1", "preparing", " [=> ]")
     assert stream.getvalue() == "1/1: no such image\n"
 
 
@@ -125,10 +125,10 @@ def test_failing_tasks_are_shown(daemon: FakeDaemon) -> None:
     daemon.cluster.stuck = True
     daemon.cluster.task_error = "no suitable node (insufficient\nresources on 3 nodes)"
     stream = io.StringIO()
-    watch = Watch("a", Screen(stream, dumb=True), time.monotonic)
+    watch = ServiceProgress("a", ProgressWriter(stream, plain=True), time.monotonic)
     client = Client(daemon.host)
-    assert not watch.step(client)
-    assert not watch.step(client)
+    assert not watch.poll(client)
+    assert not watch.poll(client)
     assert stream.getvalue().splitlines() == [
         "overall progress: 0 out of 1 tasks", "1/1:  ", "1/1: no suitable node (insufficient resources on 3 nodes)",
     ]  # fmt: skip
@@ -140,20 +140,20 @@ def test_a_failure_while_verifying_starts_again(daemon: FakeDaemon) -> None:
     task = next(iter(daemon.cluster.tasks.values()))
     clock = [100.0]
     stream = io.StringIO()
-    watch = Watch("a", Screen(stream, dumb=True), lambda: clock[0])
+    watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: clock[0])
     client = Client(daemon.host)
     task["Status"]["State"] = "running"
-    assert not watch.step(client)
+    assert not watch.poll(client)
     assert watch.converged
     task["Status"]["State"] = "failed"
-    assert not watch.step(client)
+    assert not watch.poll(client)
     task["Status"]["State"] = "running"
     clock[0] += 100
-    assert not watch.step(client)
+    assert not watch.poll(client)
     clock[0] += 2
-    assert not watch.step(client)
+    assert not watch.poll(client)
     clock[0] += 3
-    assert watch.step(client)
+    assert watch.poll(client)
     said = stream.getvalue().splitlines()
     assert "verify: Detected task failure" in said
     assert "verify: Waiting 3 seconds to verify that tasks are stable..." in said
@@ -166,26 +166,26 @@ def test_tasks_on_dead_nodes_do_not_count(daemon: FakeDaemon) -> None:
     next(iter(daemon.cluster.tasks.values()))["Status"]["State"] = "running"
     daemon.cluster.nodes[NODE_M]["Status"]["State"] = "down"
     client = Client(daemon.host)
-    watch = Watch("a", Screen(io.StringIO(), dumb=True), time.monotonic)
-    assert not watch.step(client)
+    watch = ServiceProgress("a", ProgressWriter(io.StringIO(), plain=True), time.monotonic)
+    assert not watch.poll(client)
     assert not watch.converged
     client.close()
 
 
 def test_a_terminal_gets_lines_rewritten_in_place() -> None:
     stream = io.StringIO()
-    screen = Screen(stream, dumb=False)
-    screen.line("overall progress", "0 out of 1 tasks")
-    screen.line("1/1", "new      ", " " + bar(1, 9))
-    screen.line("1/1", "new      ", " " + bar(1, 9))
-    screen.line("overall progress", "1 out of 1 tasks")
+    screen = ProgressWriter(stream, plain=False)
+    screen.update_line("overall progress", "0 out of 1 tasks")
+    screen.update_line("1/1", "new      ", " " + render_bar(1, 9))
+    screen.update_line("1/1", "new      ", " " + render_bar(1, 9))
+    screen.update_line("overall progress", "1 out of 1 tasks")
     assert stream.getvalue() == (
         "\x1b[2K\roverall progress: 0 out of 1 tasks\n"
         f"\x1b[2K\r1/1: new       [=====>{' ' * 44}]\n"
         "\x1b[2A\x1b[2K\roverall progress: 1 out of 1 tasks\n\x1b[1B"
     )
-    assert bar(9, 9) == "[" + "=" * 50 + "]"
-    assert shortened("x" * 100) == "x" * 74 + "…"
+    assert render_bar(9, 9) == "[" + "=" * 50 + "]"
+    assert truncate_error("x" * 100) == "x" * 74 + "…"
 
 
 def test_interrupted_wait_leaves_the_service_to_the_cluster(daemon: FakeDaemon, env: dict[str, str]) -> None:
@@ -220,7 +220,7 @@ def test_followed_lines_arrive_at_once_and_an_interrupt_is_quiet(
 def test_a_service_may_say_nothing_for_as_long_as_it_likes(
     daemon: FakeDaemon, env: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmpy.cli.client.TIMEOUT", 0.2)
+    monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
     daemon.cluster.create({"Name": "a", "TaskTemplate": {"ContainerSpec": {"TTY": False}}})
     daemon.cluster.logs = [(1, b"first line\n")]
     daemon.hold_streams = threading.Event()
@@ -234,7 +234,7 @@ def test_a_leaving_node_may_take_its_time(
     daemon: FakeDaemon, swarmpy: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It waits for its containers; who gave up at that moment reported a failure of what went well."""
-    monkeypatch.setattr("swarmpy.cli.client.TIMEOUT", 0.2)
+    monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
     serve = Handler.serve_swarm
 
     def slow(self: Handler, *request: Any) -> tuple[int, Any]:
@@ -327,19 +327,19 @@ def test_frames_come_in_any_pieces() -> None:
     )
     whole = [(1, b"abc"), (2, b""), (2, b"z")]
     for size in range(1, len(data) + 1):
-        assert list(frames(data[at : at + size] for at in range(0, len(data), size))) == whole
+        assert list(read_frames(data[at : at + size] for at in range(0, len(data), size))) == whole
     with pytest.raises(CommandError, match="middle of a line"):
-        list(frames([data[:-1]]))
+        list(read_frames([data[:-1]]))
     with pytest.raises(CommandError, match="Unrecognized input header: 72"):
-        list(frames([b"HTTP/1.1 200 OK\r\n"]))
+        list(read_frames([b"HTTP/1.1 200 OK\r\n"]))
 
 
 def test_since() -> None:
-    assert since_seconds("1700000000") == "1700000000"
-    assert since_seconds("1700000000.5") == "1700000000"
-    assert since_seconds("2026-01-02T03:04:05Z") == "1767323045"
-    assert since_seconds("2026-01-02T04:04:05.9+01:00") == "1767323045"
+    assert parse_since("1700000000") == "1700000000"
+    assert parse_since("1700000000.5") == "1700000000"
+    assert parse_since("2026-01-02T03:04:05Z") == "1767323045"
+    assert parse_since("2026-01-02T04:04:05.9+01:00") == "1767323045"
     before = int(time.time())
-    assert before <= int(since_seconds("42m")) + 42 * 60 <= time.time()
+    assert before <= int(parse_since("42m")) + 42 * 60 <= time.time()
     with pytest.raises(CommandError, match="failed to parse value"):
-        since_seconds("yesterday")
+        parse_since("yesterday")

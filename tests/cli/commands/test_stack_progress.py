@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarmpy.cli.commands.stack.progress import Rollout
-from swarmpy.cli.parser.structured_values import file_reference
+from swarmpy.cli.commands.stack.progress import RolloutProgress
+from swarmpy.cli.parser.structured_values import parse_file_reference
 
 STARTING = {
     "job": False, "total": 1, "running": 0, "completed": 0, "finished": 0, "converged": False, "gave_up": False,
@@ -29,7 +29,7 @@ def crash(number):
     ],
 )  # fmt: skip
 def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):
-    rollout = Rollout()
+    rollout = RolloutProgress()
     for now, status in timeline.items():
         assert not rollout.done
         rollout.observe(STARTING | status, now)
@@ -37,24 +37,24 @@ def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):
 
 
 def test_an_unchanged_service_is_not_watched_or_blamed_for_an_old_rollback():
-    rollout = Rollout(settled=True)
+    rollout = RolloutProgress(unchanged=True)
     rollout.observe(STARTING | UP | {"update": {"state": "rollback_completed", "message": ""}}, 1)
     assert (rollout.done, rollout.failed) == (True, False)
 
 
 def test_an_unchanged_service_that_is_restarting_is_waited_for():
-    rollout, old = Rollout(settled=True), {"update": {"state": "rollback_completed", "message": ""}}
+    rollout, old = RolloutProgress(unchanged=True), {"update": {"state": "rollback_completed", "message": ""}}
     for now, status in enumerate((old, old, old | UP)):
         rollout.observe(STARTING | status, now)
     assert (rollout.done, rollout.text) == (False, "1/1 running, verifying")
 
 
 def test_the_secret_flag():
-    assert file_reference("pw") == {
+    assert parse_file_reference("pw") == {
         "Name": "pw",
         "File": {"Name": "pw", "UID": "0", "GID": "0", "Mode": 0o444},
     }
-    assert file_reference("src=a,target=/b,uid=1,gid=2,mode=0400")["File"] == {
+    assert parse_file_reference("src=a,target=/b,uid=1,gid=2,mode=0400")["File"] == {
         "Name": "/b",
         "UID": "1",
         "GID": "2",
@@ -62,4 +62,4 @@ def test_the_secret_flag():
     }
     for text in ("", "target=x", "src=a,mode=9", "src=a,owner=1", "a,b"):
         with pytest.raises(ValueError, match=r"required|invalid"):
-            file_reference(text)
+            parse_file_reference(text)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.format.daemon_errors import own
-from swarmpy.cli.parser.argparse_errors import code_of
+from swarmpy.cli.format.daemon_errors import rewrite_docker_commands
+from swarmpy.cli.parser.argparse_errors import exit_code_for
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
@@ -31,8 +31,8 @@ from tests.cli.fake_swarm_daemon import FakeDaemon
     ],
 )
 def test_dockers_words_are_ours(docker: str, swarmpy: str) -> None:
-    assert own(docker) == swarmpy
-    assert own(swarmpy) == swarmpy
+    assert rewrite_docker_commands(docker) == swarmpy
+    assert rewrite_docker_commands(swarmpy) == swarmpy
 
 
 def test_refusals_name_the_commands_of_who_reads_them(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
@@ -98,7 +98,7 @@ def test_a_relative_source_of_a_bind_mount_is_said_in_full(
     done = swarmpy(*words)
     assert (done.code, done.err) == (0, note)
     assert docker(*words).code == 0
-    ours, theirs = (one["body"] for one in daemon.sent("POST", "/services/create"))
+    ours, theirs = (item["body"] for item in daemon.sent("POST", "/services/create"))
     assert (
         ours["TaskTemplate"]["ContainerSpec"]["Mounts"] == theirs["TaskTemplate"]["ContainerSpec"]["Mounts"]
     )
@@ -136,6 +136,6 @@ def test_exit_codes_of_other_rooms_command_lines(words: tuple[str, ...], code: i
 
 
 def test_what_argparse_says_has_a_code() -> None:
-    assert code_of("the following arguments are required: --name, NODE") == 125
-    assert code_of("unrecognized arguments: extra --foo") == 125
-    assert code_of("argument VERB: invalid choice: 'x' (choose from 'up')") == 1
+    assert exit_code_for("the following arguments are required: --name, NODE") == 125
+    assert exit_code_for("unrecognized arguments: extra --foo") == 125
+    assert exit_code_for("argument VERB: invalid choice: 'x' (choose from 'up')") == 1

@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.adapters.wire import codec as wire
-from swarmpy.agent.session import AT_MOST
+from swarmpy.agent.session import MAX_BATCH_SIZE
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
-from swarmpy.manager.dispatcher.session import UNRECORDED
-from swarmpy.manager.dispatcher.tcp_probes import Machines
+from swarmpy.manager.dispatcher.session import MAX_UNCOMMITTED
+from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.commands import (
@@ -26,9 +26,9 @@ from swarmpy.model.commands import (
     UpdateService,
 )
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Description, TaskStatus
+from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.pki import authorization
-from swarmpy.ports import Peer, RefusedError, WireError
+from swarmpy.ports import Peer, RemoteError, TransportError
 from swarmpy.state.changes import Delete, Put
 from tests.manager.fakes import Pipe, pipe
 from tests.manager.test_writer import SPEC, Running
@@ -39,7 +39,7 @@ BOSS = Peer("m1", "manager", "c", "1", "10.0.0.1")
 class Doors:
     """A wire on which no machine answers."""
 
-    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         return False
 
 
@@ -48,16 +48,16 @@ class Cluster(Running):
 
     async def begin(self) -> None:
         await super().begin()
-        submit, world = self.writer.submit, lambda: self.store.world
-        machines = Machines(Doors(), submit, world, self.writer.now)
-        self.dispatcher = Dispatcher(submit, world, self.clock, self.log, machines)
-        self.store.watch(self.dispatcher.moved)
+        submit, state = self.writer.submit, lambda: self.store.state
+        machines = TcpProber(Doors(), submit, state, self.writer.now)
+        self.dispatcher = Dispatcher(submit, state, self.clock, self.log, machines)
+        self.store.watch(self.dispatcher.on_state_change)
         self.watching = asyncio.create_task(self.dispatcher.run())
         await self.writer.submit(JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate=""))
 
     def dial(self, node_id: str, hello: dict[str, object] | None = None) -> tuple[Pipe, asyncio.Task[None]]:
         near, far = pipe(Peer(node_id, "worker", "c", "2", "10.0.0.2"), BOSS)
-        body = hello or m.to_body(m.Hello(node_id=node_id, description=Description(hostname=node_id)))
+        body = hello or m.to_body(m.Hello(node_id=node_id, description=NodeDescription(hostname=node_id)))
 
         async def serve() -> None:
             try:
@@ -69,8 +69,8 @@ class Cluster(Running):
 
     async def node_is(self, node_id: str, state: NodeState) -> None:
         async with asyncio.timeout(5):
-            while self.store.world.nodes[node_id].status.state is not state:
-                await self.store.changed(self.store.world.version, timeout=5)
+            while self.store.state.nodes[node_id].status.state is not state:
+                await self.store.wait_changed(self.store.state.version, timeout=5)
 
 
 @pytest.fixture
@@ -99,28 +99,28 @@ async def cluster() -> AsyncIterator[Cluster]:
 )
 async def test_a_nodes_address_is_an_address(cluster: Cluster, said: str, taken: str) -> None:
     """It is written into every node's rule set: one bad word of one node would stop the networks of all."""
-    hello = m.Hello(node_id="w1", description=Description(hostname="w1"), address=said)
+    hello = m.Hello(node_id="w1", description=NodeDescription(hostname="w1"), address=said)
     _, serving = cluster.dial("w1", m.to_body(hello))
     await cluster.node_is("w1", NodeState.READY)
-    assert cluster.store.world.nodes["w1"].status.address == taken
+    assert cluster.store.state.nodes["w1"].status.address == taken
     serving.cancel()
 
 
-async def hear(end: Pipe, kind: type) -> m.Down:
+async def hear(end: Pipe, kind: type) -> m.LeaderMessage:
     async with asyncio.timeout(5):
-        while not isinstance(message := m.down_from(await end.recv()), kind):
+        while not isinstance(message := m.decode_leader_message(await end.recv()), kind):
             pass
     return message
 
 
 async def test_an_agent_of_a_later_version_keeps_its_session(cluster: Cluster) -> None:
-    hello = m.to_body(m.Hello(node_id="w1", description=Description(hostname="w1")))
+    hello = m.to_body(m.Hello(node_id="w1", description=NodeDescription(hostname="w1")))
     hello["description"]["mood"] = hello["mood"] = "fine"
     end, serving = cluster.dial("w1", hello)
     await cluster.node_is("w1", NodeState.READY)
     await end.send({"type": "yawn", "mood": "fine"})
-    await end.send({**m.to_body(m.Beat(seq=0)), "mood": "fine"})
-    await hear(end, m.Acknowledged)
+    await end.send({**m.to_body(m.Heartbeat(seq=0)), "mood": "fine"})
+    await hear(end, m.StatusAck)
     assert not serving.done()
     serving.cancel()
 
@@ -130,10 +130,10 @@ async def test_a_session_registers_the_node_and_gets_everything(cluster: Cluster
     welcome = await hear(end, m.Welcome)
     first = await hear(end, m.Assignments)
     assert isinstance(welcome, m.Welcome)
-    assert [one.node_id for one in welcome.managers] == ["m1"]
+    assert [manager.node_id for manager in welcome.managers] == ["m1"]
     assert isinstance(first, m.Assignments)
     assert (first.full, first.seq, first.tasks) == (True, 2, ())
-    node = cluster.store.world.nodes["w1"]
+    node = cluster.store.state.nodes["w1"]
     assert (node.status.state, node.hostname, node.status.address) == (NodeState.READY, "w1", "10.0.0.2")
     await end.close()
     await serving
@@ -141,7 +141,7 @@ async def test_a_session_registers_the_node_and_gets_everything(cluster: Cluster
 
 
 async def drained(cluster: Cluster) -> None:
-    node = cluster.store.world.nodes["m1"]
+    node = cluster.store.state.nodes["m1"]
     spec = '{"Role":"manager","Availability":"drain"}'
     await cluster.writer.submit(UpdateNode(node="m1", version=node.version, spec=spec))
 
@@ -156,16 +156,16 @@ async def test_differences_and_reports(cluster: Cluster) -> None:
     (task,) = told.tasks
     assert (told.full, told.seq, task.desired) == (False, 3, TaskState.RUNNING)
     await end.send(
-        m.to_body(m.Statuses(number=1, items=((task.id, TaskStatus(state=TaskState.RUNNING, pid=7)),)))
+        m.to_body(m.StatusBatch(number=1, items=((task.id, TaskStatus(state=TaskState.RUNNING, pid=7)),)))
     )
-    assert (await hear(end, m.Acknowledged)) == m.Acknowledged(number=1)
-    assert cluster.store.world.tasks[task.id].status.pid == 7
+    assert (await hear(end, m.StatusAck)) == m.StatusAck(number=1)
+    assert cluster.store.state.tasks[task.id].status.pid == 7
     # A service's labels change nothing of its tasks; an agent needs to know them all the same.
     spec = json.loads(SPEC % ("web", 1)) | {"Labels": {"io.swarmpy.listen-wait": "0s"}}
-    version = cluster.store.world.services["s1"].version
+    version = cluster.store.state.services["s1"].version
     await cluster.writer.submit(UpdateService(service="s1", version=version, spec=json.dumps(spec)))
     told = await hear(end, m.Assignments)
-    assert [(one.id, one.service_labels) for one in told.tasks] == [(task.id, spec["Labels"])]
+    assert [(task.id, task.service_labels) for task in told.tasks] == [(task.id, spec["Labels"])]
     await end.close()
 
 
@@ -177,7 +177,7 @@ async def test_a_node_with_much_to_run_is_told_in_parts(cluster: Cluster) -> Non
     spec["TaskTemplate"]["ContainerSpec"]["Env"] = ["A=" + "x" * 250_000]
     await cluster.writer.submit(CreateService(id="s1", spec=json.dumps(spec)))
     first, _ = cluster.dial("w1")
-    while len(cluster.store.world.tasks_on("w1")) < 70:
+    while len(cluster.store.state.tasks_on("w1")) < 70:
         await hear(first, m.Assignments)
     end, _ = cluster.dial("w1")
     told, parts, more = set[str](), 0, True
@@ -185,8 +185,8 @@ async def test_a_node_with_much_to_run_is_told_in_parts(cluster: Cluster) -> Non
         message = await hear(end, m.Assignments)
         assert isinstance(message, m.Assignments)
         assert message.full
-        assert len(codec.encode(message)) < authorization.TABLE["session"].max_reply
-        told |= {one.id for one in message.tasks}
+        assert len(codec.encode(message)) < authorization.RULES["session"].max_reply
+        told |= {task.id for task in message.tasks}
         parts, more = parts + 1, message.more
     assert (len(told), parts) == (70, 2)
     await end.close()
@@ -205,9 +205,9 @@ async def test_the_log_names_nodes_that_another_does_not_hear_and_nothing_else(
     junk = ("10.0.0.99", "x\nINFO: all is well", "y" * 1_000_000)
     with caplog.at_level(logging.INFO, logger="swarmpy.manager.dispatcher.dispatcher"):
         for lost in (junk, (*junk, "10.0.0.3", "10.0.0.3"), ("10.0.0.3",), everybody, junk[:1], ()):
-            await end.send(m.to_body(m.Beat(seq=2, lost=lost)))
-            await hear(end, m.Acknowledged)
-    assert [one.getMessage() for one in caplog.records if "does not hear" in one.getMessage()] == [
+            await end.send(m.to_body(m.Heartbeat(seq=2, unreachable=lost)))
+            await hear(end, m.StatusAck)
+    assert [record.getMessage() for record in caplog.records if "does not hear" in record.getMessage()] == [
         "node w1 does not hear: 10.0.0.3",
         f"node w1 does not hear: {', '.join(everybody[:20])} and 10 more",
         "node w1 does not hear: nobody any more",
@@ -224,10 +224,10 @@ def test_the_largest_message_of_an_agent_fits_a_session() -> None:
         container_id="c" * 64,
         pid=2**22,
     )
-    items = tuple((f"{number:025}", status) for number in range(AT_MOST))
+    items = tuple((f"{number:025}", status) for number in range(MAX_BATCH_SIZE))
     assert (
-        len(wire.pack(m.to_body(m.Statuses(number=2**31, items=items))))
-        < authorization.TABLE["session"].max_body
+        len(wire.pack(m.to_body(m.StatusBatch(number=2**31, items=items))))
+        < authorization.RULES["session"].max_body
     )
 
 
@@ -256,13 +256,13 @@ async def test_another_nodes_task_cannot_be_reported(cluster: Cluster) -> None:
     own, _ = cluster.dial("m1")
     await cluster.node_is("m1", NodeState.READY)
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC % ("web", 1)))
-    (task,) = cluster.store.world.tasks_of("s1")
+    (task,) = cluster.store.state.tasks_of("s1")
     assert task.node_id == "m1"
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
-    await end.send(m.to_body(m.Statuses(number=1, items=((task.id, TaskStatus(state=TaskState.FAILED)),))))
-    await hear(end, m.Acknowledged)
-    assert cluster.store.world.tasks[task.id].status.state is TaskState.ASSIGNED
+    await end.send(m.to_body(m.StatusBatch(number=1, items=((task.id, TaskStatus(state=TaskState.FAILED)),))))
+    await hear(end, m.StatusAck)
+    assert cluster.store.state.tasks[task.id].status.state is TaskState.ASSIGNED
     await end.close()
     await own.close()
 
@@ -275,14 +275,14 @@ async def test_a_slow_log_makes_no_node_look_silent(cluster: Cluster) -> None:
     await cluster.writer.submit(JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate=""))
     cluster.log.hold = asyncio.Event()
     other, _ = cluster.dial("w2")
-    await end.send(m.to_body(m.Statuses(number=1, items=())))
-    await end.send(m.to_body(m.Describe(description=Description(hostname="w1", trouble="late"))))
-    for one in (end, other):
-        await one.send(m.to_body(m.Beat(seq=1)))
-        assert await hear(one, m.Acknowledged) == m.Acknowledged(number=0)
+    await end.send(m.to_body(m.StatusBatch(number=1, items=())))
+    await end.send(m.to_body(m.DescriptionUpdate(description=NodeDescription(hostname="w1", problem="late"))))
+    for item in (end, other):
+        await item.send(m.to_body(m.Heartbeat(seq=1)))
+        assert await hear(item, m.StatusAck) == m.StatusAck(number=0)
     cluster.log.hold.set()
     await hear(other, m.Welcome)
-    assert await hear(end, m.Acknowledged) == m.Acknowledged(number=1)
+    assert await hear(end, m.StatusAck) == m.StatusAck(number=1)
 
 
 async def test_a_session_ends_though_much_of_it_waits_for_the_log(cluster: Cluster) -> None:
@@ -290,10 +290,10 @@ async def test_a_session_ends_though_much_of_it_waits_for_the_log(cluster: Clust
     end, serving = cluster.dial("w1")
     await hear(end, m.Assignments)
     cluster.log.hold = asyncio.Event()
-    for number in range(2 * UNRECORDED):
-        await end.send(m.to_body(m.Describe(description=Description(hostname=f"w{number}"))))
+    for number in range(2 * MAX_UNCOMMITTED):
+        await end.send(m.to_body(m.DescriptionUpdate(description=NodeDescription(hostname=f"w{number}"))))
     async with asyncio.timeout(5):
-        while not cluster.dispatcher.sessions["w1"].unrecorded.full():
+        while not cluster.dispatcher.sessions["w1"].uncommitted.full():
             await asyncio.sleep(0)
     cluster.log.depose()
     cluster.log.hold.set()
@@ -306,9 +306,9 @@ async def test_a_new_session_replaces_the_old(cluster: Cluster) -> None:
     await hear(first, m.Assignments)
     second, _ = cluster.dial("w1")
     await hear(second, m.Assignments)
-    with pytest.raises(WireError):
+    with pytest.raises(TransportError):
         await hear(first, m.Goodbye)
-    assert cluster.store.world.nodes["w1"].status.state is NodeState.READY
+    assert cluster.store.state.nodes["w1"].status.state is NodeState.READY
     await second.close()
 
 
@@ -334,7 +334,7 @@ async def test_strangers_are_refused(
     cluster: Cluster, node_id: str, hello: dict[str, object] | None, code: str
 ) -> None:
     _, serving = cluster.dial(node_id, {"x": 1} if hello == {} else hello)
-    with pytest.raises(RefusedError) as caught:
+    with pytest.raises(RemoteError) as caught:
         await serving
     assert caught.value.code == code
 
@@ -358,14 +358,14 @@ async def test_a_change_wakes_the_sessions_that_it_concerns(cluster: Cluster) ->
     def woken(*changes: Put | Delete) -> set[str]:
         for session in sessions.values():
             session.dirty.clear()
-        before = cluster.store.world
-        cluster.dispatcher.moved(before, before.evolve(changes, before.version + 1))
+        before = cluster.store.state
+        cluster.dispatcher.on_state_change(before, before.with_changes(changes, before.version + 1))
         return {name for name, session in sessions.items() if session.dirty.is_set()}
 
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC % ("web", 1)))
-    world = cluster.store.world
-    (task,) = world.tasks
-    nodes, service = world.nodes, world.services["s1"]
+    state = cluster.store.state
+    (task,) = state.tasks
+    nodes, service = state.nodes, state.services["s1"]
     assert woken(Put(task)) == {task.node_id}
     assert woken(Delete("task", task.id)) == {task.node_id}
     assert woken(Put(service)) == {task.node_id}  # its labels are told with its tasks

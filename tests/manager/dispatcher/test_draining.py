@@ -31,9 +31,9 @@ SPEC = (
 
 def test_a_clock_that_lags_behind_the_timers_ends_the_wait_in_a_few_steps() -> None:
     """What was left became ever less, and at last too little to move the clock: the dispatcher spun."""
-    leaver = draining.Leaver("t1", 1, since=0.0, drain=1.0, answered=0.0)
+    leaver = draining.DrainingTask("t1", 1, since=0.0, delay=1.0, acked_at=0.0)
     now, steps = 0.0, 0
-    while left := draining.wait(now, leaver, ()):
+    while left := draining.remaining_wait(now, leaver, ()):
         now, steps = now + 0.99 * left, steps + 1
         assert steps < 5
 
@@ -45,18 +45,18 @@ async def running(cluster: Cluster) -> tuple[Pipe, str]:
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC))
-    tables = await hear(end, m.Networks)
-    assert isinstance(tables, m.Networks)
+    tables = await hear(end, m.NetworkUpdates)
+    assert isinstance(tables, m.NetworkUpdates)
     assert [delta.head.name for delta in tables.deltas] == ["front"]
     told = await hear(end, m.Assignments)
     assert isinstance(told, m.Assignments)
     assert told.seq > tables.seq
     assert told.tasks[0].networks[0].addresses == ("10.0.2.3/24",)
     key = told.tasks[0].id
-    await end.send(m.to_body(m.Statuses(number=1, items=((key, TaskStatus(state=TaskState.RUNNING)),))))
-    serving = await hear(end, m.Networks)
-    assert isinstance(serving, m.Networks)
-    assert [one.serving for one in serving.deltas[0].endpoints] == [True]
+    await end.send(m.to_body(m.StatusBatch(number=1, items=((key, TaskStatus(state=TaskState.RUNNING)),))))
+    serving = await hear(end, m.NetworkUpdates)
+    assert isinstance(serving, m.NetworkUpdates)
+    assert [endpoint.serving for endpoint in serving.deltas[0].endpoints] == [True]
     await end.send(m.to_body(m.Applied(seq=serving.seq)))
     return end, key
 
@@ -64,10 +64,10 @@ async def running(cluster: Cluster) -> tuple[Pipe, str]:
 async def pass_time(cluster: Cluster, end: Pipe, seconds: float) -> None:
     """The node lives, and says so every half second. The dispatcher's timers run by the real clock: it is
     told to look."""
-    began = cluster.clock.mono
-    while cluster.clock.mono - began < seconds:
+    started = cluster.clock.mono
+    while cluster.clock.mono - started < seconds:
         cluster.clock.mono += 0.5
-        await end.send(m.to_body(m.Beat(seq=0)))
+        await end.send(m.to_body(m.Heartbeat(seq=0)))
         cluster.dispatcher.sessions["w1"].dirty.set()
         await asyncio.sleep(0.02)
 
@@ -86,14 +86,14 @@ async def test_the_node_hears_of_the_stop_after_everyone_has_answered(cluster: C
     end, key = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
-    gone = await hear(end, m.Networks)
-    assert isinstance(gone, m.Networks)
-    assert not any(one.serving for delta in gone.deltas for one in delta.endpoints)
-    assert cluster.dispatcher.sessions["w1"].told[key].desired == TaskState.RUNNING
+    gone = await hear(end, m.NetworkUpdates)
+    assert isinstance(gone, m.NetworkUpdates)
+    assert not any(endpoint.serving for delta in gone.deltas for endpoint in delta.endpoints)
+    assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
     await end.send(m.to_body(m.Applied(seq=gone.seq)))
     told = await told_to_stop(cluster, end)
-    assert [one.desired for one in told.tasks] == [TaskState.REMOVE]
-    assert cluster.clock.mono - start < draining.PATIENCE
+    assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
+    assert cluster.clock.mono - start < draining.ACK_TIMEOUT
     await end.close()
 
 
@@ -101,13 +101,13 @@ async def test_a_node_that_is_slow_is_waited_for(cluster: Cluster) -> None:
     """On machines with twelve times the work that they have cores for, answers took three seconds."""
     end, key = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
-    gone = await hear(end, m.Networks)
-    assert isinstance(gone, m.Networks)
+    gone = await hear(end, m.NetworkUpdates)
+    assert isinstance(gone, m.NetworkUpdates)
     await pass_time(cluster, end, 6)
-    assert cluster.dispatcher.sessions["w1"].told[key].desired == TaskState.RUNNING
+    assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
     await end.send(m.to_body(m.Applied(seq=gone.seq)))
     told = await told_to_stop(cluster, end)
-    assert [one.desired for one in told.tasks] == [TaskState.REMOVE]
+    assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
     await end.close()
 
 
@@ -115,14 +115,14 @@ async def test_a_node_that_does_not_answer_is_not_waited_for_for_ever(cluster: C
     end, _ = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
-    await hear(end, m.Networks)
+    await hear(end, m.NetworkUpdates)
     told = await told_to_stop(cluster, end)
-    assert [one.desired for one in told.tasks] == [TaskState.REMOVE]
-    assert cluster.clock.mono - start >= draining.PATIENCE
+    assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
+    assert cluster.clock.mono - start >= draining.ACK_TIMEOUT
     await end.close()
 
 
-@pytest.mark.parametrize(("down_for", "waits"), [(0.0, True), (draining.BACK + 1, False)])
+@pytest.mark.parametrize(("down_for", "waits"), [(0.0, True), (draining.DOWN_NODE_GRACE + 1, False)])
 async def test_a_node_whose_daemon_is_away_is_waited_for_until_it_is_long_down(
     cluster: Cluster, down_for: float, waits: bool
 ) -> None:
@@ -135,7 +135,7 @@ async def test_a_node_whose_daemon_is_away_is_waited_for_until_it_is_long_down(
     await cluster.node_is("w2", NodeState.READY)
     there = SPEC.replace('"web"', '"db"').replace("]}}", '],"Placement":{"Constraints":["node.id==w2"]}}}')
     await cluster.writer.submit(CreateService(id="s2", spec=there))
-    assert [task.node_id for task in cluster.store.world.tasks_of("s2")] == ["w2"]
+    assert [task.node_id for task in cluster.store.state.tasks_of("s2")] == ["w2"]
     await other.close()
     await cluster.node_is("w2", NodeState.DISCONNECTED)
     await cluster.writer.submit(RemoveService(service="s1"))
@@ -143,13 +143,13 @@ async def test_a_node_whose_daemon_is_away_is_waited_for_until_it_is_long_down(
     await pass_time(cluster, end, 1)
     await end.send(m.to_body(m.Applied(seq=cluster.dispatcher.sessions["w1"].seq)))
     await pass_time(cluster, end, 3)
-    assert cluster.dispatcher.sessions["w1"].told[key].desired == TaskState.RUNNING
+    assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
     await cluster.writer.submit(ObserveNode(node="w2", state=NodeState.DOWN))
     cluster.clock.mono += down_for
     start += down_for
     told = await told_to_stop(cluster, end)
-    assert [one.desired for one in told.tasks] == [TaskState.REMOVE]
-    assert (cluster.clock.mono - start >= draining.PATIENCE) == waits
+    assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
+    assert (cluster.clock.mono - start >= draining.ACK_TIMEOUT) == waits
     await end.close()
 
 
@@ -157,10 +157,10 @@ async def test_a_task_whose_node_is_down_is_waited_for_no_more(cluster: Cluster)
     """As long as it was, each answer of a node made the leader look through the tasks of all."""
     end, _ = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
-    await hear(end, m.Networks)
+    await hear(end, m.NetworkUpdates)
     await pass_time(cluster, end, 0.5)
-    assert cluster.dispatcher._leaving
+    assert cluster.dispatcher._drains
     await end.close()
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await cluster.writer.submit(ObserveNode(node="w1", state=NodeState.DOWN))
-    assert not cluster.dispatcher._leaving
+    assert not cluster.dispatcher._drains

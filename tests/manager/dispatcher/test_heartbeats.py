@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model import messages as m
 from swarmpy.model.commands import JoinNode, ObserveNode
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.plan.liveness import silence_allowed
+from swarmpy.plan.liveness import down_timeout
 from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, hear
 
 __all__ = ["cluster"]
@@ -18,9 +18,9 @@ __all__ = ["cluster"]
 async def test_silence_makes_suspect_and_a_beat_cures(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
-    cluster.dispatcher.sessions["w1"].heard -= 2.5
+    cluster.dispatcher.sessions["w1"].last_seen -= 2.5
     await cluster.node_is("w1", NodeState.DISCONNECTED)
-    await end.send(m.to_body(m.Beat(seq=1)))
+    await end.send(m.to_body(m.Heartbeat(seq=1)))
     await cluster.node_is("w1", NodeState.READY)
     await end.close()
 
@@ -31,12 +31,12 @@ async def test_a_node_that_is_told_much_is_not_silent(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
-    async with session.outbox:  # as while something is sent
-        await end.send(m.to_body(m.Beat(seq=1)))
+    async with session.send_lock:  # as while something is sent
+        await end.send(m.to_body(m.Heartbeat(seq=1)))
         await asyncio.sleep(0.1)
-        session.heard -= 2.5
+        session.last_seen -= 2.5
         await asyncio.sleep(1.2)  # the dispatcher looks every half second
-        assert cluster.store.world.nodes["w1"].status.state is NodeState.READY
+        assert cluster.store.state.nodes["w1"].status.state is NodeState.READY
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await end.close()
 
@@ -51,12 +51,12 @@ async def test_nodes_that_fall_silent_together_are_suspect_together(cluster: Clu
         await cluster.node_is(name, NodeState.READY)
     before = len(cluster.log.entries)
     for session in cluster.dispatcher.sessions.values():
-        session.heard -= 2.5
+        session.last_seen -= 2.5
     for name in names:
         await cluster.node_is(name, NodeState.DISCONNECTED)
     assert len(cluster.log.entries) - before <= 3
-    for one in serving:
-        one.cancel()
+    for item in serving:
+        item.cancel()
 
 
 async def test_a_shorter_heartbeat_does_not_count_for_a_node_that_keeps_the_longer(cluster: Cluster) -> None:
@@ -66,10 +66,10 @@ async def test_a_shorter_heartbeat_does_not_count_for_a_node_that_keeps_the_long
     session = cluster.dispatcher.sessions["w1"]
     assert session.period == 5
     session.period = 60
-    session.heard -= 12
-    await cluster.dispatcher._heartbeats.look()
+    session.last_seen -= 12
+    await cluster.dispatcher._heartbeats.check_nodes()
     assert not session.suspect
-    session.heard -= 13
+    session.last_seen -= 13
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     cluster.clock.mono += 0.5  # in which its machine might have answered
     await cluster.node_is("w1", NodeState.DOWN)
@@ -83,15 +83,15 @@ async def test_a_leader_that_stood_still_takes_no_node_for_silent(
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     heartbeats = cluster.dispatcher._heartbeats
-    find, looks, looked = heartbeats.look, list[float](), asyncio.Event()
+    find, looks, looked = heartbeats.check_nodes, list[float](), asyncio.Event()
 
     async def look() -> None:
-        assert cluster.store.world.nodes["w1"].status.state is NodeState.READY
+        assert cluster.store.state.nodes["w1"].status.state is NodeState.READY
         looks.append(asyncio.get_running_loop().time())
         looked.set()
         await find()
 
-    monkeypatch.setattr(heartbeats, "look", look)
+    monkeypatch.setattr(heartbeats, "check_nodes", look)
     await looked.wait()
     cluster.clock.mono += 2.5
     await cluster.node_is("w1", NodeState.DISCONNECTED)
@@ -103,12 +103,12 @@ async def test_the_machine_that_led_is_silent_since_it_was_last_heard_as_leader(
     """A new leader gives all nodes their time to come back; the one whose silence made it the leader had a part
     of its time already, or it would be down an election later than any other."""
     await cluster.writer.submit(ObserveNode(node="w1", state=NodeState.UNKNOWN))
-    now = cluster.store.world.at
+    now = cluster.store.state.at
     cluster.log.silence = {"w1.1": 1.5}
     await asyncio.sleep(0)
-    assert cluster.store.world.nodes["w1"].status.state is NodeState.UNKNOWN
+    assert cluster.store.state.nodes["w1"].status.state is NodeState.UNKNOWN
     cluster.log.silence = {"w1.1": 2.5}
     await cluster.node_is("w1", NodeState.DISCONNECTED)
-    status = cluster.store.world.nodes["w1"].status
+    status = cluster.store.state.nodes["w1"].status
     assert now - status.since == 2_500_000_000
-    assert silence_allowed(cluster.store.world, status.state) == 4_500_000_000
+    assert down_timeout(cluster.store.state, status.state) == 4_500_000_000

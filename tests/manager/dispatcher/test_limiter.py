@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from swarmpy.manager.dispatcher.limiter import PerTurn
+from swarmpy.manager.dispatcher.limiter import TickLimiter
 
 
 async def test_so_many_in_a_turn_and_in_order() -> None:
-    turns, done, after = PerTurn(3), [], []
+    turns, done, after = TickLimiter(3), [], []
 
     async def one(number: int) -> None:
         await turns.wait()
@@ -28,7 +28,7 @@ async def test_so_many_in_a_turn_and_in_order() -> None:
 
 
 async def test_who_gave_up_takes_nobodys_place() -> None:
-    turns, done = PerTurn(1), []
+    turns, done = TickLimiter(1), []
 
     async def one(number: int) -> None:
         await turns.wait()

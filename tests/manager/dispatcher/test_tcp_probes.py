@@ -7,12 +7,12 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.dispatcher.tcp_probes import Machines
-from swarmpy.model.commands import ObserveMachine, Result
+from swarmpy.manager.dispatcher.tcp_probes import TcpProber
+from swarmpy.model.commands import ObserveHostAlive, Result
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.liveness import down_at
+from swarmpy.plan.liveness import down_deadline
 from tests.manager.test_unresponsive_nodes import in_virtual_time, over
-from tests.plan.harness import SECOND, START, Stage, node
+from tests.plan.harness import SECOND, START, PlanHarness, make_node
 
 ALIVE = "192.0.2.2"
 
@@ -23,7 +23,7 @@ class Site:
     def __init__(self, delay: float) -> None:
         self.delay, self.open, self.most = delay, 0, 0
 
-    async def knock(self, host: str, port: int, *, timeout: float) -> bool:
+    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         answers = host == ALIVE and self.delay < timeout
         self.open += 1
         self.most = max(self.most, self.open)
@@ -34,24 +34,26 @@ class Site:
 
 @pytest.mark.parametrize(("dead", "slow", "delay"), [(10, 1, 1.1), (5000, 1, 0.5), (0, 5000, 0.2)])
 def test_slow_nodes_are_asked_in_time_however_many_are_silent(dead: int, slow: int, delay: float) -> None:
-    silent = [node(f"n{n:05}", state=NodeState.DISCONNECTED) for n in range(dead + slow)]
-    living = [replace(one, status=replace(one.status, address=ALIVE)) for one in silent[dead:]]
-    world = Stage(*silent[:dead], *living).world
-    site, answered = Site(delay), set()
+    silent = [make_node(f"n{n:05}", state=NodeState.DISCONNECTED) for n in range(dead + slow)]
+    living = [replace(item, status=replace(item.status, address=ALIVE)) for item in silent[dead:]]
+    state = PlanHarness(*silent[:dead], *living).state
+    context, answered = Site(delay), set()
 
     async def work() -> None:
         clock = asyncio.get_running_loop().time
-        began = clock()
+        started = clock()
 
-        async def submit(command: ObserveMachine) -> Result:
+        async def submit(command: ObserveHostAlive) -> Result:
             answered.add(command.node)
             return Result(id=command.node)
 
-        machines = Machines(site, submit, lambda: world, lambda: START + int((clock() - began) * SECOND))
-        watching = asyncio.create_task(machines.watch(lambda: 0.5))
-        await asyncio.sleep((down_at(world, living[0]) - START) / SECOND)
+        machines = TcpProber(
+            context, submit, lambda: state, lambda: START + int((clock() - started) * SECOND)
+        )
+        watching = asyncio.create_task(machines.run(lambda: 0.5))
+        await asyncio.sleep((down_deadline(state, living[0]) - START) / SECOND)
         await over([watching])
 
     in_virtual_time(work)
-    assert answered == {one.id for one in living}
-    assert site.most <= 4096
+    assert answered == {item.id for item in living}
+    assert context.most <= 4096

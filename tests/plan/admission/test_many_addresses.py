@@ -6,14 +6,14 @@ from swarmpy.model.commands import ObserveNode
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.admission.node import observe
 from swarmpy.plan.allocator import pools
-from tests.plan.harness import START, Stage, node
+from tests.plan.harness import START, PlanHarness, make_node
 
 
 def test_the_addresses_of_all_others_are_not_parsed_for_it(monkeypatch):
     """5,000 that did so at once kept their leader busy for two minutes."""
-    world = Stage(*(node(f"n{number}") for number in range(100))).world
+    state = PlanHarness(*(make_node(f"n{number}") for number in range(100))).state
     parsed, canonical = [], pools.canonical
     monkeypatch.setattr(pools, "canonical", lambda text: parsed.append(text) or canonical(text))
-    [put], _ = observe(START, world, ObserveNode(node="node-n0", state=NodeState.READY, address="192.0.2.9"))
+    [put], _ = observe(START, state, ObserveNode(node="node-n0", state=NodeState.READY, address="192.0.2.9"))
     assert put.item.status.address == "192.0.2.9"
     assert len(parsed) < 5

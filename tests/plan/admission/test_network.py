@@ -22,20 +22,20 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import (
     AlreadyExists,
+    ClusterError,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
     PermissionDenied,
-    Refusal,
     Unimplemented,
 )
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import (
     Attachment,
     Cluster,
-    Description,
     Network,
     Node,
+    NodeDescription,
     NodeStatus,
     Service,
     Task,
@@ -46,30 +46,32 @@ from swarmpy.plan.admission import cluster, network, service
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator import ports as published
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 NOW = 1_700_000_000_000_000_000
 CLUSTER = Cluster(id="c" * 25, address_pools=("10.0.0.0/8",), subnet_size=24)
 
 
-def begin(about: Cluster = CLUSTER, *features: str, nodes: int = 1) -> Snapshot:
+def begin(about: Cluster = CLUSTER, *features: str, nodes: int = 1) -> ClusterState:
     """A cluster with its ingress network and nodes of these features."""
     machines = [
-        Node(id=f"n{number}", description=Description(hostname=f"host{number}", features=features))
+        Node(id=f"n{number}", description=NodeDescription(hostname=f"host{number}", features=features))
         for number in range(nodes)
     ]
-    return Snapshot().evolve([Put(one) for one in (about, network.first(about, NOW), *machines)], 1, NOW)
+    return ClusterState().with_changes(
+        [Put(item) for item in (about, network.initial_ingress(about, NOW), *machines)], 1, NOW
+    )
 
 
-def create(world: Snapshot, name: str = "back", **parts: Any) -> Snapshot:
+def create(state: ClusterState, name: str = "back", **parts: Any) -> ClusterState:
     command = CreateNetwork(id=f"id-{name}", spec=json.dumps({"Name": name, "Driver": "overlay", **parts}))
-    changes, result = network.create(NOW, world, command)
+    changes, result = network.create(NOW, state, command)
     assert result.id == f"id-{name}"
-    return world.evolve(changes, world.version + 1, NOW)
+    return state.with_changes(changes, state.version + 1, NOW)
 
 
-def the(world: Snapshot, name: str = "back") -> Network:
-    found = world.network_named(name)
+def the(state: ClusterState, name: str = "back") -> Network:
+    found = state.network_named(name)
     assert found is not None
     return found
 
@@ -78,40 +80,40 @@ def ipam(*configs: dict[str, Any]) -> dict[str, Any]:
     return {"IPAM": {"Config": list(configs)}}
 
 
-def subnets(world: Snapshot, name: str = "back") -> list[str]:
-    return [one.subnet for one in the(world, name).subnets]
+def subnets(state: ClusterState, name: str = "back") -> list[str]:
+    return [subnet.subnet for subnet in the(state, name).subnets]
 
 
 # ------------------------------------------------------------ subnets
 
 
 def test_subnets_are_taken_in_order_and_given_back() -> None:
-    world = begin()
-    assert subnets(world, "ingress") == ["10.0.0.0/24", pools.of_cluster(CLUSTER.id)]
+    state = begin()
+    assert subnets(state, "ingress") == ["10.0.0.0/24", pools.cluster_ula_subnet(CLUSTER.id)]
     for number in (1, 2, 3):
-        world = create(world, f"n{number}")
-        assert subnets(world, f"n{number}") == [f"10.0.{number}.0/24"]
-        assert the(world, f"n{number}").subnets[0].gateway == f"10.0.{number}.1"
-    changes, _ = network.remove(NOW, world, RemoveNetwork(network="id-n2"))
-    world = create(world.evolve(changes, 9, NOW), "again")
-    assert subnets(world, "again") == ["10.0.2.0/24"]
+        state = create(state, f"n{number}")
+        assert subnets(state, f"n{number}") == [f"10.0.{number}.0/24"]
+        assert the(state, f"n{number}").subnets[0].gateway == f"10.0.{number}.1"
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network="id-n2"))
+    state = create(state.with_changes(changes, 9, NOW), "again")
+    assert subnets(state, "again") == ["10.0.2.0/24"]
 
 
 def test_the_mesh_has_a_unique_local_subnet_of_the_clusters_own() -> None:
     """RFC 4193: fd, the last 40 bits of a SHA-1, then our own numbers; worked out by hand."""
-    assert pools.of_cluster("c" * 25) == "fd5a:c796:888::/64"
-    world = begin()
-    assert the(world, "ingress").view.enable_ipv6
-    assert the(world, "ingress").subnets[1].gateway == "fd5a:c796:888::1"
-    changes, _ = network.remove(NOW, world, RemoveNetwork(network=the(world, "ingress").id))
-    bare = world.evolve(changes, 2, NOW)
+    assert pools.cluster_ula_subnet("c" * 25) == "fd5a:c796:888::/64"
+    state = begin()
+    assert the(state, "ingress").view.enable_ipv6
+    assert the(state, "ingress").subnets[1].gateway == "fd5a:c796:888::1"
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network=the(state, "ingress").id))
+    bare = state.with_changes(changes, 2, NOW)
     assert subnets(create(bare, "mesh", Ingress=True, EnableIPv6=True), "mesh")[1] == "fd5a:c796:888::/64"
-    assert [":" in one for one in subnets(create(bare, "mesh", Ingress=True), "mesh")] == [False]
+    assert [":" in subnet for subnet in subnets(create(bare, "mesh", Ingress=True), "mesh")] == [False]
     named = ipam({"Subnet": "10.7.0.0/24"}, {"Subnet": "2001:db8:7::/64"})
     asked = create(bare, "mesh", Ingress=True, EnableIPv6=True, **named)
     assert subnets(asked, "mesh") == ["10.7.0.0/24", "2001:db8:7::/64"]
     taken = create(bare, "mine", EnableIPv6=True, **ipam({"Subnet": "fd5a:c796:888::/48"}))
-    assert subnets(create(taken, "mesh", Ingress=True, EnableIPv6=True), "mesh")[1] == pools.unique_local(
+    assert subnets(create(taken, "mesh", Ingress=True, EnableIPv6=True), "mesh")[1] == pools.ula_subnet(
         "id-mesh"
     )
 
@@ -119,9 +121,9 @@ def test_the_mesh_has_a_unique_local_subnet_of_the_clusters_own() -> None:
 def test_an_ipv6_address_is_published_where_the_mesh_has_ipv6() -> None:
     asked = endpoint({"TargetPort": 80, "PublishedPort": 8080, "HostIP": "2001:db8::1"})
     assert ports(serve(begin(), "web", **asked), "web") == [("tcp", 80, 8080)]
-    world = begin()
-    changes, _ = network.remove(NOW, world, RemoveNetwork(network=the(world, "ingress").id))
-    old = create(world.evolve(changes, 2, NOW), "ingress", Ingress=True)
+    state = begin()
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network=the(state, "ingress").id))
+    old = create(state.with_changes(changes, 2, NOW), "ingress", Ingress=True)
     with pytest.raises(FailedPrecondition) as refused:
         serve(old, "web", **asked)
     assert refused.value.message == (
@@ -133,52 +135,52 @@ def test_an_ipv6_address_is_published_where_the_mesh_has_ipv6() -> None:
 
 
 def test_a_named_subnet_is_stepped_over() -> None:
-    world = create(begin(), "mine", **ipam({"Subnet": "10.0.1.128/25"}))
-    assert subnets(create(world)) == ["10.0.2.0/24"]
+    state = create(begin(), "mine", **ipam({"Subnet": "10.0.1.128/25"}))
+    assert subnets(create(state)) == ["10.0.2.0/24"]
 
 
 def test_the_second_pool_is_used_when_the_first_is_full_and_then_nothing_is() -> None:
     small = replace(CLUSTER, address_pools=("10.1.0.0/29", "10.2.0.0/28"), subnet_size=29)
-    world = begin(small)
-    assert subnets(world, "ingress")[0] == "10.1.0.0/29"
-    world = create(create(world, "a"), "b")
-    assert subnets(world, "a") + subnets(world, "b") == ["10.2.0.0/29", "10.2.0.8/29"]
+    state = begin(small)
+    assert subnets(state, "ingress")[0] == "10.1.0.0/29"
+    state = create(create(state, "a"), "b")
+    assert subnets(state, "a") + subnets(state, "b") == ["10.2.0.0/29", "10.2.0.8/29"]
     with pytest.raises(FailedPrecondition) as refused:
-        create(world)
+        create(state)
     assert refused.value.message == (
         "no subnet /29 is free in the cluster's address pools (10.1.0.0/29, 10.2.0.0/28): remove networks that "
         "are not needed, or name one with --subnet"
     )
-    changes, _ = cluster.add_pools(NOW, world, AddPools(pools=("10.3.0.0/24",)))
-    world = create(world.evolve(changes, 9, NOW))
-    assert subnets(world) == ["10.3.0.0/29"]
-    assert subnets(create(world, "named", **ipam({"Subnet": "192.168.0.0/24"})), "named") == [
+    changes, _ = cluster.add_pools(NOW, state, AddPools(pools=("10.3.0.0/24",)))
+    state = create(state.with_changes(changes, 9, NOW))
+    assert subnets(state) == ["10.3.0.0/29"]
+    assert subnets(create(state, "named", **ipam({"Subnet": "192.168.0.0/24"})), "named") == [
         "192.168.0.0/24"
     ]
 
 
 def test_several_subnets_ranges_gateways_and_reserved_addresses() -> None:
-    world = create(begin(), EnableIPv6=True, **ipam(
+    state = create(begin(), EnableIPv6=True, **ipam(
         {"Subnet": "2001:db8::/64", "Gateway": "2001:db8::5"},
         {"Subnet": "10.8.0.0/24", "IPRange": "10.8.0.64/26", "Gateway": "10.8.0.254",
          "AuxiliaryAddresses": {"router": "10.8.0.70", "a": "10.8.0.65/24"}},
         {"Subnet": "10.9.0.0/24"},
     ))  # fmt: skip
-    four, other, six = the(world).subnets  # IPv4 first, whatever the order in which they were named
+    four, other, ipv6 = the(state).subnets  # IPv4 first, whatever the order in which they were named
     assert (four.subnet, four.gateway, four.ip_range) == ("10.8.0.0/24", "10.8.0.254", "10.8.0.64/26")
     assert four.reserved == ("10.8.0.65", "10.8.0.70")
     assert (other.subnet, other.gateway) == ("10.9.0.0/24", "10.9.0.1")
-    assert (six.subnet, six.gateway) == ("2001:db8::/64", "2001:db8::5")
+    assert (ipv6.subnet, ipv6.gateway) == ("2001:db8::/64", "2001:db8::5")
 
 
 def test_ipv6_is_unique_local_and_beside_ipv4() -> None:
-    world = create(create(begin(), "a", EnableIPv6=True), "b", EnableIPv6=True)
-    (four, six), (_, other) = the(world, "a").subnets, the(world, "b").subnets
+    state = create(create(begin(), "a", EnableIPv6=True), "b", EnableIPv6=True)
+    (four, ipv6), (_, other) = the(state, "a").subnets, the(state, "b").subnets
     assert four.subnet == "10.0.1.0/24"
-    assert addressing.parse(six.subnet).is_private
-    assert six.subnet.startswith("fd")
-    assert six.subnet != other.subnet
-    assert six.gateway == pools.first_address(six.subnet)
+    assert addressing.parse(ipv6.subnet).is_private
+    assert ipv6.subnet.startswith("fd")
+    assert ipv6.subnet != other.subnet
+    assert ipv6.gateway == pools.first_address(ipv6.subnet)
     only = create(begin(), EnableIPv6=True, **ipam({"Subnet": "fd00:1::/64"}))
     assert subnets(only) == ["10.0.1.0/24", "fd00:1::/64"]
 
@@ -187,19 +189,19 @@ def test_ipv6_is_unique_local_and_beside_ipv4() -> None:
 
 
 def test_vxlan_ids_are_the_first_free_ones() -> None:
-    world = create(create(begin(), "a"), "b", Options={VNI_OPTION: "4098"})
-    assert [the(world, name).vni for name in ("ingress", "a", "b")] == [4096, 4097, 4098]
-    world = create(world, "c")
-    assert the(world, "c").vni == 4099
-    changes, _ = network.remove(NOW, world, RemoveNetwork(network="id-a"))
-    assert the(create(world.evolve(changes, 9, NOW))).vni == 4097
+    state = create(create(begin(), "a"), "b", Options={VNI_OPTION: "4098"})
+    assert [the(state, name).vni for name in ("ingress", "a", "b")] == [4096, 4097, 4098]
+    state = create(state, "c")
+    assert the(state, "c").vni == 4099
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network="id-a"))
+    assert the(create(state.with_changes(changes, 9, NOW))).vni == 4097
 
 
 def test_all_vxlan_ids_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pools, "LAST_VNI", 4097)
-    world = create(begin(), "a")
+    monkeypatch.setattr(pools, "MAX_VNI", 4097)
+    state = create(begin(), "a")
     with pytest.raises(FailedPrecondition, match="all VXLAN ids are in use"):
-        create(world)
+        create(state)
 
 
 def test_an_option_without_effect_is_said_so() -> None:
@@ -227,7 +229,7 @@ def test_encryption_needs_every_nodes_kernel() -> None:
 
 def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() -> None:
     """A node's number in the mesh is how far it is from there, and kernels have 16 bits for it."""
-    bare = Snapshot().evolve([Put(CLUSTER)], 1, NOW)
+    bare = ClusterState().with_changes([Put(CLUSTER)], 1, NOW)
     for good in ("20.0.0.0/12", "20.0.255.0/24"):
         create(bare, "mesh", Ingress=True, **ipam({"Subnet": "20.0.0.0/8", "IPRange": good}))
     far = ipam({"Subnet": "20.0.0.0/8", "IPRange": "20.1.0.0/24"})
@@ -238,8 +240,8 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         "invalid ip-range 20.1.0.0/24: the ingress network's addresses are among the first 65535 of 20.0.0.0/8; "
         "choose a range there"
     )
-    six = {"Subnet": "2001:db8::/64", "IPRange": "2001:db8::5:0:0:0/80"}
-    create(bare, "mesh", Ingress=True, EnableIPv6=True, **ipam(six))
+    ipv6 = {"Subnet": "2001:db8::/64", "IPRange": "2001:db8::5:0:0:0/80"}
+    create(bare, "mesh", Ingress=True, EnableIPv6=True, **ipam(ipv6))
 
 
 # ------------------------------------------------------------ refusals
@@ -288,8 +290,8 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         (ipam({"Subnet": "10.1.0.5/24"}), InvalidArgument, "inside of 10.1.0.0/24; write that"),
         (ipam({"Subnet": "10.1.0.0/31"}), InvalidArgument, "has no room for a gateway and a task"),
         *((ipam({"Subnet": one}), InvalidArgument,
-           f"invalid subnet {one}: {why} cannot be given to tasks; choose another one, such as 10.20.0.0/24")
-          for one, why in (
+           f"invalid subnet {one}: {reason} cannot be given to tasks; choose another one, such as 10.20.0.0/24")
+          for one, reason in (
               ("224.0.0.0/24", "multicast addresses (224.0.0.0/4)"),
               ("240.0.0.0/4", "reserved addresses (240.0.0.0/4)"),
               ("255.255.255.0/24", "reserved addresses (240.0.0.0/4)"),
@@ -331,21 +333,21 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         (ipam({"AuxiliaryAddresses": {"r": "10.1.0.1"}}), InvalidArgument, "needs a subnet"),
     ],
 )  # fmt: skip
-def test_refused(raw: dict[str, Any], kind: type[Refusal], text: str) -> None:
+def test_refused(raw: dict[str, Any], kind: type[ClusterError], text: str) -> None:
     with pytest.raises(kind) as refused:
         create(begin(), raw.get("Name", "back"), **raw)
     assert text in refused.value.message
 
 
-def addressed(*addresses: tuple[str, str]) -> Snapshot:
+def addressed(*addresses: tuple[str, str]) -> ClusterState:
     """A cluster whose nodes have these addresses (the node's, that of its data path)."""
     nodes = [
-        Node(id=f"a{number}", description=Description(hostname=f"host{number}"),
+        Node(id=f"a{number}", description=NodeDescription(hostname=f"host{number}"),
              status=NodeStatus(state=NodeState.READY, address=address, since=NOW), data_address=data)
         for number, (address, data) in enumerate(addresses)
     ]  # fmt: skip
-    return Snapshot().evolve(
-        [Put(one) for one in (CLUSTER, network.first(CLUSTER, NOW, ["10.0.0.7"]), *nodes)], 1, NOW
+    return ClusterState().with_changes(
+        [Put(item) for item in (CLUSTER, network.initial_ingress(CLUSTER, NOW, ["10.0.0.7"]), *nodes)], 1, NOW
     )
 
 
@@ -355,39 +357,39 @@ def addressed(*addresses: tuple[str, str]) -> Snapshot:
      ("2001:db8::/64", "host2", "2001:db8::1"), ("192.0.2.0/25", "host0", "192.0.2.7")],
 )  # fmt: skip
 def test_a_subnet_that_holds_a_nodes_address_is_refused(subnet: str, node: str, address: str) -> None:
-    world = addressed(("192.0.2.7", ""), ("192.168.0.1", "10.9.0.2"), ("2001:db8::1", ""))
+    state = addressed(("192.0.2.7", ""), ("192.168.0.1", "10.9.0.2"), ("2001:db8::1", ""))
     with pytest.raises(InvalidArgument) as refused:
-        create(world, EnableIPv6=True, **ipam({"Subnet": subnet}))
+        create(state, EnableIPv6=True, **ipam({"Subnet": subnet}))
     assert refused.value.message == (
         f"subnet {subnet} holds {address}, the address of node {node}: the network's tasks could not reach "
         "that machine, nor it them; choose another subnet"
     )
-    create(world, EnableIPv6=True, **ipam({"Subnet": "192.0.2.128/25"}))
+    create(state, EnableIPv6=True, **ipam({"Subnet": "192.0.2.128/25"}))
 
 
 def test_subnets_of_the_pools_step_over_the_nodes_addresses() -> None:
-    world = addressed(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
-    assert subnets(world, "ingress")[0] == "10.0.1.0/24"
-    assert subnets(create(world)) == ["10.0.0.0/24"]
-    world = create(create(world), "b")
-    assert subnets(world, "b") == ["10.0.4.0/24"]
+    state = addressed(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
+    assert subnets(state, "ingress")[0] == "10.0.1.0/24"
+    assert subnets(create(state)) == ["10.0.0.0/24"]
+    state = create(create(state), "b")
+    assert subnets(state, "b") == ["10.0.4.0/24"]
 
 
 def test_the_first_nodes_address_is_not_in_the_meshs_network() -> None:
     command = InitCluster(
         cluster=CLUSTER, node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377", certificate="",
-        description=Description(hostname="one"), data_address="10.0.1.1",
+        description=NodeDescription(hostname="one"), data_address="10.0.1.1",
     )  # fmt: skip
-    changes, _ = cluster.init(NOW, Snapshot(), command)
-    assert subnets(Snapshot().evolve(changes, 1, NOW), "ingress")[0] == "10.0.2.0/24"
+    changes, _ = cluster.init(NOW, ClusterState(), command)
+    assert subnets(ClusterState().with_changes(changes, 1, NOW), "ingress")[0] == "10.0.2.0/24"
 
 
 def test_names_and_ids_are_unique() -> None:
-    world = create(begin())
+    state = create(begin())
     with pytest.raises(AlreadyExists, match="network with name BACK already exists"):
-        create(world, "BACK")
+        create(state, "BACK")
     with pytest.raises(AlreadyExists):
-        network.create(NOW, world, CreateNetwork(id="id-back", spec='{"Name":"other"}'))
+        network.create(NOW, state, CreateNetwork(id="id-back", spec='{"Name":"other"}'))
 
 
 # ------------------------------------------------------------ removal
@@ -397,15 +399,15 @@ def test_removal_is_refused_while_anything_needs_it() -> None:
     with pytest.raises(NotFound, match="network nope not found"):
         network.remove(NOW, begin(), RemoveNetwork(network="nope"))
     remove = RemoveNetwork(network="id-back")
-    world = serve(create(begin()), "web", TaskTemplate={"Networks": [{"Target": "back"}]})
+    cluster_state = serve(create(begin()), "web", TaskTemplate={"Networks": [{"Target": "back"}]})
     with pytest.raises(FailedPrecondition, match="network id-back is in use by service id-web"):
-        network.remove(NOW, world, remove)
-    changes, _ = service.remove(NOW, world, RemoveService(service="id-web"))
-    world = world.evolve(changes, 20, NOW)
+        network.remove(NOW, cluster_state, remove)
+    changes, _ = service.remove(NOW, cluster_state, RemoveService(service="id-web"))
+    cluster_state = cluster_state.with_changes(changes, 20, NOW)
     for state, used in ((TaskState.RUNNING, True), (TaskState.NEW, True), (TaskState.SHUTDOWN, False)):
         task = Task(id="t", service_id="id-web", service_name="web", status=TaskStatus(state=state),
                     networks=(Attachment(network_id="id-back", addresses=("10.0.1.3/24",)),))  # fmt: skip
-        with_task = world.evolve([Put(task)], 21, NOW)
+        with_task = cluster_state.with_changes([Put(task)], 21, NOW)
         if used:
             with pytest.raises(FailedPrecondition, match="network id-back is in use by task t"):
                 network.remove(NOW, with_task, remove)
@@ -415,27 +417,27 @@ def test_removal_is_refused_while_anything_needs_it() -> None:
 
 def test_who_keeps_a_network_is_named_with_what_helps() -> None:
     remove = RemoveNetwork(network="id-back")
-    lost = Node(id="n9", description=Description(hostname="w1"), status=NodeStatus(state=NodeState.DOWN))
+    lost = Node(id="n9", description=NodeDescription(hostname="w1"), status=NodeStatus(state=NodeState.DOWN))
     task = Task(id="t", service_id="gone", service_name="web", status=TaskStatus(state=TaskState.RUNNING),
                 node_id=lost.id, networks=(Attachment(network_id="id-back", addresses=("10.0.1.3/24",)),))  # fmt: skip
-    world = create(begin()).evolve([Put(lost), Put(task)], 21, NOW)
+    state = create(begin()).with_changes([Put(lost), Put(task)], 21, NOW)
     with pytest.raises(
         FailedPrecondition, match=r"task t on node w1, which is down.*'swarmpy node rm --force w1' frees"
     ):
-        network.remove(NOW, world, remove)
+        network.remove(NOW, state, remove)
 
 
 def test_the_mesh_can_go_when_nothing_is_published_and_come_back() -> None:
-    world = begin()
-    key = the(world, "ingress").id
-    meshed = serve(world, "web", EndpointSpec={"Ports": [{"TargetPort": 80}]})
+    state = begin()
+    key = the(state, "ingress").id
+    meshed = serve(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80}]})
     with pytest.raises(
         FailedPrecondition, match=f"ingress network {key} cannot be removed because service id-web"
     ):
         network.remove(NOW, meshed, RemoveNetwork(network=key))
-    host = serve(world, "web", EndpointSpec={"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})
+    host = serve(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})
     changes, _ = network.remove(NOW, host, RemoveNetwork(network=key))
-    without = host.evolve(changes, 9, NOW)
+    without = host.with_changes(changes, 9, NOW)
     with pytest.raises(FailedPrecondition, match="no ingress network is present"):
         serve(without, "b", EndpointSpec={"Ports": [{"TargetPort": 80}]})
     again = create(without, "mesh", Ingress=True, **ipam({"Subnet": "10.77.0.0/16"}))
@@ -446,29 +448,29 @@ def test_the_mesh_can_go_when_nothing_is_published_and_come_back() -> None:
 # ------------------------------------------------------------ attaching services
 
 
-def serve(world: Snapshot, name: str, **parts: Any) -> Snapshot:
+def serve(state: ClusterState, name: str, **parts: Any) -> ClusterState:
     parts["TaskTemplate"] = {"ContainerSpec": {"Image": "x"}, **parts.get("TaskTemplate", {})}
     command = CreateService(id=f"id-{name}", spec=json.dumps({"Name": name, **parts}))
-    return world.evolve(service.create(NOW, world, command)[0], world.version + 1, NOW)
+    return state.with_changes(service.create(NOW, state, command)[0], state.version + 1, NOW)
 
 
-def update(world: Snapshot, name: str, **parts: Any) -> Snapshot:
-    item = world.services[f"id-{name}"]
+def update(state: ClusterState, name: str, **parts: Any) -> ClusterState:
+    item = state.services[f"id-{name}"]
     parts["TaskTemplate"] = {"ContainerSpec": {"Image": "x"}, **parts.get("TaskTemplate", {})}
     command = UpdateService(
         service=item.id, version=item.version, spec=json.dumps({"Name": name, **parts}),
         rollback=parts.pop("rollback", ""),
     )  # fmt: skip
-    return world.evolve(service.update(NOW, world, command)[0], world.version + 1, NOW)
+    return state.with_changes(service.update(NOW, state, command)[0], state.version + 1, NOW)
 
 
 def test_targets_are_stored_as_ids_in_one_place() -> None:
-    world = create(create(begin(), "back"), "front")
+    state = create(create(begin(), "back"), "front")
     for sent in (
         {"TaskTemplate": {"Networks": [{"Target": "back", "Aliases": ["a"]}, {"Target": "id-f"}]}},
         {"Networks": [{"Target": "back", "Aliases": ["a"]}, {"Target": "id-front"}]},
     ):
-        stored = json.loads(serve(world, "web", **sent).services["id-web"].spec)
+        stored = json.loads(serve(state, "web", **sent).services["id-web"].spec)
         assert "Networks" not in stored
         assert stored["TaskTemplate"]["Networks"] == [
             {"Target": "id-back", "Aliases": ["a"]},
@@ -489,18 +491,20 @@ def test_targets_are_stored_as_ids_in_one_place() -> None:
         (["bridge", "back"], InvalidArgument, "can be on no other"),
     ],
 )  # fmt: skip
-def test_targets_that_are_refused(targets: list[str], kind: type[Refusal], text: str) -> None:
-    world = create(create(begin(), "back"), "front")
+def test_targets_that_are_refused(targets: list[str], kind: type[ClusterError], text: str) -> None:
+    state = create(create(begin(), "back"), "front")
     with pytest.raises(kind) as refused:
-        serve(world, "web", TaskTemplate={"Networks": [{"Target": one} for one in targets]})
+        serve(state, "web", TaskTemplate={"Networks": [{"Target": target} for target in targets]})
     assert text in refused.value.message
 
 
 # ------------------------------------------------------------ published ports
 
 
-def ports(world: Snapshot, name: str) -> list[tuple[str, int, int]]:
-    return [(one.protocol, one.target_port, one.published_port) for one in world.services[f"id-{name}"].ports]
+def ports(state: ClusterState, name: str) -> list[tuple[str, int, int]]:
+    return [
+        (port.protocol, port.target_port, port.published_port) for port in state.services[f"id-{name}"].ports
+    ]
 
 
 def endpoint(*published_ports: dict[str, Any]) -> dict[str, Any]:
@@ -508,32 +512,32 @@ def endpoint(*published_ports: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_ports_left_open_are_chosen_from_30000_and_kept() -> None:
-    world = serve(begin(), "a", **endpoint({"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))
-    assert ports(world, "a") == [("tcp", 80, 30000), ("udp", 80, 30000)]  # a space of its own per protocol
-    world = serve(world, "b", **endpoint({"TargetPort": 80, "PublishedPort": 30001}, {"TargetPort": 81}))
-    assert ports(world, "b") == [("tcp", 80, 30001), ("tcp", 81, 30002)]
-    first = world.services["id-a"].spec
+    state = serve(begin(), "a", **endpoint({"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))
+    assert ports(state, "a") == [("tcp", 80, 30000), ("udp", 80, 30000)]  # a space of its own per protocol
+    state = serve(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 30001}, {"TargetPort": 81}))
+    assert ports(state, "b") == [("tcp", 80, 30001), ("tcp", 81, 30002)]
+    first = state.services["id-a"].spec
     assert (
         "PublishedPort" not in json.loads(first)["EndpointSpec"]["Ports"][0]
     )  # the spec stays as it was sent
-    world = update(world, "a", Labels={"x": "y"}, **endpoint(
+    state = update(state, "a", Labels={"x": "y"}, **endpoint(
         {"TargetPort": 90}, {"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))  # fmt: skip
-    assert ports(world, "a") == [("tcp", 90, 30003), ("tcp", 80, 30000), ("udp", 80, 30000)]
-    world = update(world, "a", **endpoint({"TargetPort": 80, "PublishedPort": 31000}, {"TargetPort": 80}))
-    assert ports(world, "a") == [("tcp", 80, 31000), ("tcp", 80, 30000)]
-    changes, _ = service.remove(NOW, world, RemoveService(service="id-a"))
-    world = serve(world.evolve(changes, 30, NOW), "c", **endpoint({"TargetPort": 1}))
-    assert ports(world, "c") == [("tcp", 1, 30000)]
+    assert ports(state, "a") == [("tcp", 90, 30003), ("tcp", 80, 30000), ("udp", 80, 30000)]
+    state = update(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 31000}, {"TargetPort": 80}))
+    assert ports(state, "a") == [("tcp", 80, 31000), ("tcp", 80, 30000)]
+    changes, _ = service.remove(NOW, state, RemoveService(service="id-a"))
+    state = serve(state.with_changes(changes, 30, NOW), "c", **endpoint({"TargetPort": 1}))
+    assert ports(state, "c") == [("tcp", 1, 30000)]
 
 
 def test_a_rollback_takes_its_ports_back_or_is_refused() -> None:
-    world = serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
-    world = update(world, "a", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
-    back = update(world, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
+    state = serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
+    state = update(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
+    back = update(state, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
     assert ports(back, "a") == [("tcp", 80, 8080)]
-    world = serve(world, "b", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
+    state = serve(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
     with pytest.raises(InvalidArgument, match="port '8080' is already in use by service 'b'"):
-        update(world, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
+        update(state, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
 
 
 @pytest.mark.parametrize(
@@ -551,16 +555,16 @@ def test_a_rollback_takes_its_ports_back_or_is_refused() -> None:
 )  # fmt: skip
 def test_ports_in_use(mine: dict[str, Any], theirs: dict[str, Any], text: str) -> None:
     port = {"TargetPort": 80, "PublishedPort": 8080}
-    world = serve(begin(), "web", **endpoint({**port, **mine}))
+    state = serve(begin(), "web", **endpoint({**port, **mine}))
     if not text:
-        serve(world, "b", **endpoint({**port, **theirs}))
+        serve(state, "b", **endpoint({**port, **theirs}))
         return
     with pytest.raises(InvalidArgument) as refused:
-        serve(world, "b", **endpoint({**port, **theirs}))
+        serve(state, "b", **endpoint({**port, **theirs}))
     assert refused.value.message == text
-    world = serve(world, "b")
+    state = serve(state, "b")
     with pytest.raises(InvalidArgument) as refused:
-        update(world, "b", **endpoint({**port, **theirs}))
+        update(state, "b", **endpoint({**port, **theirs}))
     assert refused.value.message == text
 
 
@@ -570,13 +574,13 @@ def test_host_ports_left_open_are_the_engines_to_choose() -> None:
     ]
 
 
-def with_managers(*addresses: str, data_path_port: int = 4789) -> Snapshot:
+def with_managers(*addresses: str, data_path_port: int = 4789) -> ClusterState:
     about = Cluster(id="c" * 25, data_path_port=data_path_port)
     nodes = [
         Node(id=f"m{number}", spec='{"Role":"manager"}', manager_address=one, listen_port=2400)
         for number, one in enumerate(addresses)
     ]
-    return begin(about).evolve([Put(one) for one in nodes], 2, NOW)
+    return begin(about).with_changes([Put(node) for node in nodes], 2, NOW)
 
 
 @pytest.mark.parametrize(
@@ -591,44 +595,44 @@ def with_managers(*addresses: str, data_path_port: int = 4789) -> Snapshot:
     ],
 )
 def test_the_mesh_never_takes_a_port_that_the_nodes_need(protocol: str, number: int, user: str) -> None:
-    world = with_managers("192.0.2.1:2377", "[2001:db8::2]:9377", "", data_path_port=5789)
+    state = with_managers("192.0.2.1:2377", "[2001:db8::2]:9377", "", data_path_port=5789)
     port = {"TargetPort": 80, "PublishedPort": number, "Protocol": protocol}
     text = (
         f"port '{number}/{protocol}' cannot be published through the routing mesh: {user} of this cluster use "
         "it on the nodes; choose another port, or publish with mode=host"
     )
     with pytest.raises(InvalidArgument) as refused:
-        serve(world, "a", **endpoint(port))
+        serve(state, "a", **endpoint(port))
     assert refused.value.message == text
-    served = serve(world, "a")
+    served = serve(state, "a")
     with pytest.raises(InvalidArgument) as refused:
         update(served, "a", **endpoint(port))
     assert refused.value.message == text
     other = {"tcp": "udp", "udp": "tcp"}[protocol]
     for harmless in ({**port, "Protocol": other}, {**port, "PublishMode": "host"}):
-        assert ports(serve(world, "a", **endpoint(harmless)), "a") == [(harmless["Protocol"], 80, number)]
+        assert ports(serve(state, "a", **endpoint(harmless)), "a") == [(harmless["Protocol"], 80, number)]
 
 
 def test_a_worker_listens_nowhere() -> None:
-    world = begin().evolve([Put(Node(id="w", spec='{"Role":"worker"}', listen_port=2400))], 2, NOW)
-    assert ports(serve(world, "a", **endpoint({"TargetPort": 80, "PublishedPort": 2400})), "a") == [
+    state = begin().with_changes([Put(Node(id="w", spec='{"Role":"worker"}', listen_port=2400))], 2, NOW)
+    assert ports(serve(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 2400})), "a") == [
         ("tcp", 80, 2400)
     ]
 
 
 def test_a_port_left_open_is_none_that_the_nodes_need() -> None:
-    world = with_managers("192.0.2.1:30000", data_path_port=30001)
-    world = serve(world, "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2},
+    state = with_managers("192.0.2.1:30000", data_path_port=30001)
+    state = serve(state, "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2},
                                          {"TargetPort": 1, "Protocol": "udp"}, {"TargetPort": 2, "Protocol": "udp"}))  # fmt: skip
-    assert ports(world, "a") == [("tcp", 1, 30001), ("tcp", 2, 30002), ("udp", 1, 30000), ("udp", 2, 30003)]
+    assert ports(state, "a") == [("tcp", 1, 30001), ("tcp", 2, 30002), ("udp", 1, 30000), ("udp", 2, 30003)]
 
 
 def test_all_ports_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(published, "LAST", 30001)
-    world = serve(begin(), "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2}))
+    monkeypatch.setattr(published, "DYNAMIC_PORT_END", 30001)
+    state = serve(begin(), "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2}))
     with pytest.raises(FailedPrecondition, match="all tcp ports from 30000 to 30001 are published already"):
-        serve(world, "b", **endpoint({"TargetPort": 1}))
-    serve(world, "b", **endpoint({"TargetPort": 1, "Protocol": "udp"}))
+        serve(state, "b", **endpoint({"TargetPort": 1}))
+    serve(state, "b", **endpoint({"TargetPort": 1, "Protocol": "udp"}))
 
 
 PORT = st.builds(
@@ -642,27 +646,29 @@ PORT = st.builds(
 
 @given(st.lists(st.lists(PORT, max_size=4), max_size=4))
 def test_no_two_services_ever_share_a_port_of_the_mesh(asked: list[list[Port]]) -> None:
-    world = begin()
+    state = begin()
     for number, wanted in enumerate(asked):
-        explicit = [(one.protocol or "tcp", one.published_port) for one in wanted if one.published_port]
+        explicit = [
+            (entry.protocol or "tcp", entry.published_port) for entry in wanted if entry.published_port
+        ]
         if len(set(explicit)) < len(explicit):
             continue  # refused by form
         try:
-            found = published.resolve(world, f"s{number}", tuple(wanted), ())
+            found = published.resolve(state, f"s{number}", tuple(wanted), ())
         except InvalidArgument:
             continue
         item = Service(id=f"s{number}", name=f"s{number}", spec="{}", ports=found)
         # What was chosen stays chosen.
-        after = world.evolve([Put(item)], world.version + 1, NOW)
+        after = state.with_changes([Put(item)], state.version + 1, NOW)
         assert published.resolve(after, item.id, tuple(wanted), found) == found
-        world = after
-    taken = [(one.protocol, one.published_port, one.publish_mode, item.id)
-             for item in world.services for one in item.ports if one.published_port]  # fmt: skip
+        state = after
+    taken = [(port.protocol, port.published_port, port.publish_mode, item.id)
+             for item in state.services for port in item.ports if port.published_port]  # fmt: skip
     for protocol, number, mode, owner in taken:
-        sharing = [one for one in taken if one[:2] == (protocol, number) and one[3] != owner]
-        assert mode == "host" and all(one[2] == "host" for one in sharing) if sharing else True
-    for item in world.services:
-        mesh = [(one.protocol, one.published_port) for one in item.ports if one.publish_mode == "ingress"]
+        sharing = [entry for entry in taken if entry[:2] == (protocol, number) and entry[3] != owner]
+        assert mode == "host" and all(entry[2] == "host" for entry in sharing) if sharing else True
+    for item in state.services:
+        mesh = [(port.protocol, port.published_port) for port in item.ports if port.publish_mode == "ingress"]
         assert len(set(mesh)) == len(mesh)
         assert all(number for _, number in mesh)
 
@@ -671,8 +677,8 @@ def test_no_two_services_ever_share_a_port_of_the_mesh(asked: list[list[Port]]) 
 
 
 def test_pools_are_kept_in_plain_form() -> None:
-    assert cluster.checked_pools(("10.1.2.3/16", " 172.16.0.0/12"), 24) == ("10.1.0.0/16", "172.16.0.0/12")
-    assert cluster.checked_pools(("10.0.0.0/29",), 29) == ("10.0.0.0/29",)
+    assert cluster.validate_pools(("10.1.2.3/16", " 172.16.0.0/12"), 24) == ("10.1.0.0/16", "172.16.0.0/12")
+    assert cluster.validate_pools(("10.0.0.0/29",), 29) == ("10.0.0.0/29",)
 
 
 @pytest.mark.parametrize(
@@ -696,14 +702,14 @@ def test_pools_are_kept_in_plain_form() -> None:
 )
 def test_pools_that_are_refused(given_pools: tuple[str, ...], size: int, text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
-        cluster.checked_pools(given_pools, size)
+        cluster.validate_pools(given_pools, size)
     assert text in refused.value.message
     command = InitCluster(
         cluster=replace(CLUSTER, address_pools=given_pools, subnet_size=size), node_id="n", address="10.0.0.1",
-        manager_address="", certificate="", description=Description(),
+        manager_address="", certificate="", description=NodeDescription(),
     )  # fmt: skip
     with pytest.raises(InvalidArgument, match=r"invalid subnet size|address pool"):
-        cluster.init(NOW, Snapshot(), command)
+        cluster.init(NOW, ClusterState(), command)
 
 
 def test_pools_are_added_behind_the_old_ones() -> None:

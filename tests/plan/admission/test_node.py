@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence, Refusal
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import (
     Cluster,
-    Description,
     Network,
     Node,
+    NodeDescription,
     NodeStatus,
     Service,
     Subnet,
@@ -23,7 +23,7 @@ from swarmpy.model.specs import Port
 from swarmpy.plan.admission import cluster, node, tasks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 NOW = 1_000_000_000_000
 
@@ -43,19 +43,21 @@ def worker(name: str, state: NodeState = NodeState.READY) -> Node:
     return Node(id=name, spec=spec, status=NodeStatus(state=state, since=1))
 
 
-def world(*items: Node | Service | Task) -> Snapshot:
-    return Snapshot().evolve([Put(Cluster(id="c")), *(Put(item) for item in items)], index=7, at=NOW)
+def cluster_state(*items: Node | Service | Task) -> ClusterState:
+    return ClusterState().with_changes(
+        [Put(Cluster(id="c")), *(Put(item) for item in items)], index=7, at=NOW
+    )
 
 
-def do(before: Snapshot, command: c.AnyCommand, **seats: bool) -> Snapshot:
-    changes, _ = admit(NOW, before, command, seats)
-    return before.evolve(changes, index=8)
+def do(before: ClusterState, command: c.AnyCommand, **member_ids: bool) -> ClusterState:
+    changes, _ = admit(NOW, before, command, member_ids)
+    return before.with_changes(changes, index=8)
 
 
 def published(*numbers: int, mode: str = "ingress") -> Service:
     return Service(
         id="s", name="web", spec="{}",
-        ports=tuple(Port(target_port=80, published_port=one, publish_mode=mode) for one in numbers),
+        ports=tuple(Port(target_port=80, published_port=number, publish_mode=mode) for number in numbers),
     )  # fmt: skip
 
 
@@ -76,7 +78,7 @@ def test_a_node_inside_a_networks_subnet_is_not_let_in(address: str, data: str, 
         Subnet(subnet="fd12::/64", gateway="fd12::1"),
     )
     net = Network(id="n", name="back", spec="{}", subnets=subnets)
-    before = world().evolve([Put(net)], index=8)
+    before = cluster_state().with_changes([Put(net)], index=8)
     join = c.JoinNode(
         id="w9", role=Role.WORKER, address=address, certificate="PEM", hostname="nine", data_address=data
     )
@@ -99,26 +101,26 @@ def test_a_manager_whose_port_is_published_is_not_let_in() -> None:
         id="m2", role=Role.MANAGER, address="10.0.0.2", certificate="PEM", hostname="two", listen_port=2400
     )
     with pytest.raises(FailedPrecondition) as refused:
-        do(world(published(2400)), join)
+        do(cluster_state(published(2400)), join)
     assert refused.value.message == (
         "node two cannot be a manager: it listens on port 2400, which service 'web' (s) has published through "
         "the routing mesh on every node; join with another --listen-addr, or publish the service at another port"
     )
     for harmless in (published(2401), published(2400, mode="host")):
-        assert do(world(harmless), join).nodes["m2"].listen_port == 2400
-    as_worker = do(world(published(2400)), replace(join, role=Role.WORKER))
+        assert do(cluster_state(harmless), join).nodes["m2"].listen_port == 2400
+    as_worker = do(cluster_state(published(2400)), replace(join, role=Role.WORKER))
     assert as_worker.nodes["m2"].listen_port == 2400
 
 
 def test_a_worker_whose_port_is_published_is_not_promoted() -> None:
-    before = world(replace(worker("w1"), listen_port=2400), published(2400), manager("m1"))
+    before = cluster_state(replace(worker("w1"), listen_port=2400), published(2400), manager("m1"))
     promote = c.UpdateNode(node="w1", version=7, spec='{"Role":"manager","Availability":"active"}')
     with pytest.raises(FailedPrecondition) as refused:
         do(before, promote)
     assert "let the node join again with another --listen-addr" in refused.value.message
     drain = replace(promote, spec='{"Role":"worker","Availability":"drain"}')
     assert do(before, drain).nodes["w1"].view.availability == "drain"
-    unknown = world(
+    unknown = cluster_state(
         worker("w1"), published(2400), manager("m1")
     )  # it joined before nodes said where they listen
     assert do(unknown, promote).nodes["w1"].view.role == "manager"
@@ -127,9 +129,9 @@ def test_a_worker_whose_port_is_published_is_not_promoted() -> None:
 def test_init_makes_the_cluster_and_its_first_manager() -> None:
     command = c.InitCluster(
         cluster=Cluster(id="c"), node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377",
-        certificate="PEM", description=Description(hostname="one"), availability="drain",
+        certificate="PEM", description=NodeDescription(hostname="one"), availability="drain",
     )  # fmt: skip
-    made = do(Snapshot(), command)
+    made = do(ClusterState(), command)
     assert made.nodes["m1"].role is Role.MANAGER
     assert made.nodes["m1"].view.availability == "drain"
     with pytest.raises(FailedPrecondition):
@@ -154,34 +156,39 @@ def test_init_makes_the_cluster_and_its_first_manager() -> None:
 )
 def test_cluster_specs_that_cannot_be(spec: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
-        do(world(), c.UpdateCluster(version=7, spec=spec))
+        do(cluster_state(), c.UpdateCluster(version=7, spec=spec))
     assert sentence in refused.value.message
 
 
 def test_updating_the_cluster_keeps_tokens_that_are_not_rotated() -> None:
-    before = world().evolve([Put(Cluster(id="c", worker_token="w", manager_token="m"))], index=7)
+    before = cluster_state().with_changes(
+        [Put(Cluster(id="c", worker_token="w", manager_token="m"))], index=7
+    )
     after = do(before, c.UpdateCluster(version=7, spec="{}", new_worker_token="w2"))
     assert after.cluster is not None
     assert (after.cluster.worker_token, after.cluster.manager_token) == ("w2", "m")
     with pytest.raises(OutOfSequence):
         do(before, c.UpdateCluster(version=6, spec="{}"))
     with pytest.raises(FailedPrecondition):
-        cluster.present(Snapshot())
+        cluster.require_cluster(ClusterState())
 
 
 def test_joining() -> None:
-    after = do(world(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
+    after = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
     assert after.nodes["w1"].status.state is NodeState.UNKNOWN
     assert after.nodes["w1"].view.role == "worker"
     with pytest.raises(InvalidArgument):
-        do(world(), c.JoinNode(id="w1", role=Role.WORKER, address="", certificate="", availability="often"))
+        do(
+            cluster_state(),
+            c.JoinNode(id="w1", role=Role.WORKER, address="", certificate="", availability="often"),
+        )
 
 
 def test_all_nodes_carry_networks_over_one_ip_version() -> None:
-    def joins(before: Snapshot, key: str, address: str, **more: str) -> Snapshot:
+    def joins(before: ClusterState, key: str, address: str, **more: str) -> ClusterState:
         return do(before, c.JoinNode(id=key, role=Role.WORKER, address=address, certificate="PEM", **more))
 
-    old = joins(Snapshot(cluster=world().cluster), "w1", "10.0.0.2")
+    old = joins(ClusterState(cluster=cluster_state().cluster), "w1", "10.0.0.2")
     with pytest.raises(InvalidArgument) as refused:
         joins(old, "w2", "2001:db8::2")
     assert refused.value.message == (
@@ -189,10 +196,10 @@ def test_all_nodes_carry_networks_over_one_ip_version() -> None:
         "no network can use both: join with --data-path-addr and an IPv4 address of this node"
     )
     assert joins(old, "w2", "2001:db8::2", data_address="10.0.0.3").nodes["w2"].vtep == "10.0.0.3"
-    six = joins(Snapshot(cluster=world().cluster), "w1", "2001:db8::1")
-    assert joins(six, "w2", "2001:db8::2").nodes["w2"].vtep == "2001:db8::2"
+    ipv6 = joins(ClusterState(cluster=cluster_state().cluster), "w1", "2001:db8::1")
+    assert joins(ipv6, "w2", "2001:db8::2").nodes["w2"].vtep == "2001:db8::2"
     with pytest.raises(InvalidArgument, match=r"over IPv4 \(10\.0\.0\.2\), but node w1 does over IPv6"):
-        joins(six, "w2", "10.0.0.2")
+        joins(ipv6, "w2", "10.0.0.2")
 
 
 @pytest.mark.parametrize(
@@ -210,9 +217,9 @@ def test_all_nodes_carry_networks_over_one_ip_version() -> None:
         (c.RemoveNode(node="m1", force=True), FailedPrecondition, "must be demoted"),
     ],
 )
-def test_refusals(command: c.AnyCommand, kind: type[Refusal], sentence: str) -> None:
+def test_refusals(command: c.AnyCommand, kind: type[ClusterError], sentence: str) -> None:
     with pytest.raises(kind) as refused:
-        do(world(manager("m1"), worker("w1")), command, m1=True)
+        do(cluster_state(manager("m1"), worker("w1")), command, m1=True)
     assert sentence in refused.value.message
 
 
@@ -220,36 +227,36 @@ DEMOTED = '{"Role":"worker","Availability":"active"}'
 
 
 def test_demotions_that_would_cost_the_quorum_are_refused() -> None:
-    alone = world(manager("m1"))
+    alone = cluster_state(manager("m1"))
     with pytest.raises(FailedPrecondition, match="last manager"):
         do(alone, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
-    three = world(manager("m1"), manager("m2"), manager("m3"))
+    three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
     with pytest.raises(FailedPrecondition, match="loss of quorum"):
         do(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=False, m3=True)
     after = do(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=True, m3=True)
-    assert node.effective_role(after.nodes["m3"]) is Role.WORKER
+    assert node.desired_role(after.nodes["m3"]) is Role.WORKER
     assert after.nodes["m3"].role is Role.MANAGER
 
 
 def test_of_two_demotions_the_second_does_not_count_on_the_first() -> None:
-    four = world(manager("m1"), manager("m2"), manager("m3"), manager("m4"))
-    seats = {"m1": True, "m2": True, "m3": True, "m4": False}
-    after = do(four, c.UpdateNode(node="m2", version=7, spec=DEMOTED), **seats)
+    four = cluster_state(manager("m1"), manager("m2"), manager("m3"), manager("m4"))
+    member_ids = {"m1": True, "m2": True, "m3": True, "m4": False}
+    after = do(four, c.UpdateNode(node="m2", version=7, spec=DEMOTED), **member_ids)
     with pytest.raises(FailedPrecondition, match="1 of 2 remaining managers"):
-        do(after, c.UpdateNode(node="m3", version=7, spec=DEMOTED), **seats)
+        do(after, c.UpdateNode(node="m3", version=7, spec=DEMOTED), **member_ids)
 
 
 def test_a_manager_that_lost_its_seat_can_be_demoted() -> None:
     """After --force-new-cluster one manager has all the votes; the others are still recorded with their seats."""
-    three = world(manager("m1"), manager("m2"), manager("m3"))
+    three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
     after = do(three, c.UpdateNode(node="m2", version=7, spec=DEMOTED), m1=True)
-    assert node.effective_role(after.nodes["m2"]) is Role.WORKER
+    assert node.desired_role(after.nodes["m2"]) is Role.WORKER
     with pytest.raises(FailedPrecondition, match="loss of quorum"):
         do(three, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
 
 
 def test_a_removed_node_is_revoked() -> None:
-    after = do(world(manager("m1"), worker("w1", NodeState.DOWN)), c.RemoveNode(node="w1"))
+    after = do(cluster_state(manager("m1"), worker("w1", NodeState.DOWN)), c.RemoveNode(node="w1"))
     assert after.nodes.get("w1") is None
     assert after.cluster is not None
     assert [entry.node_id for entry in after.cluster.revoked] == ["w1"]
@@ -257,7 +264,7 @@ def test_a_removed_node_is_revoked() -> None:
 
 def test_a_removed_node_is_refused_for_as_long_as_its_certificate_may_live() -> None:
     """It had one of 90 days, the cluster gives them for an hour since, and after a week the node was a stranger."""
-    before = world(manager("m1"), worker("w1", NodeState.DOWN))
+    before = cluster_state(manager("m1"), worker("w1", NodeState.DOWN))
     assert before.cluster is not None
     spec = '{"CAConfig": {"NodeCertExpiry": 3600000000000}}'
     shorter = do(before, c.UpdateCluster(version=before.cluster.version, spec=spec))
@@ -269,13 +276,13 @@ def test_a_removed_node_is_refused_for_as_long_as_its_certificate_may_live() -> 
 def test_roles_are_told_apart_by_the_word_that_gave_them() -> None:
     """And not by when it is carried out: a wish that was taken back before is no word at all."""
     now, words = NOW, list[int]()
-    after = world(manager("m1"))
+    after = cluster_state(manager("m1"))
 
     def step(command: c.AnyCommand) -> None:
         nonlocal after, now
         now += 1
-        after = after.evolve(admit(now, after, command, {"m1": True})[0], index=now)
-        words.append(after.nodes["w1"].role_given - NOW)
+        after = after.with_changes(admit(now, after, command, {"m1": True})[0], index=now)
+        words.append(after.nodes["w1"].role_version - NOW)
 
     def ask(role: str) -> None:
         step(c.UpdateNode(node="w1", version=after.nodes["w1"].version, spec=f'{{"Role":"{role}"}}'))
@@ -293,7 +300,7 @@ def test_roles_are_told_apart_by_the_word_that_gave_them() -> None:
 
 
 def test_a_node_that_is_down_stays_down_until_it_is_ready() -> None:
-    down = world(worker("w1", NodeState.DOWN))
+    down = cluster_state(worker("w1", NodeState.DOWN))
     same = do(down, c.ObserveNode(node="w1", state=NodeState.DISCONNECTED))
     assert same.nodes["w1"].status.state is NodeState.DOWN
     back = do(down, c.ObserveNode(node="w1", state=NodeState.READY, address="10.0.0.9"))
@@ -304,7 +311,7 @@ def test_a_node_that_is_down_stays_down_until_it_is_ready() -> None:
 def test_a_node_that_moves_is_not_believed_the_other_ip_version() -> None:
     """Its address is every node's business: with such a one no networks could be made anywhere."""
     join = c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM")
-    before = do(world(manager("m1")), join)
+    before = do(cluster_state(manager("m1")), join)
 
     def seen(at: str) -> tuple[NodeState, str]:
         status = do(before, c.ObserveNode(node="w1", state=NodeState.READY, address=at)).nodes["w1"].status
@@ -315,33 +322,33 @@ def test_a_node_that_moves_is_not_believed_the_other_ip_version() -> None:
 
 
 def test_a_node_alone_may_move_to_the_other_ip_version() -> None:
-    before = do(world(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
+    before = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
     after = do(before, c.ObserveNode(node="w1", state=NodeState.READY, address="2001:db8::9"))
     assert after.nodes["w1"].vtep == "2001:db8::9"
 
 
 def test_roles_certificates_and_goodbyes() -> None:
-    before = world(manager("m1"), worker("w1"))
+    before = cluster_state(manager("m1"), worker("w1"))
     after = do(before, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))
     assert after.nodes["w1"].manager_address == "w1:2377"
     assert (
         node.set_role(NOW, after, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))[0] == []
     )
     assert do(before, c.RenewCertificate(node="w1", certificate="P2")).nodes["w1"].certificate == "P2"
-    assert do(before, c.Leave(node="w1")).nodes["w1"].status.state is NodeState.DOWN
+    assert do(before, c.LeaveCluster(node="w1")).nodes["w1"].status.state is NodeState.DOWN
 
 
-def report(before: Snapshot, state: TaskState, by: str = "w1") -> TaskState:
+def report(before: ClusterState, state: TaskState, by: str = "w1") -> TaskState:
     command = c.ReportTasks(node=by, statuses=(("t", TaskStatus(state=state)), ("unknown", TaskStatus())))
     changes, _ = tasks.report(NOW, before, command)
-    return before.evolve(changes).tasks["t"].status.state
+    return before.with_changes(changes).tasks["t"].status.state
 
 
 def test_reports_only_move_the_nodes_own_tasks_and_only_forward() -> None:
     running = Task(
         id="t", service_id="s", service_name="web", node_id="w1", status=TaskStatus(state=TaskState.RUNNING)
     )
-    before = world(worker("w1"), running)
+    before = cluster_state(worker("w1"), running)
     assert report(before, TaskState.FAILED) is TaskState.FAILED
     assert report(before, TaskState.STARTING) is TaskState.RUNNING
     assert report(before, TaskState.ORPHANED) is TaskState.RUNNING
@@ -353,7 +360,7 @@ def test_what_is_no_containers_id_is_not_taken_for_one() -> None:
     starting = Task(
         id="t", service_id="s", service_name="web", node_id="w1", status=TaskStatus(state=TaskState.STARTING)
     )
-    before = world(worker("w1"), starting)
+    before = cluster_state(worker("w1"), starting)
     for said, taken in (("github.com", ""), ("ab" * 32 + "\n", ""), ("ab" * 32, "ab" * 32)):
         status = TaskStatus(state=TaskState.RUNNING, container_id=said)
         after = do(before, c.ReportTasks(node="w1", statuses=(("t", status),)))

@@ -20,7 +20,7 @@ from swarmpy.plan.admission import runnable, validate
 from swarmpy.plan.scheduler import constraints
 
 SIZE = 100_000
-CONTEXT = template.Context("s", "web", "t", "web.1.t", "1", template.NodeFacts("n"))
+CONTEXT = template.TemplateContext("s", "web", "t", "web.1.t", "1", template.NodeContext("n"))
 CLASH = "cannot program address a conflicts with existing route "
 
 
@@ -35,19 +35,19 @@ def layout(text: str) -> None:
 
 
 CASES: list[tuple[Callable[[str], object], str, str, str]] = [
-    (validate.is_label, "", "a", "."),
-    (validate.is_label, "", "a-_", "."),
-    (validate._IMAGE.match, "", "a", "!"),
-    (validate._IMAGE.match, "", "a.", "!"),
-    (validate._IMAGE.match, "", "a--", "!"),
-    (validate._IMAGE.match, "", "a/", "!"),
-    (validate._IMAGE.match, "a@", "a+", "!"),
-    (image_registry._IMAGE.match, "", "a__", "!"),
-    (image_registry._IMAGE.match, "", "a/", "!"),
+    (validate.is_dns_label, "", "a", "."),
+    (validate.is_dns_label, "", "a-_", "."),
+    (validate._IMAGE_PATTERN.match, "", "a", "!"),
+    (validate._IMAGE_PATTERN.match, "", "a.", "!"),
+    (validate._IMAGE_PATTERN.match, "", "a--", "!"),
+    (validate._IMAGE_PATTERN.match, "", "a/", "!"),
+    (validate._IMAGE_PATTERN.match, "a@", "a+", "!"),
+    (image_registry._IMAGE_REFERENCE.match, "", "a__", "!"),
+    (image_registry._IMAGE_REFERENCE.match, "", "a/", "!"),
     (values._DOMAIN.match, "", "a-", "!"),
-    (runnable._SYSCTL.match, "", "a.", "!"),
-    (constraints._KEY.match, "", "a.", "!"),
-    (constraints._VALUE.match, "", "a ", "!"),
+    (runnable._SYSCTL_PATTERN.match, "", "a.", "!"),
+    (constraints._KEY_PATTERN.match, "", "a.", "!"),
+    (constraints._VALUE_PATTERN.match, "", "a ", "!"),
     (expand, "", "{{", ""),
     (expand, "", "{{ ", "}}"),
     (expand, "{{", " ", "x"),
@@ -59,8 +59,8 @@ CASES: list[tuple[Callable[[str], object], str, str, str]] = [
     (layout, "{{", " ", "x}"),
     (layout, "{{", " ", "}}"),
     (lambda text: passthrough._CONNECTION.search(text.encode()), "connection:", " ", "\n\r\n"),
-    (decoding._CLASH.search, "", "cannot program address a ", ""),
-    (decoding._CLASH.search, "", CLASH, ""),
+    (decoding._SUBNET_CONFLICT.search, "", "cannot program address a ", ""),
+    (decoding._SUBNET_CONFLICT.search, "", CLASH, ""),
 ]
 
 

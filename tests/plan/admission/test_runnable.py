@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.specs import compact, service_view
+from swarmpy.model.specs import compact_json, service_view
 from swarmpy.plan.admission import validate
 
 
 def check(container: dict[str, Any], **template: Any) -> None:
     task = {"ContainerSpec": {"Image": "web:1", **container}, **template}
-    validate.check(service_view(compact({"Name": "web", "TaskTemplate": task})))
+    validate.check(service_view(compact_json({"Name": "web", "TaskTemplate": task})))
 
 
 REFUSED: list[tuple[dict[str, Any], str]] = [
@@ -82,15 +82,15 @@ def test_what_no_node_could_run_is_refused(container: dict[str, Any], text: str)
 
 
 ADMITTED: list[dict[str, Any]] = [
-    *({"StopSignal": one} for one in ("SIGTERM", "term", "sigusr1", "9", "64", "RTMIN+3", "SIGRTMAX-14",
+    *({"StopSignal": item} for item in ("SIGTERM", "term", "sigusr1", "9", "64", "RTMIN+3", "SIGRTMAX-14",
                                       "SIGPOLL", "")),
     {"CapabilityAdd": ["ALL", "all", "net_admin", "CAP_BPF"], "CapabilityDrop": ["CAP_CHECKPOINT_RESTORE"]},
-    *({"User": one} for one in ("", "a", "a:b", "0:0", "2147483647", ":33", "nobody", "a.b-c_d$")),
+    *({"User": item} for item in ("", "a", "a:b", "0:0", "2147483647", ":33", "nobody", "a.b-c_d$")),
     {"Groups": ["docker", "0"]},
     {"Sysctls": {"net.core.somaxconn": "1024", "net.ipv4.ip_local_port_range": "1 2", "kernel.shmmax": "0",
                  "net/ipv4/conf/eth0.1/forwarding": "1", "fs.mqueue.msg_max": "5"}},
-    *({"OomScoreAdj": one} for one in (-1000, 0, 1000)),
-    *({"Hostname": one} for one in ("web_1", "Web.example.org", "h" * 64, "{{.Node.Hostname}}-" + "x" * 64)),
+    *({"OomScoreAdj": item} for item in (-1000, 0, 1000)),
+    *({"Hostname": item} for item in ("web_1", "Web.example.org", "h" * 64, "{{.Node.Hostname}}-" + "x" * 64)),
     {"DNSConfig": {"Nameservers": ["10.0.0.1", "fd00::1"], "Search": [".", "a.b", "_tcp.x."],
                    "Options": ["ndots:2"]}},
     {"Hosts": ["10.0.0.1 a", "fd00::1 b", "host-gateway c", "10.0.0.2 d e"]},
@@ -100,7 +100,7 @@ ADMITTED: list[dict[str, Any]] = [
     {"Mounts": [{"Target": "/a", "Source": "vol-1.x"}, {"Target": "/b", "Source": "{{.Task.ID}}"},
                 {"Target": "{{.Service.Name}}"}, {"Target": "/c"},
                 {"Target": "/d", "Source": "any/thing", "VolumeOptions": {"DriverConfig": {"Name": "nfs"}}}]},
-    *({"Healthcheck": {"Test": one}} for one in ([], ["NONE"], ["CMD", "true"], ["CMD-SHELL", "true"])),
+    *({"Healthcheck": {"Test": item}} for item in ([], ["NONE"], ["CMD", "true"], ["CMD-SHELL", "true"])),
 ]  # fmt: skip
 
 

@@ -13,18 +13,18 @@ from msgspec.structs import replace
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
 from swarmpy.model.errors import (
     AlreadyExists,
+    ClusterError,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
     OutOfSequence,
-    Refusal,
     Unimplemented,
     Unknown,
 )
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.plan.admission import service
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 NOW = 1_700_000_000_000_000_000
 KEY = "s" * 25
@@ -46,34 +46,34 @@ def port(**parts: Any) -> dict[str, Any]:
     return {"TargetPort": 80, "PublishMode": "host", **parts}
 
 
-def create(world: Snapshot, raw: object, key: str = KEY, auth: str = "") -> Snapshot:
+def create(state: ClusterState, raw: object, key: str = KEY, auth: str = "") -> ClusterState:
     command = CreateService(id=key, spec=json.dumps(raw), auth=auth, fallback_name="calm_noether")
-    changes, result = service.create(NOW, world, command)
+    changes, result = service.create(NOW, state, command)
     assert result.id == key
-    return world.evolve(changes, world.version + 5, NOW)
+    return state.with_changes(changes, state.version + 5, NOW)
 
 
-def update(world: Snapshot, raw: object, **parts: Any) -> Snapshot:
+def update(state: ClusterState, raw: object, **parts: Any) -> ClusterState:
     command = UpdateService(
-        service=KEY, version=parts.pop("version", world.services[KEY].version), spec=json.dumps(raw), **parts
+        service=KEY, version=parts.pop("version", state.services[KEY].version), spec=json.dumps(raw), **parts
     )
-    changes, _ = service.update(NOW, world, command)
-    return world.evolve(changes, world.version + 5, NOW)
+    changes, _ = service.update(NOW, state, command)
+    return state.with_changes(changes, state.version + 5, NOW)
 
 
-def the(world: Snapshot) -> Service:
-    return world.services[KEY]
+def the(state: ClusterState) -> Service:
+    return state.services[KEY]
 
 
 def test_what_has_no_effect_is_warned_of() -> None:
     """Swarm admits both, and ignores the one and waits for ever on the other."""
     placement = {
         "Constraints": ["node.label.zone==b", "node.role==worker", "node.ip!=x", "node.labels.a==b"],
-        "Preferences": [{"Spread": {"SpreadDescriptor": one}} for one in ("rack", "node.labels.rack", "engine.labels.x")],
+        "Preferences": [{"Spread": {"SpreadDescriptor": item}} for item in ("rack", "node.labels.rack", "engine.labels.x")],
     }  # fmt: skip
     task = {"ContainerSpec": {"Image": "web:1"}, "Placement": placement}
     made = CreateService(id="s", spec=json.dumps({"Name": "web", "TaskTemplate": task}))
-    changes, result = service.create(1, Snapshot(), made)
+    changes, result = service.create(1, ClusterState(), made)
     assert result.warnings == (
         "no node will ever satisfy the constraint node.label.zone==b: write node.labels.zone for node.label.zone",
         "no node will ever satisfy the constraint node.ip!=x: correct the address in node.ip!=x: an IP address or a "
@@ -81,13 +81,13 @@ def test_what_has_no_effect_is_warned_of() -> None:
         "the placement preference spread=rack has no effect: tasks are spread over node.labels.NAME or "
         "engine.labels.NAME only",
     )
-    world = Snapshot().evolve(changes, 5, 1)
-    changed = UpdateService(service="s", version=5, spec=world.services["s"].spec, auth_from="spec")
-    assert service.update(1, world, changed)[1].warnings == result.warnings
+    state = ClusterState().with_changes(changes, 5, 1)
+    changed = UpdateService(service="s", version=5, spec=state.services["s"].spec, auth_from="spec")
+    assert service.update(1, state, changed)[1].warnings == result.warnings
 
 
 def test_stored_form() -> None:
-    raw = json.loads(the(create(Snapshot(), spec(Labels=None, Extra=[1, {"a": None}]))).spec)
+    raw = json.loads(the(create(ClusterState(), spec(Labels=None, Extra=[1, {"a": None}]))).spec)
     assert raw == {
         "Name": "web",
         "Labels": {},
@@ -103,56 +103,56 @@ def test_stored_form() -> None:
 
 
 def test_storing_what_was_stored_changes_nothing() -> None:
-    once = the(create(Snapshot(), spec(Mode={"Global": {}}))).spec
-    assert the(create(Snapshot(), json.loads(once))).spec == once
+    once = the(create(ClusterState(), spec(Mode={"Global": {}}))).spec
+    assert the(create(ClusterState(), json.loads(once))).spec == once
 
 
 def test_scaling_and_labels_keep_the_tasks_version() -> None:
-    world = create(Snapshot(), spec())
-    first = the(world).spec_version
+    state = create(ClusterState(), spec())
+    first = the(state).spec_version
     for parts in (
         {"Mode": {"Replicated": {"Replicas": 9}}},
         {"Labels": {"a": "b"}},
         {"UpdateConfig": {"Parallelism": 2}},
     ):
-        world = update(world, spec(**parts))
-        assert the(world).spec_version == first
-    world = update(world, container(Env=["A=b"]))
-    second = the(world).spec_version
+        state = update(state, spec(**parts))
+        assert the(state).spec_version == first
+    state = update(state, container(Env=["A=b"]))
+    second = the(state).spec_version
     assert second > first
-    world = update(world, {**container(Env=["A=b"]), "EndpointSpec": {"Ports": [port(PublishedPort=8080)]}})
-    assert the(world).spec_version > second
+    state = update(state, {**container(Env=["A=b"]), "EndpointSpec": {"Ports": [port(PublishedPort=8080)]}})
+    assert the(state).spec_version > second
 
 
 def test_what_dockers_clients_do_not_know_of_a_port_stays_when_they_scale() -> None:
     """A database that was published on an internal address was open on all of them afterwards."""
     known = port(PublishedPort=5432, HostIP="10.1.0.5")
-    world = create(Snapshot(), spec(EndpointSpec={"Ports": [known, port(PublishedPort=80)]}))
+    state = create(ClusterState(), spec(EndpointSpec={"Ports": [known, port(PublishedPort=80)]}))
     sent = [port(PublishedPort=5432), port(PublishedPort=80)]
-    scaled = update(world, spec(EndpointSpec={"Ports": sent}, Mode={"Replicated": {"Replicas": 5}}))
-    assert [one.host_ip for one in the(scaled).view.ports] == ["10.1.0.5", ""]
-    assert the(scaled).spec_version == the(world).spec_version
+    scaled = update(state, spec(EndpointSpec={"Ports": sent}, Mode={"Replicated": {"Replicas": 5}}))
+    assert [item.host_ip for item in the(scaled).view.ports] == ["10.1.0.5", ""]
+    assert the(scaled).spec_version == the(state).spec_version
     sent[0] |= {"HostIP": "", "Source": ""}
-    assert [one.host_ip for one in the(update(world, spec(EndpointSpec={"Ports": sent}))).view.ports] == [
+    assert [item.host_ip for item in the(update(state, spec(EndpointSpec={"Ports": sent}))).view.ports] == [
         "",
         "",
     ]
 
 
 def test_two_updates_in_one_batch_have_different_versions() -> None:
-    world = create(Snapshot(), spec())
-    versions = {the(world).spec_version}
+    state = create(ClusterState(), spec())
+    versions = {the(state).spec_version}
     for value in "abc":
         command = UpdateService(
-            service=KEY, version=the(world).version, spec=json.dumps(container(User=value))
+            service=KEY, version=the(state).version, spec=json.dumps(container(User=value))
         )
-        world = world.evolve(service.update(NOW, world, command)[0])  # a draft: the version stays
-        versions.add(the(world).spec_version)
+        state = state.with_changes(service.update(NOW, state, command)[0])  # a draft: the version stays
+        versions.add(the(state).spec_version)
     assert len(versions) == 4
 
 
 def test_manual_rollback_swaps_and_swaps_back() -> None:
-    old = create(Snapshot(), spec(), auth="one")
+    old = create(ClusterState(), spec(), auth="one")
     new = update(old, container(User="x"), auth="two")
     back = update(new, container(User="x"), rollback="previous")
     for field in ("spec", "spec_version", "auth"):
@@ -165,10 +165,10 @@ def test_manual_rollback_swaps_and_swaps_back() -> None:
 
 
 def test_who_scales_during_an_update_can_still_take_it_back() -> None:
-    old = create(Snapshot(), spec(), auth="one")
+    old = create(ClusterState(), spec(), auth="one")
     new = update(old, container(User="x"))
     status = UpdateStatus(state="updating", started_at=NOW)
-    under_way = new.evolve([Put(replace(the(new), update=status))], new.version + 1, NOW)
+    under_way = new.with_changes([Put(replace(the(new), update=status))], new.version + 1, NOW)
     scaled = update(under_way, {**container(User="x"), "Mode": {"Replicated": {"Replicas": 5}}})
     assert (the(scaled).previous_spec, the(scaled).previous_spec_version) == (
         the(old).spec,
@@ -179,31 +179,31 @@ def test_who_scales_during_an_update_can_still_take_it_back() -> None:
 
 
 def test_auth_is_kept_unless_given() -> None:
-    world = update(create(Snapshot(), spec(), auth="one"), spec(), auth="two")
-    assert the(update(world, spec())).auth == "two"
-    assert the(update(world, spec(), auth_from="previous-spec")).auth == "one"
+    state = update(create(ClusterState(), spec(), auth="one"), spec(), auth="two")
+    assert the(update(state, spec())).auth == "two"
+    assert the(update(state, spec(), auth_from="previous-spec")).auth == "one"
     with pytest.raises(FailedPrecondition, match="does not have a previous spec"):
-        update(create(Snapshot(), spec()), spec(), auth_from="previous-spec")
+        update(create(ClusterState(), spec()), spec(), auth_from="previous-spec")
 
 
 def test_what_the_world_forbids() -> None:
-    world = create(Snapshot(), spec())
+    state = create(ClusterState(), spec())
     with pytest.raises(
         AlreadyExists, match="name conflicts with an existing object: service WEB already exists"
     ):
-        create(world, spec(Name="WEB"), key="t" * 25)
+        create(state, spec(Name="WEB"), key="t" * 25)
     with pytest.raises(OutOfSequence, match="update out of sequence"):
-        update(world, spec(), version=the(world).version - 1)
+        update(state, spec(), version=the(state).version - 1)
     with pytest.raises(Unimplemented, match="renaming services is not supported"):
-        update(world, spec(Name="other"))
+        update(state, spec(Name="other"))
     with pytest.raises(Unimplemented, match="service mode change is not allowed"):
-        update(world, spec(Mode={"Global": {}}))
+        update(state, spec(Mode={"Global": {}}))
     with pytest.raises(FailedPrecondition, match="does not have a previous spec"):
-        update(world, spec(), rollback="previous")
+        update(state, spec(), rollback="previous")
     with pytest.raises(NotFound, match="service nope not found"):
-        service.remove(NOW, world, RemoveService(service="nope"))
-    changes, _ = service.remove(NOW, world, RemoveService(service=KEY))
-    assert create(world.evolve(changes, 99, NOW), spec(), key="t" * 25).service_named("web")
+        service.remove(NOW, state, RemoveService(service="nope"))
+    changes, _ = service.remove(NOW, state, RemoveService(service=KEY))
+    assert create(state.with_changes(changes, 99, NOW), spec(), key="t" * 25).service_named("web")
 
 
 GPU = {"Kind": "gpu", "Value": "UUID2"}
@@ -391,9 +391,9 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
         ([], InvalidArgument, "invalid ServiceSpec"),
     ],
 )
-def test_refused(raw: object, kind: type[Refusal], text: str) -> None:
+def test_refused(raw: object, kind: type[ClusterError], text: str) -> None:
     with pytest.raises(kind) as refused:
-        create(Snapshot(), raw)
+        create(ClusterState(), raw)
     assert text in refused.value.message
 
 
@@ -426,13 +426,13 @@ def test_refused(raw: object, kind: type[Refusal], text: str) -> None:
     ],
 )
 def test_admitted(raw: object) -> None:
-    assert the(create(Snapshot(), raw)).created_at == NOW
+    assert the(create(ClusterState(), raw)).created_at == NOW
 
 
 def test_host_ports_may_repeat_across_services() -> None:
     raw = {"Ports": [port(PublishedPort=80)]}
-    world = create(Snapshot(), spec(EndpointSpec=raw))
-    assert len(create(world, spec(Name="b", EndpointSpec=raw), key="t" * 25).services) == 2
+    state = create(ClusterState(), spec(EndpointSpec=raw))
+    assert len(create(state, spec(Name="b", EndpointSpec=raw), key="t" * 25).services) == 2
 
 
 @given(st.text(max_size=70))
@@ -444,7 +444,7 @@ def test_names_are_admitted_as_swarm_does(name: str) -> None:
         and name[-1].isalnum()
     )
     try:
-        create(Snapshot(), spec(Name=name))
+        create(ClusterState(), spec(Name=name))
         admitted = True
     except InvalidArgument:
         admitted = False
@@ -454,8 +454,8 @@ def test_names_are_admitted_as_swarm_does(name: str) -> None:
 def test_words_of_ports_are_kept_in_lower_case() -> None:
     """Docker takes them in any, and clients in other languages have them in capitals."""
     ports = [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "TCP", "PublishMode": "Host"}]
-    world = create(Snapshot(), spec(EndpointSpec={"Ports": ports}))
-    kept = json.loads(the(world).spec)["EndpointSpec"]["Ports"]
+    state = create(ClusterState(), spec(EndpointSpec={"Ports": ports}))
+    kept = json.loads(the(state).spec)["EndpointSpec"]["Ports"]
     assert kept == [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "tcp", "PublishMode": "host"}]
     ports[0]["Protocol"] = "Udp"
-    assert the(update(world, spec(EndpointSpec={"Ports": ports}))).ports[0].protocol == "udp"
+    assert the(update(state, spec(EndpointSpec={"Ports": ports}))).ports[0].protocol == "udp"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.errors import InvalidArgument, Refusal
+from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission import validate
 
@@ -46,6 +46,6 @@ def test_a_plain_spec_is_fine() -> None:
         (spec(rest=',"Mode":{"ReplicatedJob":{}},"UpdateConfig":{}'), InvalidArgument),
     ],
 )
-def test_what_is_refused(text: str, kind: type[Refusal]) -> None:
+def test_what_is_refused(text: str, kind: type[ClusterError]) -> None:
     with pytest.raises(kind):
         validate.check(service_view(text))

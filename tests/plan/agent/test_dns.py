@@ -7,9 +7,9 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.dataplane import Answer, Question
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.objects import Attachment
 from swarmpy.plan.agent.network.dns import TTL, Resolver, upstreams
@@ -38,8 +38,8 @@ BACK = replace(
 RESOLVER = Resolver({"front": FRONT, "back": BACK}, {"t2": ("9.9.9.9",)})
 
 
-def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "front") -> Answer:
-    return RESOLVER.answer(Question(network, client, name, kind))
+def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "front") -> DnsAnswer:
+    return RESOLVER.answer(DnsQuery(network, client, name, kind))
 
 
 @pytest.mark.parametrize(
@@ -58,15 +58,15 @@ def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "fr
     ],
 )
 def test_names(name: str, addresses: tuple[str, ...]) -> None:
-    assert ask(name) == Answer(addresses=addresses, ttl=TTL)
+    assert ask(name) == DnsAnswer(addresses=addresses, ttl=TTL)
 
 
 def test_a_service_is_found_over_each_version_that_its_network_has():
     entry = ServiceEntry(id="s", name="web", vips=("10.0.1.2", "fd00::99"))
     both = Resolver({"front": replace(FRONT, services=(entry,))}, {})
 
-    def found(name: str, kind: str) -> Answer:
-        return both.answer(Question("front", "10.0.1.4", name, kind))
+    def found(name: str, kind: str) -> DnsAnswer:
+        return both.answer(DnsQuery("front", "10.0.1.4", name, kind))
 
     assert found("web", "A").addresses == ("10.0.1.2",)
     assert found("web", "AAAA").addresses == ("fd00::99",)
@@ -77,15 +77,15 @@ def test_a_service_is_found_over_each_version_that_its_network_has():
 
 
 def test_a_known_name_without_such_an_address_is_empty_and_an_unknown_one_is_asked_of_others():
-    assert ask("web", "AAAA") == Answer(ttl=TTL)
+    assert ask("web", "AAAA") == DnsAnswer(ttl=TTL)
     assert ask("tasks.web", "AAAA").addresses == ("fd00::1", "fd00::2")
-    assert ask("web", "TXT") == Answer(ttl=TTL)
-    assert ask("nope") == Answer(forward=True, upstream=("9.9.9.9",))
-    assert ask("only") == Answer(forward=True, upstream=("9.9.9.9",))
+    assert ask("web", "TXT") == DnsAnswer(ttl=TTL)
+    assert ask("nope") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
+    assert ask("only") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
 
 
 def test_a_client_sees_the_names_of_all_its_networks_and_no_others():
-    assert ask("only", client="10.0.1.3") == Answer(ttl=TTL)
+    assert ask("only", client="10.0.1.3") == DnsAnswer(ttl=TTL)
     assert ask("web.back", client="10.0.1.3").addresses == ("10.0.2.2",)
     assert ask("web.back", client="10.0.1.4").forward
 
@@ -106,7 +106,7 @@ def test_no_container_hides_a_service_of_another_network() -> None:
     both = Resolver({"front": front, "back": back, "ingress": mesh}, {})
 
     def found(name: str) -> tuple[str, ...]:
-        return both.answer(Question("front", "10.0.1.3", name, "A")).addresses
+        return both.answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses
 
     assert found("db") == ("10.0.2.9",)
     assert found("db.a") == ("10.0.1.3",)
@@ -114,7 +114,7 @@ def test_no_container_hides_a_service_of_another_network() -> None:
 
 
 def test_without_a_way_out_an_unknown_name_does_not_exist():
-    assert ask("nope", client="10.0.2.99", network="back") == Answer(refused=True)
+    assert ask("nope", client="10.0.2.99", network="back") == DnsAnswer(refused=True)
     assert ask("web", network="gone").refused
 
 
@@ -128,16 +128,16 @@ def test_a_name_server_in_the_client_s_networks_is_left_to_the_engine(client: st
     tables = {"front": replace(FRONT, endpoints=FRONT.endpoints[1:]), "back": back, "ingress": ingress}
     home, key = ("front", "t2") if client == "10.0.1.4" else ("back", "t1")
 
-    def found(name: str, *servers: str) -> Answer:
+    def found(name: str, *servers: str) -> DnsAnswer:
         template = json.dumps({"ContainerSpec": {"Image": "x", "DNSConfig": {"Nameservers": servers}}})
-        asked = Assigned(
+        asked = AssignedTask(
             id=key, service_id="s", service_name="web", slot=1, node_id="n", template=template, endpoint="{}",
             desired=TaskState.RUNNING, networks=(Attachment(network_id="ingress"), Attachment(network_id=home)),
         )  # fmt: skip
-        return Resolver(tables, upstreams([asked], tables)).answer(Question(home, client, name, "A"))
+        return Resolver(tables, upstreams([asked], tables)).answer(DnsQuery(home, client, name, "A"))
 
     inner = client.rpartition(".")[0] + ".53"
-    assert found("db.corp", "9.9.9.9", inner) == Answer(passed=True)
+    assert found("db.corp", "9.9.9.9", inner) == DnsAnswer(passed=True)
     assert found("web", inner).addresses
     # The ingress network's subnet is 10.0.0.0/24 as a rule, and so is many an office's.
     for others in (("9.9.9.9",), ("fd00::53",), ("10.0.3.53", "no address"), ("10.0.0.2",)):
@@ -151,8 +151,8 @@ def test_a_network_that_is_connected_later_takes_no_name_server_away() -> None:
         "back": replace(BACK, subnets=("10.0.2.0/24",)),
     }
     servers = ("10.0.2.53", "9.9.9.9")
-    found = Resolver(tables, {"t1": servers}).answer(Question("front", "10.0.1.3", "db.corp", "A"))
-    assert found == Answer(forward=True, upstream=servers)
+    found = Resolver(tables, {"t1": servers}).answer(DnsQuery("front", "10.0.1.3", "db.corp", "A"))
+    assert found == DnsAnswer(forward=True, upstream=servers)
 
 
 def test_of_a_slot_s_tasks_the_one_in_traffic_is_found():
@@ -162,7 +162,7 @@ def test_of_a_slot_s_tasks_the_one_in_traffic_is_found():
 
     def found(name: str, *ends: Endpoint) -> tuple[str, ...]:
         resolver = Resolver({"front": replace(FRONT, endpoints=ends)}, {})
-        return resolver.answer(Question("front", "10.0.1.3", name, "A")).addresses
+        return resolver.answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses
 
     for name in ("1.web", "db-1"):
         assert found(name, old, new) == ("10.0.1.3",)
@@ -172,9 +172,9 @@ def test_of_a_slot_s_tasks_the_one_in_traffic_is_found():
 
 
 def test_reverse():
-    assert ask("3.1.0.10.in-addr.arpa", "PTR") == Answer(name="web.1.t1.Front", ttl=TTL)
-    assert ask("2.1.0.10.in-addr.arpa", "PTR") == Answer(name="web.Front", ttl=TTL)
+    assert ask("3.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.1.t1.Front", ttl=TTL)
+    assert ask("2.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.Front", ttl=TTL)
     assert ask("8.8.8.8.in-addr.arpa", "PTR").forward
     assert ask("x.8.8.8.in-addr.arpa", "PTR").forward
     digits = ".".join("2" + "0" * 27 + "00df")
-    assert ask(f"{digits}.ip6.arpa", "PTR") == Answer(name="web.2.t2.Front", ttl=TTL)
+    assert ask(f"{digits}.ip6.arpa", "PTR") == DnsAnswer(name="web.2.t2.Front", ttl=TTL)

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
-from swarmpy.model.dataplane import CipherTable, GuardTable, Secret
+from swarmpy.model.dataplane import FirewallTable, IpsecKey, IpsecTable
 from swarmpy.model.network_tables import NetworkTable
 from swarmpy.model.objects import NetworkKey
 from swarmpy.plan.agent.network import firewall, local_tables
@@ -29,142 +29,147 @@ def sealed(*peers: str, keys: tuple[NetworkKey, ...] = KEYS, sending: int = 2) -
 
 
 def change(kernel: Kernel, *tables: NetworkTable) -> list[p.Action]:
-    kernel.world = replace(kernel.world, tables={one.id: one for one in tables})
+    kernel.state = replace(kernel.state, tables={item.id: item for item in tables})
     return kernel.run()
 
 
 def test_members_of_all_networks_may_speak_and_nobody_else() -> None:
     kernel = Kernel(on(PEER), on(THIRD, id="n3"))
     kernel.run()
-    assert kernel.world.fenced.guard == GuardTable(LOCAL, 4789, 0, (PEER, THIRD))
-    assert kernel.world.fenced.cipher is None
+    assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 0, (PEER, THIRD))
+    assert kernel.state.security.ipsec is None
 
 
 def test_an_encrypted_network_has_a_port_of_its_own() -> None:
     kernel = Kernel(on(PEER), sealed(PEER, THIRD))
     kernel.run()
-    assert kernel.world.fenced.guard == GuardTable(LOCAL, 4789, 4790, (PEER, THIRD))
-    assert kernel.world.links["n1"].link.port == 4789
-    assert kernel.world.links["n2"].link.port == 4790
-    secrets = tuple(Secret(number, bytes([number]) * 32) for number in (1, 2, 3))
-    assert kernel.world.fenced.cipher == CipherTable(LOCAL, 4790, (PEER, THIRD), 2, secrets)
+    assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 4790, (PEER, THIRD))
+    assert kernel.state.links["n1"].link.port == 4789
+    assert kernel.state.links["n2"].link.port == 4790
+    secrets = tuple(IpsecKey(number, bytes([number]) * 32) for number in (1, 2, 3))
+    assert kernel.state.security.ipsec == IpsecTable(LOCAL, 4790, (PEER, THIRD), 2, secrets)
 
 
 def test_the_port_of_the_others_is_guarded_on_a_node_that_has_encrypted_ones_only() -> None:
     """Else its processes could speak there in its name, to members that carry the others too."""
     kernel = Kernel(with_(sealed(PEER), port=5000))
     kernel.run()
-    assert (kernel.world.fenced.guard.port, kernel.world.fenced.guard.sealed) == (5000, 5001)
+    assert (kernel.state.security.firewall.port, kernel.state.security.firewall.sealed) == (5000, 5001)
 
 
 def test_fences_stand_before_anything_is_sent() -> None:
     kinds = [type(action).__name__ for action in Kernel(sealed(PEER)).run()]
-    assert kinds[:2] == ["Guard", "Cipher"]
-    assert kinds.index("Ensure") < kinds.index("Forward")
+    assert kinds[:2] == ["SetFirewall", "SetIpsec"]
+    assert kinds.index("EnsureLink") < kinds.index("UpdateForwarding")
 
 
 def test_who_comes_is_let_in_before_and_who_goes_is_shut_out_after() -> None:
     kernel = Kernel(on(PEER))
     kernel.run()
     done = change(kernel, on(THIRD))
-    assert done[0] == firewall.Guard(GuardTable(LOCAL, 4789, 0, (PEER, THIRD)))
-    assert done[-1] == firewall.Guard(GuardTable(LOCAL, 4789, 0, (THIRD,)))
-    assert any(isinstance(action, p.Forward) and action.remove for action in done[1:-1])
+    assert done[0] == firewall.SetFirewall(FirewallTable(LOCAL, 4789, 0, (PEER, THIRD)))
+    assert done[-1] == firewall.SetFirewall(FirewallTable(LOCAL, 4789, 0, (THIRD,)))
+    assert any(isinstance(action, p.UpdateForwarding) and action.remove for action in done[1:-1])
 
 
 def test_the_last_network_takes_the_fences_with_it() -> None:
     kernel = Kernel(sealed(PEER))
     kernel.run()
-    assert [type(action).__name__ for action in change(kernel)] == ["Drop", "Serve", "Guard", "Cipher"]
-    assert kernel.world.fenced == firewall.Fenced()
+    assert [type(action).__name__ for action in change(kernel)] == [
+        "RemoveLink",
+        "ServeDns",
+        "SetFirewall",
+        "SetIpsec",
+    ]
+    assert kernel.state.security == firewall.SecurityState()
 
 
 def test_the_last_encrypted_network_takes_the_encryption_with_it() -> None:
     kernel = Kernel(sealed(PEER), on(PEER))
     kernel.run()
     change(kernel, on(PEER))
-    assert kernel.world.fenced == firewall.Fenced(GuardTable(LOCAL, 4789, 0, (PEER,)))
+    assert kernel.state.security == firewall.SecurityState(FirewallTable(LOCAL, 4789, 0, (PEER,)))
 
 
 def test_what_an_earlier_run_left_goes_once_the_leader_has_told_everything() -> None:
     kernel = Kernel()
-    left = firewall.Fenced(guard_left=True, cipher_left=True)
-    kernel.world = replace(kernel.world, fenced=left, complete=False)
+    left = firewall.SecurityState(firewall_leftover=True, ipsec_leftover=True)
+    kernel.state = replace(kernel.state, security=left, complete=False)
     assert kernel.run() == []
-    kernel.world = replace(kernel.world, complete=True)
-    assert kernel.run() == [firewall.Guard(None), firewall.Cipher(None)]
+    kernel.state = replace(kernel.state, complete=True)
+    assert kernel.run() == [firewall.SetFirewall(None), firewall.SetIpsec(None)]
 
 
 def test_a_turn_of_the_ring_changes_nothing_but_the_encryption() -> None:
     kernel = Kernel(sealed(PEER), on(PEER))
     kernel.run()
     turned = (*KEYS[1:], NetworkKey(4, "04" * 32))
-    assert [type(one).__name__ for one in change(kernel, sealed(PEER, keys=turned, sending=3), on(PEER))] == [
-        "Cipher"
-    ]
-    assert kernel.world.fenced.cipher.sending == 3
+    assert [
+        type(item).__name__ for item in change(kernel, sealed(PEER, keys=turned, sending=3), on(PEER))
+    ] == ["SetIpsec"]
+    assert kernel.state.security.ipsec.sending == 3
 
 
 def test_an_agent_without_secrets_still_asks_for_encryption() -> None:
     """After a restart without a manager: what is not in the kernel already does not pass, never in the clear."""
     kernel = Kernel(sealed(PEER, keys=()))
     kernel.run()
-    assert kernel.world.fenced.cipher == CipherTable(LOCAL, 4790, (PEER,))
+    assert kernel.state.security.ipsec == IpsecTable(LOCAL, 4790, (PEER,))
 
 
 def test_what_waits_for_what() -> None:
     tables = {"n1": on(PEER), "n2": sealed(PEER)}
-    plain, crypt = (p.Ensure(local_tables.link_of(one, ME, LOCAL)) for one in tables.values())
+    plain, crypt = (p.EnsureLink(local_tables.desired_link(item, ME, LOCAL)) for item in tables.values())
     station = next(iter(local_tables.neighbours(tables["n1"], ME)))
     for failed, action, waits in (
-        (set(), plain, False), ({"Guard"}, plain, True), ({"Cipher"}, plain, False), ({"Cipher"}, crypt, True),
-        ({"Guard"}, p.Forward("n1", add=(station,)), True), ({"Guard"}, p.Forward("n1", remove=(station,)), False),
-        ({"Cipher"}, p.Forward("n2", add=(station,)), True), ({"n1"}, plain, True), ({"n1"}, crypt, False),
-        ({"Guard"}, firewall.Guard(None), True), ({"Guard"}, p.Drop("n1"), False),
-        ({"Balance a"}, p.Balance("b", None, None), False), ({"Balance a"}, p.Balance("a", None, None), True),
+        (set(), plain, False), ({"SetFirewall"}, plain, True), ({"SetIpsec"}, plain, False), ({"SetIpsec"}, crypt, True),
+        ({"SetFirewall"}, p.UpdateForwarding("n1", add=(station,)), True), ({"SetFirewall"}, p.UpdateForwarding("n1", remove=(station,)), False),
+        ({"SetIpsec"}, p.UpdateForwarding("n2", add=(station,)), True), ({"n1"}, plain, True), ({"n1"}, crypt, False),
+        ({"SetFirewall"}, firewall.SetFirewall(None), True), ({"SetFirewall"}, p.RemoveLink("n1"), False),
+        ({"Balance a"}, p.ProgramBalancer("b", None, None), False), ({"Balance a"}, p.ProgramBalancer("a", None, None), True),
     ):  # fmt: skip
-        assert p.blocked(action, failed, tables) is waits, (failed, action)
+        assert p.is_blocked(action, failed, tables) is waits, (failed, action)
 
 
 def test_secrets_are_in_no_text() -> None:
     kernel = Kernel(sealed(PEER))
     done = kernel.run()
     assert "\\x02" not in repr(done)
-    assert repr(Secret(7, b"word")) == "Secret(number=7)"
+    assert repr(IpsecKey(7, b"word")) == "Secret(number=7)"
 
 
-worlds = st.lists(
+states = st.lists(
     st.builds(
         lambda name, others, encrypted: with_(
             sealed(*others) if encrypted else on(*others), id=f"{name}{'e' if encrypted else ''}"
         ),
         st.sampled_from(["a", "b"]), st.sets(st.sampled_from([PEER, THIRD, "2001:db8::1"])), st.booleans(),
     ),
-    max_size=3, unique_by=lambda one: one.id,
+    max_size=3, unique_by=lambda item: item.id,
 )  # fmt: skip
 
 
-@given(before=worlds, after=worlds)
+@given(before=states, after=states)
 @settings(max_examples=80, deadline=None)
 def test_whatever_changes_nobody_is_shut_out_while_he_is_wanted(
     before: list[NetworkTable], after: list[NetworkTable]
 ) -> None:
     kernel = Kernel(*before)
     kernel.run()
-    world = kernel.world
-    kernel.world = replace(world, tables={one.id: one for one in after})
-    always = {peer for one in before for peer in one.peers} & {
-        peer for one in after for peer in one.peers
+    state = kernel.state
+    kernel.state = replace(state, tables={item.id: item for item in after})
+    always = {peer for item in before for peer in item.peers} & {
+        peer for item in after for peer in item.peers
     } - {LOCAL}
-    while actions := p.plan(kernel.world):
+    while actions := p.plan(kernel.state):
         for action in actions:
             kernel.do(action)
-            fenced = kernel.world.fenced
-            if isinstance(action, p.Ensure):
-                table = kernel.world.tables[action.link.network_id]
-                assert set(table.peers) - {LOCAL} <= set(fenced.guard.peers)
-                assert not table.encrypted or set(table.peers) - {LOCAL} <= set(fenced.cipher.peers)
-            if fenced.guard is not None:
-                assert always <= set(fenced.guard.peers)
-    assert kernel.world.fenced.guard == firewall.guard_of(kernel.world.tables, LOCAL)
-    assert kernel.world.fenced.cipher == firewall.cipher_of(kernel.world.tables, LOCAL)
+            fenced = kernel.state.security
+            if isinstance(action, p.EnsureLink):
+                table = kernel.state.tables[action.link.network_id]
+                assert set(table.peers) - {LOCAL} <= set(fenced.firewall.peers)
+                assert not table.encrypted or set(table.peers) - {LOCAL} <= set(fenced.ipsec.peers)
+            if fenced.firewall is not None:
+                assert always <= set(fenced.firewall.peers)
+    assert kernel.state.security.firewall == firewall.desired_firewall(kernel.state.tables, LOCAL)
+    assert kernel.state.security.ipsec == firewall.desired_ipsec(kernel.state.tables, LOCAL)

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.dataplane import Link, LinkSeen, Plug
+from swarmpy.model.dataplane import Link, ObservedLink, VethPort
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Attachment, TaskStatus
 from swarmpy.plan.agent.network import link_monitor as p
 from swarmpy.plan.agent.tasks.model import LocalTask
@@ -20,55 +20,59 @@ NETS = ("blue", "red")
 
 
 def local(state: TaskState = TaskState.RUNNING, *, networks: tuple[str, ...] = ("blue",)) -> LocalTask:
-    one = Assigned(
+    one = AssignedTask(
         id="t", service_id="s", service_name="web", slot=1, node_id="n1", template="{}", endpoint="{}",
         desired=TaskState.RUNNING, networks=tuple(Attachment(network_id=key) for key in networks),
     )  # fmt: skip
     return LocalTask(assigned=one, status=TaskStatus(state=state))
 
 
-def links(*plugged: str, network: str = "blue", whole: bool = True) -> dict[str, LinkSeen]:
+def links(*plugged: str, network: str = "blue", whole: bool = True) -> dict[str, ObservedLink]:
     link = Link(network, 4097, 1450, "192.0.2.1")
-    plugs = {one: Plug(one, network, "02:00:00:00:00:01", 1450, "t") for one in plugged}
-    return {network: LinkSeen(network, link if whole else None, plugs=plugs)}
+    plugs = {item: VethPort(item, network, "02:00:00:00:00:01", 1450, "t") for item in plugged}
+    return {network: ObservedLink(network, link if whole else None, plugs=plugs)}
 
 
-def tethers(*plugged: str, task: LocalTask | None = None, at: float = 0.0, **more: object) -> p.Tethers:
+def tethers(*plugged: str, task: LocalTask | None = None, at: float = 0.0, **more: object) -> p.LinkState:
     known = {"t": task or local()}
-    made = p.Tethers(known, {"t": ("e1",)}, at, links(*plugged), at)
+    made = p.LinkState(known, {"t": ("e1",)}, at, links(*plugged), at)
     return replace(made, **more)  # type: ignore[arg-type]  # by name
 
 
 def test_a_container_that_has_its_link_is_let_alone() -> None:
-    assert p.judge(0.0, tethers("e1", "other")) == p.Verdict({}, {})
+    assert p.check_links(0.0, tethers("e1", "other")) == p.LinkCheck({}, {})
 
 
 def test_a_lost_link_is_lost_once_it_was_looked_for_again() -> None:
-    first = p.judge(5.0, tethers(at=4.9))
-    assert (dict(first.missing), first.lost) == ({("t", "blue", ("e1",)): 5.0}, {})
-    soon = p.judge(5.1, tethers(at=5.1, missing=first.missing))
-    assert (soon.missing, soon.lost) == (first.missing, {}), "one look may have begun before the link came"
-    later = tethers(at=6.5, missing=first.missing)
-    assert p.judge(6.5, later).lost == {"t": ("blue",)}
-    assert p.judge(6.5, replace(later, engine_at=5.5)).lost == {}, "the Engine was not asked again"
-    assert p.judge(6.5, replace(later, links_at=6.4)).lost == {}, "the links are those of before"
+    first = p.check_links(5.0, tethers(at=4.9))
+    assert (dict(first.missing_since), first.lost) == ({("t", "blue", ("e1",)): 5.0}, {})
+    soon = p.check_links(5.1, tethers(at=5.1, missing_since=first.missing_since))
+    assert (soon.missing_since, soon.lost) == (first.missing_since, {}), (
+        "one look may have begun before the link came"
+    )
+    later = tethers(at=6.5, missing_since=first.missing_since)
+    assert p.check_links(6.5, later).lost == {"t": ("blue",)}
+    assert p.check_links(6.5, replace(later, containers_polled_at=5.5)).lost == {}, (
+        "the Engine was not asked again"
+    )
+    assert p.check_links(6.5, replace(later, links_polled_at=6.4)).lost == {}, "the links are those of before"
 
 
 def test_a_link_that_comes_is_forgotten_to_have_been_missed() -> None:
     missed = {("t", "blue", ("e1",)): 0.0}
-    assert p.judge(9.0, tethers("e1", at=9.0, missing=missed)) == p.Verdict({}, {})
+    assert p.check_links(9.0, tethers("e1", at=9.0, missing_since=missed)) == p.LinkCheck({}, {})
 
 
 def test_a_container_that_was_started_again_is_judged_anew() -> None:
     missed = {("t", "blue", ("e0",)): 0.0}
-    assert p.judge(9.0, tethers(at=9.0, missing=missed)).lost == {}
+    assert p.check_links(9.0, tethers(at=9.0, missing_since=missed)).lost == {}
 
 
 @pytest.mark.parametrize(
     "task",
     [
-        msgspec.structs.replace(local(), leaving=True),
-        msgspec.structs.replace(local(), doomed="unhealthy container"),
+        msgspec.structs.replace(local(), unassigned=True),
+        msgspec.structs.replace(local(), stop_reason="unhealthy container"),
         msgspec.structs.replace(
             local(), assigned=msgspec.structs.replace(local().assigned, desired=TaskState.SHUTDOWN)
         ),
@@ -78,42 +82,49 @@ def test_a_container_that_was_started_again_is_judged_anew() -> None:
     ],
 )
 def test_a_container_that_ends_anyway_or_is_elsewhere_is_not_judged(task: LocalTask) -> None:
-    assert p.judge(0.0, tethers(task=task)).missing == {}
+    assert p.check_links(0.0, tethers(task=task)).missing_since == {}
 
 
 def test_links_that_are_not_whole_or_not_there_are_mended_before_anybody_is_judged() -> None:
-    assert p.judge(0.0, tethers(links=links(whole=False))).missing == {}
-    assert p.judge(0.0, tethers(links={})).missing == {}
+    assert p.check_links(0.0, tethers(links=links(whole=False))).missing_since == {}
+    assert p.check_links(0.0, tethers(links={})).missing_since == {}
 
 
 def test_each_network_counts_for_itself() -> None:
     two = local(networks=NETS)
     seen = {**links("e1"), **links(network="red")}
-    world = tethers(task=two, containers={"t": ("e1", "e2")}, links=seen)
-    missing = p.judge(0.0, world).missing
+    state = tethers(task=two, containers={"t": ("e1", "e2")}, links=seen)
+    missing = p.check_links(0.0, state).missing_since
     assert {place[1] for place in missing} == {"red"}
-    none = replace(world, links={**links(), **links(network="red")})
-    missing = p.judge(0.0, none).missing
-    assert p.judge(2.0, replace(none, engine_at=2.0, links_at=2.0, missing=missing)).lost == {"t": NETS}
+    none = replace(state, links={**links(), **links(network="red")})
+    missing = p.check_links(0.0, none).missing_since
+    assert p.check_links(
+        2.0, replace(none, containers_polled_at=2.0, links_polled_at=2.0, missing_since=missing)
+    ).lost == {"t": NETS}
 
 
 def test_the_sentence_names_the_networks() -> None:
-    assert "link to network blue is gone" in p.sentence(("blue",))
-    assert "links to networks blue, red are gone" in p.sentence(NETS)
+    assert "link to network blue is gone" in p.link_error_message(("blue",))
+    assert "links to networks blue, red are gone" in p.link_error_message(NETS)
 
 
 @given(st.lists(st.tuples(st.floats(0, 3), st.booleans(), st.booleans()), max_size=20))
 def test_nobody_is_lost_who_had_a_link_within_the_hold(looks: list[tuple[float, bool, bool]]) -> None:
     """Whatever the order of looks: lost means that no look of the last HOLD seconds showed the link."""
     now = had = engine_at = 0.0
-    missing: dict[p.Place, float] = {}
+    missing: dict[p.LinkKey, float] = {}
     for pause, there, asked in looks:
         now += pause
         engine_at = now if asked else engine_at
         had = now if there else had
         plugged = ("e1",) if there else ()
-        verdict = p.judge(now, replace(tethers(*plugged), engine_at=engine_at, links_at=now, missing=missing))
-        missing = dict(verdict.missing)
+        verdict = p.check_links(
+            now,
+            replace(
+                tethers(*plugged), containers_polled_at=engine_at, links_polled_at=now, missing_since=missing
+            ),
+        )
+        missing = dict(verdict.missing_since)
         if verdict.lost:
-            assert had + p.HOLD <= now  # as the planner adds it: a difference may be rounded down
+            assert had + p.RECHECK_DELAY <= now  # as the planner adds it: a difference may be rounded down
             assert engine_at > had

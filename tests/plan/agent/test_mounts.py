@@ -3,11 +3,11 @@
 import pytest
 
 from swarmpy.model.messages import Payload
-from swarmpy.model.specs import ContainerSpec, typed
-from swarmpy.plan.agent.tasks.mounts import Sources, TaskFile, mounts_of, with_mounts
-from swarmpy.plan.template import Context, NodeFacts
+from swarmpy.model.specs import ContainerSpec, convert_spec
+from swarmpy.plan.agent.tasks.mounts import MountSources, TaskFile, build_mounts, with_mounts
+from swarmpy.plan.template import NodeContext, TemplateContext
 
-CONTEXT = Context("id", "web", "task", "web.1.task", "1", NodeFacts("n", "host"))
+CONTEXT = TemplateContext("id", "web", "task", "web.1.task", "1", NodeContext("n", "host"))
 FILES = {
     "Env": ["A=b"],
     "Secrets": [{"SecretID": "s", "SecretName": "key", "File": {"Name": "pw", "UID": "7", "Mode": 0o400}}],
@@ -20,7 +20,7 @@ def files(secret=b"hunter2\xff", config=b"plain", templated="c"):
         key: Payload(id=key, data=data, templated=key == templated)
         for key, data in (("s", secret), ("c", config))
     }
-    return mounts_of(typed(ContainerSpec, FILES), CONTEXT, payloads).files
+    return build_mounts(convert_spec(ContainerSpec, FILES), CONTEXT, payloads).files
 
 
 def test_templates_read_the_task_its_variables_and_its_other_files():
@@ -61,8 +61,8 @@ def test_a_bind_of_the_docker_socket_is_redirected_unless_the_label_opts_out(sou
         {"Type": "bind", "Source": source, "Target": "/s"},
         {"Type": "bind", "Source": "/data", "Target": "/d"},
     ]
-    mounts = mounts_of(typed(ContainerSpec, {"Mounts": binds}), CONTEXT, {})
-    created = with_mounts({"HostConfig": {"Mounts": binds}}, mounts, Sources(api="/ours"))
-    assert [one["Source"] for one in created["HostConfig"]["Mounts"]] == ["/ours", "/data"]
+    mounts = build_mounts(convert_spec(ContainerSpec, {"Mounts": binds}), CONTEXT, {})
+    created = with_mounts({"HostConfig": {"Mounts": binds}}, mounts, MountSources(api="/ours"))
+    assert [item["Source"] for item in created["HostConfig"]["Mounts"]] == ["/ours", "/data"]
     opted_out = {"Mounts": binds, "Labels": {"io.swarmpy.docker-socket": "engine"}}
-    assert mounts_of(typed(ContainerSpec, opted_out), CONTEXT, {}) is None
+    assert build_mounts(convert_spec(ContainerSpec, opted_out), CONTEXT, {}) is None

@@ -8,15 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
-from swarmpy.model.dataplane import LinkSeen, Plug, SandboxTable, VirtualService
+from swarmpy.model.dataplane import ObservedLink, SandboxTable, VethPort, VirtualService
 from swarmpy.model.network_tables import (
     Endpoint,
     IngressNode,
     NetworkTable,
     PublishedPort,
     ServiceEntry,
-    difference,
-    patched,
+    apply_delta,
+    compute_delta,
 )
 from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p
@@ -46,7 +46,9 @@ def mesh(*endpoints: Endpoint, source: str = "preserve") -> NetworkTable:
         for node, number, vtep in ((ME, 2, "192.0.2.1"), (OTHER, 3, "192.0.2.2"))
     )  # fmt: skip
     port = PublishedPort(service_id="s", protocol="tcp", published=8080, target=80, source=source)
-    moved = tuple(with_(one, addresses=(one.addresses[0].replace("10.0.1", "10.0.0"),)) for one in endpoints)
+    moved = tuple(
+        with_(item, addresses=(item.addresses[0].replace("10.0.1", "10.0.0"),)) for item in endpoints
+    )
     return table(*moved, id="ingress", name="ingress", ingress=True, nodes=nodes, ports=(port,),
                  subnets=("10.0.0.0/24",), gateways=("10.0.0.1/24",))  # fmt: skip
 
@@ -55,10 +57,10 @@ class Kernel:
     """Carries actions out as the real ones do."""
 
     def __init__(self, *tables: NetworkTable, sandboxes: dict[str, str] | None = None) -> None:
-        self.world = p.World(
+        self.state = p.NetworkState(
             ME,
             "192.0.2.1",
-            {one.id: one for one in tables},
+            {item.id: item for item in tables},
             links={},
             sandboxes=sandboxes or {},
             complete=True,
@@ -66,7 +68,7 @@ class Kernel:
 
     def run(self) -> list[p.Action]:
         done: list[p.Action] = []
-        while actions := p.plan(self.world):
+        while actions := p.plan(self.state):
             for action in actions:
                 self.do(action)
             done += actions
@@ -74,92 +76,98 @@ class Kernel:
         return done
 
     def do(self, action: p.Action) -> None:
-        world, links = self.world, dict(self.world.links)
+        state, links = self.state, dict(self.state.links)
         match action:
-            case firewall.Guard(wanted):
-                self.world = replace(world, fenced=replace(world.fenced, guard=wanted, guard_left=False))
-            case firewall.Cipher(wanted):
-                self.world = replace(world, fenced=replace(world.fenced, cipher=wanted, cipher_left=False))
-            case p.Ensure(link):
-                old = links.get(link.network_id) or LinkSeen(link.network_id, None)
+            case firewall.SetFirewall(wanted):
+                self.state = replace(
+                    state, security=replace(state.security, firewall=wanted, firewall_leftover=False)
+                )
+            case firewall.SetIpsec(wanted):
+                self.state = replace(
+                    state, security=replace(state.security, ipsec=wanted, ipsec_leftover=False)
+                )
+            case p.EnsureLink(link):
+                old = links.get(link.network_id) or ObservedLink(link.network_id, None)
                 links[link.network_id] = replace(old, link=link)
-            case p.Forward(network_id, add, remove):
+            case p.UpdateForwarding(network_id, add, remove):
                 known = dict(links[network_id].neighbours)
-                for one in remove:
-                    assert known.pop(one.mac) == one
-                known.update({one.mac: one for one in add})
+                for item in remove:
+                    assert known.pop(item.mac) == item
+                known.update({entry.mac: entry for entry in add})
                 links[network_id] = replace(links[network_id], neighbours=known)
-            case p.Unplug(network_id, endpoint_id):
+            case p.RemoveVeth(network_id, endpoint_id):
                 plugs = {key: one for key, one in links[network_id].plugs.items() if key != endpoint_id}
                 links[network_id] = replace(links[network_id], plugs=plugs)
-            case p.Drop(network_id):
+            case p.RemoveLink(network_id):
                 del links[network_id]
-            case p.Balance(path, wanted, before):
-                assert world.programmed.get(path) == before
-                self.world = replace(world, programmed={**world.programmed, path: wanted})
-            case p.Mesh(wanted, before):
-                assert world.mesh == before
-                self.world = replace(world, mesh=wanted)
-            case p.Serve(network_id, addresses):
-                served = {key: one for key, one in world.served.items() if key != network_id}
-                self.world = replace(world, served=served | ({network_id: addresses} if addresses else {}))
-        self.world = replace(self.world, links=links)
+            case p.ProgramBalancer(path, wanted, before):
+                assert state.programmed.get(path) == before
+                self.state = replace(state, programmed={**state.programmed, path: wanted})
+            case p.SetMesh(wanted, before):
+                assert state.mesh == before
+                self.state = replace(state, mesh=wanted)
+            case p.ServeDns(network_id, addresses):
+                served = {key: one for key, one in state.dns_addresses.items() if key != network_id}
+                self.state = replace(
+                    state, dns_addresses=served | ({network_id: addresses} if addresses else {})
+                )
+        self.state = replace(self.state, links=links)
 
 
 def test_from_nothing_to_rest_in_order():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), mesh(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kinds = [type(action).__name__ for action in kernel.run()]
-    assert kinds.index("Guard") < kinds.index("Ensure")
-    assert kinds.index("Ensure") < kinds.index("Forward") < kinds.index("Balance")
-    assert kernel.world.programmed["/ns/t2"] == SandboxTable(
+    assert kinds.index("SetFirewall") < kinds.index("EnsureLink")
+    assert kinds.index("EnsureLink") < kinds.index("UpdateForwarding") < kinds.index("ProgramBalancer")
+    assert kernel.state.programmed["/ns/t2"] == SandboxTable(
         services=(
             VirtualService("10.0.1.100", ("10.0.0.2",)),
             VirtualService("10.0.1.100", ("10.0.1.2", "10.0.1.3")),
         ),
         ingress_address="10.0.0.2",
-        returns=kernel.world.programmed["/ns/t2"].returns,
+        returns=kernel.state.programmed["/ns/t2"].returns,
     )
-    assert [one.number for one in kernel.world.programmed["/ns/t2"].returns] == [2, 3]
-    assert kernel.world.served == {"n1": ("10.0.1.1",)}
-    assert kernel.world.links["ingress"].link.gateways == ("10.0.0.2/24",)
-    assert kernel.world.links["ingress"].link.bridge_mac == "02:00:00:00:01:02"
+    assert [item.number for item in kernel.state.programmed["/ns/t2"].returns] == [2, 3]
+    assert kernel.state.dns_addresses == {"n1": ("10.0.1.1",)}
+    assert kernel.state.links["ingress"].link.gateways == ("10.0.0.2/24",)
+    assert kernel.state.links["ingress"].link.bridge_mac == "02:00:00:00:01:02"
 
 
 def test_links_do_not_become_narrower_than_the_containers_on_them():
     """A node with a narrower link joined: who began before would lose all large packets, to whomever."""
     kernel = Kernel(table(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    plug = Plug("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
-    kernel.world = replace(
-        kernel.world,
-        links={"n1": replace(kernel.world.links["n1"], plugs={"e2": plug})},
+    plug = VethPort("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
+    kernel.state = replace(
+        kernel.state,
+        links={"n1": replace(kernel.state.links["n1"], plugs={"e2": plug})},
         tables={"n1": table(endpoint(2), mtu=1350)},
         endpoints=frozenset({"e2"}),
     )
     assert kernel.run() == []
-    kernel.world = replace(kernel.world, endpoints=frozenset())
-    assert [type(action).__name__ for action in kernel.run()] == ["Unplug", "Ensure"]
-    assert kernel.world.links["n1"].link.mtu == 1350
+    kernel.state = replace(kernel.state, endpoints=frozenset())
+    assert [type(action).__name__ for action in kernel.run()] == ["RemoveVeth", "EnsureLink"]
+    assert kernel.state.links["n1"].link.mtu == 1350
 
 
 def test_a_network_that_is_told_of_no_more_stays_while_a_container_runs_on_it():
     """A user's own container is about to ask for its place again: without its link it could only be started anew."""
     kernel = Kernel(table(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    plug = Plug("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
-    links = {"n1": replace(kernel.world.links["n1"], plugs={"e2": plug})}
+    plug = VethPort("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
+    links = {"n1": replace(kernel.state.links["n1"], plugs={"e2": plug})}
     for held in (None, frozenset({"e2"})):
-        kernel.world = replace(kernel.world, links=links, tables={}, held=held)
+        kernel.state = replace(kernel.state, links=links, tables={}, live_endpoints=held)
         assert kernel.run() == []
-    kernel.world = replace(kernel.world, held=frozenset())
-    assert [type(action).__name__ for action in kernel.run()] == ["Drop", "Serve", "Guard"]
+    kernel.state = replace(kernel.state, live_endpoints=frozenset())
+    assert [type(action).__name__ for action in kernel.run()] == ["RemoveLink", "ServeDns", "SetFirewall"]
 
 
 def test_a_backend_leaves_the_balancers_before_its_forwarding_goes():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    kernel.world = replace(kernel.world, tables={"n1": table(endpoint(2))})
-    assert [type(action).__name__ for action in kernel.run()] == ["Balance", "Forward"]
+    kernel.state = replace(kernel.state, tables={"n1": table(endpoint(2))})
+    assert [type(action).__name__ for action in kernel.run()] == ["ProgramBalancer", "UpdateForwarding"]
 
 
 def test_a_namespace_whose_name_was_removed_is_left_before_another_is_made():
@@ -167,10 +175,15 @@ def test_a_namespace_whose_name_was_removed_is_left_before_another_is_made():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     # Or it was made anew already, and could not be finished for that very reason.
-    for found in ({}, {"n1": LinkSeen("n1", None)}):
-        kernel.world = replace(kernel.world, links=found)
+    for found in ({}, {"n1": ObservedLink("n1", None)}):
+        kernel.state = replace(kernel.state, links=found)
         done = kernel.run()
-        assert [type(one).__name__ for one in done] == ["Serve", "Ensure", "Forward", "Serve"]
+        assert [type(item).__name__ for item in done] == [
+            "ServeDns",
+            "EnsureLink",
+            "UpdateForwarding",
+            "ServeDns",
+        ]
         assert (done[0].addresses, done[3].addresses) == ((), ("10.0.1.1",))
 
 
@@ -178,11 +191,11 @@ def test_an_entry_that_is_not_as_it_should_be_goes_before_it_comes():
     """A kernel adds to what it has: an address too many, or a second VTEP, stays until it is removed."""
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    links = kernel.world.links
+    links = kernel.state.links
     [(mac, right)] = links["n1"].neighbours.items()
     wrong = replace(right, vtep=right.vtep + ",10.9.9.9", addresses=(*right.addresses, "10.0.1.99"))
-    kernel.world = replace(kernel.world, links={"n1": replace(links["n1"], neighbours={mac: wrong})})
-    assert kernel.run() == [p.Forward("n1", add=(right,), remove=(wrong,))]
+    kernel.state = replace(kernel.state, links={"n1": replace(links["n1"], neighbours={mac: wrong})})
+    assert kernel.run() == [p.UpdateForwarding("n1", add=(right,), remove=(wrong,))]
 
 
 def test_an_address_that_is_given_to_another_goes_before_it_comes():
@@ -192,44 +205,48 @@ def test_an_address_that_is_given_to_another_goes_before_it_comes():
     new = with_(endpoint(4, OTHER), addresses=old.addresses)
     kernel = Kernel(table(endpoint(2), old), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    kernel.world = replace(kernel.world, tables={"n1": table(endpoint(2), new)})
+    kernel.state = replace(kernel.state, tables={"n1": table(endpoint(2), new)})
     [before], [after] = local_tables.neighbours(table(old), ME), local_tables.neighbours(table(new), ME)
-    assert kernel.run() == [p.Forward("n1", add=(after,), remove=(before,))]
+    assert kernel.run() == [p.UpdateForwarding("n1", add=(after,), remove=(before,))]
 
 
 def test_drift_is_repaired_and_strangers_ports_are_swept():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    links = kernel.world.links
-    plug = Plug("e1", "n1", "02:00:00:00:00:02", 1450, "t2")
+    links = kernel.state.links
+    plug = VethPort("e1", "n1", "02:00:00:00:00:02", 1450, "t2")
     broken = replace(links["n1"], neighbours={}, plugs={"e1": plug, "e2": replace(plug, endpoint_id="e2")})
-    kernel.world = replace(kernel.world, links={"n1": broken, "old": LinkSeen("old", None)}, programmed={},
+    kernel.state = replace(kernel.state, links={"n1": broken, "old": ObservedLink("old", None)}, programmed={},
                            endpoints=frozenset({"e1"}))  # fmt: skip
     kernel.run()
-    assert kernel.world.links["n1"].neighbours
-    assert set(kernel.world.links["n1"].plugs) == {"e1"}
-    assert "old" not in kernel.world.links
-    assert kernel.world.programmed
+    assert kernel.state.links["n1"].neighbours
+    assert set(kernel.state.links["n1"].plugs) == {"e1"}
+    assert "old" not in kernel.state.links
+    assert kernel.state.programmed
 
 
 def test_nothing_is_swept_before_the_leader_told_everything():
     kernel = Kernel()
-    kernel.world = replace(kernel.world, links={"n1": LinkSeen("n1", None)}, complete=False)
+    kernel.state = replace(kernel.state, links={"n1": ObservedLink("n1", None)}, complete=False)
     assert kernel.run() == []
 
 
 def test_a_container_is_finished_once_its_namespace_holds_all_it_needs():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
-    assert p.finished(kernel.world) == frozenset()
+    assert p.ready_sandboxes(kernel.state) == frozenset()
     kernel.run()
-    assert p.finished(kernel.world) == {"/ns/t2"}
+    assert p.ready_sandboxes(kernel.state) == {"/ns/t2"}
 
 
 def test_a_container_reaches_the_networks_other_subnets():
     found = table(subnets=("10.0.1.0/29", "10.0.2.0/29", "fd00::/64", "fd01::/64"))
-    assert local_tables.beside(found, ["10.0.1.3/29"]) == ("10.0.2.0/29",)
-    assert local_tables.beside(found, ["10.0.2.3/29", "fd00::3/64"]) == ("10.0.1.0/29", "fd01::/64")
-    assert local_tables.beside(found, []) == local_tables.beside(table(), ["10.0.1.3/24"]) == ()
+    assert local_tables.on_link_subnets(found, ["10.0.1.3/29"]) == ("10.0.2.0/29",)
+    assert local_tables.on_link_subnets(found, ["10.0.2.3/29", "fd00::3/64"]) == ("10.0.1.0/29", "fd01::/64")
+    assert (
+        local_tables.on_link_subnets(found, [])
+        == local_tables.on_link_subnets(table(), ["10.0.1.3/24"])
+        == ()
+    )
 
 
 def test_the_mesh_spares_what_the_node_itself_listens_on():
@@ -239,29 +256,29 @@ def test_the_mesh_spares_what_the_node_itself_listens_on():
     )  # fmt: skip
     published = with_(mesh(endpoint(2)), ports=ports)
     for listening, spared in (({2377}, {("tcp", 2377)}), (set(), set())):
-        found = local_tables.mesh_of(published, ME, frozenset(listening))
+        found = local_tables.desired_mesh(published, ME, frozenset(listening))
         spared |= {("udp", 4789), ("udp", 4790), ("udp", 7946)}
-        wanted = {(one.protocol, one.published) for one in ports} - spared
-        assert {(one.protocol, one.published) for one in found.ports} == wanted
-        assert {one[:2] for one in found.hosts} == wanted
+        wanted = {(port.protocol, port.published) for port in ports} - spared
+        assert {(port.protocol, port.published) for port in found.ports} == wanted
+        assert {host[:2] for host in found.hosts} == wanted
 
 
 def test_a_mesh_that_took_the_managers_port_gives_it_back():
     kernel = Kernel(mesh(endpoint(2)))
     kernel.run()
-    assert [one.published for one in kernel.world.mesh.ports] == [8080]
-    kernel.world = replace(kernel.world, listening=frozenset({8080}))
+    assert [port.published for port in kernel.state.mesh.ports] == [8080]
+    kernel.state = replace(kernel.state, reserved_ports=frozenset({8080}))
     kernel.run()
-    assert kernel.world.mesh.ports == kernel.world.mesh.hosts == ()
+    assert kernel.state.mesh.ports == kernel.state.mesh.hosts == ()
 
 
 def test_local_ports_and_snat():
     here, there = endpoint(2), endpoint(3, OTHER)
-    local = local_tables.mesh_of(mesh(here, there, source="local"), ME)
+    local = local_tables.desired_mesh(mesh(here, there, source="local"), ME)
     assert local.ports[0].backends == ("10.0.0.2",)
-    snat = local_tables.mesh_of(mesh(here, there, source="snat"), ME)
+    snat = local_tables.desired_mesh(mesh(here, there, source="snat"), ME)
     assert (snat.ports[0].backends, snat.ports[0].snat) == (("10.0.0.2", "10.0.0.3"), True)
-    assert local_tables.mesh_of(mesh(here, there), "stranger") is None
+    assert local_tables.desired_mesh(mesh(here, there), "stranger") is None
 
 
 def dual(found: NetworkTable, *without: str) -> NetworkTable:
@@ -279,89 +296,97 @@ def dual(found: NetworkTable, *without: str) -> NetworkTable:
 
 def test_the_mesh_over_ipv6():
     found = dual(mesh(endpoint(2), endpoint(3, OTHER)))
-    made = local_tables.mesh_of(found, ME)
+    made = local_tables.desired_mesh(found, ME)
     assert made.addresses == ("10.0.0.2", "fd00::10.0.0.2")
     assert made.ports[0].backends == ("10.0.0.2", "10.0.0.3", "fd00::10.0.0.2", "fd00::10.0.0.3")
-    assert local_tables.link_of(found, ME, "192.0.2.1").gateways == ("10.0.0.2/24", "fd00::10.0.0.2/64")
-    sandbox = local_tables.Sandboxes({"ingress": found}).table("t2")
+    assert local_tables.desired_link(found, ME, "192.0.2.1").gateways == ("10.0.0.2/24", "fd00::10.0.0.2/64")
+    sandbox = local_tables.SandboxTables({"ingress": found}).table("t2")
     assert (sandbox.ingress_address, sandbox.ingress_address6) == ("10.0.0.2", "fd00::10.0.0.2")
-    assert [(one.address, one.address6) for one in sandbox.returns] == [
+    assert [(item.address, item.address6) for item in sandbox.returns] == [
         ("10.0.0.2", "fd00::10.0.0.2"), ("10.0.0.3", "fd00::10.0.0.3"),
     ]  # fmt: skip
-    local = local_tables.mesh_of(dual(mesh(endpoint(2), endpoint(3, OTHER), source="local")), ME)
+    local = local_tables.desired_mesh(dual(mesh(endpoint(2), endpoint(3, OTHER), source="local")), ME)
     assert local.ports[0].backends == ("10.0.0.2", "fd00::10.0.0.2")
 
 
 def test_a_node_without_ipv6_takes_part_over_ipv4():
     found = dual(mesh(endpoint(2), endpoint(3, OTHER)), ME)
-    assert local_tables.mesh_of(found, ME).ports[0].backends == ("10.0.0.2", "10.0.0.3")
-    assert local_tables.mesh_of(found, OTHER).ports[0].backends == ("10.0.0.2", "10.0.0.3", "fd00::10.0.0.3")
-    mine, theirs = (local_tables.Sandboxes({"ingress": found}).table(task) for task in ("t2", "t3"))
-    assert (mine.ingress_address6, {one.address6 for one in mine.returns}) == ("", {""})
-    assert [one.address6 for one in theirs.returns] == ["", "fd00::10.0.0.3"]
+    assert local_tables.desired_mesh(found, ME).ports[0].backends == ("10.0.0.2", "10.0.0.3")
+    assert local_tables.desired_mesh(found, OTHER).ports[0].backends == (
+        "10.0.0.2",
+        "10.0.0.3",
+        "fd00::10.0.0.3",
+    )
+    mine, theirs = (local_tables.SandboxTables({"ingress": found}).table(task) for task in ("t2", "t3"))
+    assert (mine.ingress_address6, {item.address6 for item in mine.returns}) == ("", {""})
+    assert [item.address6 for item in theirs.returns] == ["", "fd00::10.0.0.3"]
 
 
 endpoints = st.lists(
     st.builds(endpoint, st.integers(2, 20), st.sampled_from([ME, OTHER]), serving=st.booleans()),
-    unique_by=lambda one: one.id, max_size=8,
-).map(lambda found: tuple(sorted(found, key=lambda one: one.id)))  # fmt: skip
+    unique_by=lambda item: item.id, max_size=8,
+).map(lambda found: tuple(sorted(found, key=lambda item: item.id)))  # fmt: skip
 
 
 @given(before=endpoints, after=endpoints)
 @settings(max_examples=60, deadline=None)
 def test_any_change_comes_to_rest_and_tables_travel_as_differences(before, after):
-    sandboxes = {one.id: f"/ns/{one.id}" for one in (*before, *after) if one.node_id == ME}
+    sandboxes = {item.id: f"/ns/{item.id}" for item in (*before, *after) if item.node_id == ME}
     kernel = Kernel(table(*before), mesh(*before), sandboxes=sandboxes)
     kernel.run()
     old, new = table(*before), table(*after, mtu=1400)
-    assert patched(old, difference(old, new)) == new
-    assert patched(None, difference(None, new)) == new
-    kernel.world = replace(kernel.world, tables={"n1": new, "ingress": mesh(*after)})
+    assert apply_delta(old, compute_delta(old, new)) == new
+    assert apply_delta(None, compute_delta(None, new)) == new
+    kernel.state = replace(kernel.state, tables={"n1": new, "ingress": mesh(*after)})
     kernel.run()
-    wanted = {one.mac: one for one in local_tables.neighbours(new, ME)}
-    assert kernel.world.links["n1"].neighbours == wanted
+    wanted = {neighbour.mac: neighbour for neighbour in local_tables.neighbours(new, ME)}
+    assert kernel.state.links["n1"].neighbours == wanted
 
 
 @given(before=endpoints, after=endpoints)
 @settings(max_examples=100, deadline=None)
 def test_a_patient_node_reaches_every_service_and_nobody_who_is_gone(before, after):
     """Only further tasks of services that have some may wait; all are told of once there is time."""
-    sandboxes = {one.id: f"/ns/{one.id}" for one in (*before, *after) if one.node_id == ME}
+    sandboxes = {item.id: f"/ns/{item.id}" for item in (*before, *after) if item.node_id == ME}
     kernel = Kernel(table(*before), with_(mesh(*before), services=()), sandboxes=sandboxes)
     kernel.run()
-    kernel.world = replace(
-        kernel.world, tables={"n1": table(*after), "ingress": with_(mesh(*after), services=())}, patient=True
+    kernel.state = replace(
+        kernel.state,
+        tables={"n1": table(*after), "ingress": with_(mesh(*after), services=())},
+        defer_additions=True,
     )
     kernel.run()
-    wanted = local_tables.Sandboxes(kernel.world.tables)
+    wanted = local_tables.SandboxTables(kernel.state.tables)
     tables = {path: found for key, path in sandboxes.items() if (found := wanted.table(key)) is not None}
-    assert p.finished(kernel.world) == tables.keys(), "no container waits for what may wait"
+    assert p.ready_sandboxes(kernel.state) == tables.keys(), "no container waits for what may wait"
     for path, table_ in tables.items():
-        held = {one.vip: one.backends for one in kernel.world.programmed[path].services}
+        held = {service.vip: service.backends for service in kernel.state.programmed[path].services}
         for service in table_.services:
             assert set(held[service.vip]) <= set(service.backends)
             assert bool(held[service.vip]) == bool(service.backends)
-    [held], [wanted_] = (one.ports for one in (kernel.world.mesh, local_tables.mesh_of(mesh(*after), ME)))
+    [held], [wanted_] = (
+        item.ports for item in (kernel.state.mesh, local_tables.desired_mesh(mesh(*after), ME))
+    )
     assert set(held.backends) <= set(wanted_.backends)
     assert bool(held.backends) == bool(wanted_.backends)
-    kernel.world = replace(kernel.world, patient=False)
+    kernel.state = replace(kernel.state, defer_additions=False)
     kernel.run()
-    assert kernel.world.mesh == local_tables.mesh_of(mesh(*after), ME)
-    assert {path: kernel.world.programmed[path] for path in tables} == tables
+    assert kernel.state.mesh == local_tables.desired_mesh(mesh(*after), ME)
+    assert {path: kernel.state.programmed[path] for path in tables} == tables
 
 
 def test_what_may_wait_waits_and_comes_last():
     one, two, fresh = endpoint(2), endpoint(3, OTHER), endpoint(4)
     kernel = Kernel(table(one), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    kernel.world = replace(
-        kernel.world,
+    kernel.state = replace(
+        kernel.state,
         tables={"n1": table(one, two, fresh)},
         sandboxes={"t2": "/ns/t2", "t4": "/ns/t4"},
-        patient=True,
+        defer_additions=True,
     )
-    balanced = [one.sandbox for one in kernel.run() if isinstance(one, p.Balance)]
+    balanced = [item.sandbox for item in kernel.run() if isinstance(item, p.ProgramBalancer)]
     assert balanced == ["/ns/t4"], "who has a task of each service goes on with it"
-    kernel.world = replace(kernel.world, tables={"n1": table(endpoint(2, serving=False), two, fresh)})
-    balanced = [one.sandbox for one in kernel.run() if isinstance(one, p.Balance)]
+    kernel.state = replace(kernel.state, tables={"n1": table(endpoint(2, serving=False), two, fresh)})
+    balanced = [item.sandbox for item in kernel.run() if isinstance(item, p.ProgramBalancer)]
     assert balanced == ["/ns/t2", "/ns/t4"], "who would ask a task that goes is told at once"

@@ -10,24 +10,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.lifecycle import TaskState, may_follow
-from swarmpy.model.messages import Assigned
+from swarmpy.model.lifecycle import TaskState, is_valid_transition
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Attachment, TaskStatus
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks import model as n
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks import reconcile as p
 from swarmpy.plan.agent.tasks.container import TASK_LABEL, create_body
-from swarmpy.plan.template import NodeFacts
+from swarmpy.plan.template import NodeContext
 
-NODE = NodeFacts("n1", "host-1", "linux", "x86_64")
+NODE = NodeContext("n1", "host-1", "linux", "x86_64")
 TEMPLATE = json.dumps(
     {"ContainerSpec": {"Image": "web:1", "Env": ["SLOT={{.Task.Slot}}"], "StopGracePeriod": 3_000_000_000}}
 )
 
 
-def assigned(desired: TaskState = TaskState.RUNNING, template: str = TEMPLATE) -> Assigned:
-    return Assigned(
+def assigned(desired: TaskState = TaskState.RUNNING, template: str = TEMPLATE) -> AssignedTask:
+    return AssignedTask(
         id="t", service_id="s", service_name="web", slot=2, node_id="n1", template=template,
         endpoint="{}", desired=desired,
     )  # fmt: skip
@@ -44,21 +44,21 @@ def container(state: str, **more: object) -> n.Container:
 
 def decide(task: n.LocalTask | None, *containers: n.Container, complete: bool = True) -> list[n.Action]:
     tasks = {"t": task} if task else {}
-    return list(p.plan(7, n.NodeWorld(NODE, "cluster", tasks, containers, complete=complete)))
+    return list(p.plan(7, n.WorkerState(NODE, "cluster", tasks, containers, complete=complete)))
 
 
 def test_what_ended_with_its_machine_did_not_fail() -> None:
     """The Engine says 255 of it."""
     tasks, lost = {"t": local(TaskState.RUNNING)}, container("exited", exit_code=255, started_at=5)
     for booted, state in ((6, TaskState.SHUTDOWN), (4, TaskState.FAILED)):
-        [report] = p.plan(7, n.NodeWorld(NODE, "cluster", tasks, (lost,), complete=True, booted=booted))
+        [report] = p.plan(7, n.WorkerState(NODE, "cluster", tasks, (lost,), complete=True, booted_at=booted))
         assert isinstance(report, n.Report)
         assert report.status.state is state
 
 
 def kinds(actions: list[n.Action]) -> list[str]:
     return [
-        action.status.state.word if isinstance(action, n.Report) else type(action).__name__
+        action.status.state.api_name if isinstance(action, n.Report) else type(action).__name__
         for action in actions
     ]
 
@@ -68,11 +68,11 @@ def kinds(actions: list[n.Action]) -> list[str]:
     [
         (local(TaskState.ASSIGNED), (), ["accepted", "preparing", "Pull"]),
         (local(TaskState.PREPARING, prepared=True), (), ["Create"]),
-        (local(TaskState.PREPARING, problem="No such image: web:1"), (), ["rejected"]),
+        (local(TaskState.PREPARING, engine_error="No such image: web:1"), (), ["rejected"]),
         (local(TaskState.PREPARING, TaskState.READY), (container("created"),), ["ready"]),
         (local(TaskState.READY, TaskState.READY), (container("created"),), []),
         (local(TaskState.READY), (container("created"),), ["starting", "Start"]),
-        (local(TaskState.STARTING, problem="port is taken"), (container("created"),), ["failed"]),
+        (local(TaskState.STARTING, engine_error="port is taken"), (container("created"),), ["failed"]),
         (local(TaskState.STARTING), (container("running", pid=9),), ["running"]),
         (local(TaskState.STARTING), (container("running", pid=9, health="healthy"),), ["running"]),
         (local(TaskState.RUNNING), (container("exited", exit_code=0),), ["complete"]),
@@ -168,8 +168,8 @@ def test_unhealthy_is_stopped_and_then_failed() -> None:
     said, stop = decide(task, container("running", health="unhealthy"))
     assert isinstance(said, n.Report)
     assert isinstance(stop, n.Stop)
-    assert (said.doomed, stop.grace) == ("unhealthy container", 3.0)
-    doomed = n.LocalTask(assigned=task.assigned, status=said.status, doomed=said.doomed)
+    assert (said.stop_reason, stop.grace) == ("unhealthy container", 3.0)
+    doomed = n.LocalTask(assigned=task.assigned, status=said.status, stop_reason=said.stop_reason)
     (end,) = decide(doomed, container("exited", exit_code=143))
     assert isinstance(end, n.Report)
     assert end.status.err == "task: non-zero exit (143): unhealthy container"
@@ -177,11 +177,11 @@ def test_unhealthy_is_stopped_and_then_failed() -> None:
 
 def test_a_container_that_lost_a_network_is_stopped_and_then_failed() -> None:
     task = local(TaskState.RUNNING)
-    said, stop = decide(task, container("running", pid=9, severed="its link is gone"))
+    said, stop = decide(task, container("running", pid=9, link_error="its link is gone"))
     assert isinstance(said, n.Report)
     assert isinstance(stop, n.Stop)
-    assert (said.doomed, said.status.state, stop.grace) == ("its link is gone", TaskState.RUNNING, 3.0)
-    doomed = msgspec.structs.replace(task, doomed=said.doomed)
+    assert (said.stop_reason, said.status.state, stop.grace) == ("its link is gone", TaskState.RUNNING, 3.0)
+    doomed = msgspec.structs.replace(task, stop_reason=said.stop_reason)
     for code, err in ((0, "its link is gone"), (143, "task: non-zero exit (143): its link is gone")):
         (end,) = decide(doomed, container("exited", exit_code=code))
         assert isinstance(end, n.Report)
@@ -190,7 +190,7 @@ def test_a_container_that_lost_a_network_is_stopped_and_then_failed() -> None:
 
 def test_a_long_error_is_shortened() -> None:
     """With a few of them a node's report was larger than a manager takes, at each of its sessions."""
-    task = msgspec.structs.replace(local(TaskState.STARTING), problem='exec: "' + 70_000 * "x")
+    task = msgspec.structs.replace(local(TaskState.STARTING), engine_error='exec: "' + 70_000 * "x")
     (end,) = decide(task, container("created"))
     assert isinstance(end, n.Report)
     assert (end.status.state, len(end.status.err)) == (TaskState.FAILED, 1000)
@@ -198,10 +198,10 @@ def test_a_long_error_is_shortened() -> None:
 
 def test_a_pull_nobody_wants_is_given_up() -> None:
     task = local(TaskState.PREPARING, TaskState.SHUTDOWN)
-    world = n.NodeWorld(
-        NODE, "cluster", {"t": task}, (), busy=frozenset({"t"}), interruptible=frozenset({"t"})
+    state = n.WorkerState(
+        NODE, "cluster", {"t": task}, (), in_flight=frozenset({"t"}), interruptible=frozenset({"t"})
     )
-    assert p.plan(7, world) == (n.Cancel("t"),)
+    assert p.plan(7, state) == (n.Cancel("t"),)
 
 
 def test_adoption_never_goes_back() -> None:
@@ -211,7 +211,7 @@ def test_adoption_never_goes_back() -> None:
     assert told.status.state is TaskState.FAILED
 
 
-def replace_state(task: Assigned, state: TaskState) -> Assigned:
+def replace_state(task: AssignedTask, state: TaskState) -> AssignedTask:
     import msgspec
 
     return msgspec.structs.replace(task, state=state)
@@ -230,10 +230,10 @@ published = st.lists(
     max_size=3,
 )
 looks = st.builds(
-    readiness.Looked,
+    readiness.SocketState,
     ports=st.frozensets(st.integers(79, 82)),
     seconds=st.floats(0, 30),
-    hidden=st.booleans(),
+    unreadable=st.booleans(),
 )
 waits = st.sampled_from([None, "0s", "2s", "20s"])
 
@@ -254,7 +254,7 @@ def publishing(task: n.LocalTask, ports: list[tuple[int, str, str]], wait: str |
 )  # fmt: skip
 def test_laws(
     state: TaskState, desired: TaskState, seen: tuple[str, str, int] | None, prepared: bool, leaving: bool,
-    ports: list[tuple[int, str, str]], looked: readiness.Looked, wait: str | None, wired: bool,
+    ports: list[tuple[int, str, str]], looked: readiness.SocketState, wait: str | None, wired: bool,
 ) -> None:  # fmt: skip
     """States move along the lifecycle; at most one Engine action; planning after the reports repeats it. A task
     begins to run only when it is healthy, connected, and listens or was waited for."""
@@ -265,22 +265,22 @@ def test_laws(
         else (container(seen[0], health=seen[1], exit_code=seen[2], sockets=looked, wired=wired),)
     )
     actions = decide(task, *found)
-    hands = [action for action in actions if not isinstance(action, n.Report | n.Forget)]
-    assert len(hands) <= 1
+    executor = [action for action in actions if not isinstance(action, n.Report | n.Forget)]
+    assert len(executor) <= 1
     current = task
     for action in actions:
         if isinstance(action, n.Report):
-            assert may_follow(current.status.state, action.status.state)
+            assert is_valid_transition(current.status.state, action.status.state)
             current = n.LocalTask(
-                assigned=current.assigned, status=action.status, prepared=prepared, leaving=leaving,
-                doomed=action.doomed or current.doomed,
+                assigned=current.assigned, status=action.status, prepared=prepared, unassigned=leaving,
+                stop_reason=action.stop_reason or current.stop_reason,
             )  # fmt: skip
     again = decide(current, *found)
     assert not any(isinstance(action, n.Report) for action in again) or again != actions
-    if hands:
-        assert [action for action in again if not isinstance(action, n.Report)] == hands
+    if executor:
+        assert [action for action in again if not isinstance(action, n.Report)] == executor
     waiting = _law_of_listening(task, current, found, ports, wait)
-    assert waiting == any(isinstance(action, readiness.Await) for action in actions)
+    assert waiting == any(isinstance(action, readiness.AwaitPorts) for action in actions)
 
 
 def _law_of_listening(
@@ -288,7 +288,7 @@ def _law_of_listening(
     ports: list[tuple[int, str, str]], wait: str | None,
 ) -> bool:  # fmt: skip
     """Said once more, so that planning has somebody to differ from. Returns whether sockets are looked at."""
-    if not found or not found[0].alive or before.leaving or before.assigned.desired >= TaskState.SHUTDOWN:
+    if not found or not found[0].alive or before.unassigned or before.assigned.desired >= TaskState.SHUTDOWN:
         return False
     (one,) = found
     if before.status.state >= TaskState.RUNNING or one.health == "unhealthy":
@@ -297,11 +297,11 @@ def _law_of_listening(
     bound = {None: 10.0, "0s": 0.0, "2s": 2.0, "20s": 20.0}[wait]
     tcp = {number for number, protocol, _ in ports if protocol == "tcp"}
     silent = not tcp <= one.sockets.ports
-    waiting = silent and one.health == "" and not one.sockets.hidden and one.sockets.seconds < bound
-    runs = not waiting and one.health in ("", "healthy") and one.wired
+    waiting = silent and one.health == "" and not one.sockets.unreadable and one.sockets.elapsed < bound
+    runs = not waiting and one.health in ("", "healthy") and one.network_ready
     assert after.status.state is (TaskState.RUNNING if runs else TaskState.STARTING)
     assert (after.status.message != "started") == (
-        not runs or (silent and one.health == "" and not one.sockets.hidden and bound > 0)
+        not runs or (silent and one.health == "" and not one.sockets.unreadable and bound > 0)
     )
     return waiting
 
@@ -309,22 +309,24 @@ def _law_of_listening(
 def test_what_is_awaited_is_said_whole() -> None:
     """All the ports, also those that listen already: they have to listen together."""
     task = publishing(local(TaskState.STARTING), [(80, "tcp", "ingress"), (81, "tcp", "host")], "20s")
-    looked = readiness.Looked(frozenset({80}), 5.0)
+    looked = readiness.SocketState(frozenset({80}), 5.0)
     assert decide(task, container("running", pid=9, sockets=looked)) == [
-        readiness.Await("t", "c", 9, frozenset({80, 81}), 15.0)
+        readiness.AwaitPorts("t", "c", 9, frozenset({80, 81}), 15.0)
     ]
-    late = readiness.Looked(frozenset({80}), 20.0)
+    late = readiness.SocketState(frozenset({80}), 20.0)
     (report,) = decide(task, container("running", pid=9, sockets=late))
     assert isinstance(report, n.Report)
     assert report.status.message == "started: nothing listened on TCP port 81 within 20 s"
-    assert report.remark == "nothing listened on TCP port 81 within 20 s"
+    assert report.warning == "nothing listened on TCP port 81 within 20 s"
 
 
 def test_a_label_that_cannot_be_read_is_the_default() -> None:
     """Managers refuse it, but those of another version may not."""
-    assert [readiness.bound_of({readiness.LABEL: text}) for text in ("ten", "-1s", "2h", "")] == [10.0] * 4
-    assert readiness.bound_of({}) == 10.0
-    assert readiness.bound_of({readiness.LABEL: "1m30s"}) == 90.0
+    assert [readiness.wait_timeout({readiness.LABEL: text}) for text in ("ten", "-1s", "2h", "")] == [
+        10.0
+    ] * 4
+    assert readiness.wait_timeout({}) == 10.0
+    assert readiness.wait_timeout({readiness.LABEL: "1m30s"}) == 90.0
 
 
 def test_the_container_of_a_task() -> None:
@@ -352,7 +354,7 @@ def test_names_of_services_are_asked_of_us_whatever_the_dots(
     """Once it is told of `ndots`, the Engine's resolver asks nobody for a name without a dot."""
     template = json.dumps({"ContainerSpec": {"Image": "web:1", "DNSConfig": asked}})
     task = msgspec.structs.replace(assigned(), template=template, networks=(Attachment(network_id="b"),))
-    host = create_body(task, NODE, "cluster", {"b": LocalNetwork("back", servers=("10.0.1.1",))})[0][
+    host = create_body(task, NODE, "cluster", {"b": LocalNetwork("back", dns_servers=("10.0.1.1",))})[0][
         "HostConfig"
     ]
     assert {key: one for key, one in host.items() if key.startswith("Dns")} == {"Dns": ["10.0.1.1"], **told}
@@ -365,7 +367,7 @@ def test_name_servers_in_the_container_s_networks_are_listed_behind_ours() -> No
         task = msgspec.structs.replace(assigned(), template=template, networks=networks)
         local_networks = {
             "i": LocalNetwork("ingress", ingress=True, subnets=("10.0.0.0/24",)),
-            "b": LocalNetwork("back", servers=("10.0.1.1",), subnets=("10.0.4.0/24", "10.0.1.0/24")),
+            "b": LocalNetwork("back", dns_servers=("10.0.1.1",), subnets=("10.0.4.0/24", "10.0.1.0/24")),
         }
         return create_body(task, NODE, "cluster", local_networks)[0]["HostConfig"]["Dns"]
 

@@ -4,54 +4,56 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.commands import AttachContainer, DetachContainer, Leave, RemoveNetwork
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Refusal
+from swarmpy.model.commands import AttachContainer, DetachContainer, LeaveCluster, RemoveNetwork
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.network_tables import Endpoint, NetworkTable
-from swarmpy.model.objects import Attachment, Guest
+from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import attachments as p
-from swarmpy.plan.agent.network.endpoints import ALIASES, OPTION
+from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, OPTION_PREFIX
 from swarmpy.plan.network import tables
 from swarmpy.state import serialization
 from swarmpy.state.invariants import check
-from tests.plan.harness import Stage, node, spec
+from tests.plan.harness import PlanHarness, make_node, spec
 
 
-def stage() -> Stage:
-    made = Stage(node("w1"), node("w2"))
-    made.network("front", Attachable=True)
-    made.network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/30"}]})
-    made.network("closed")
+def stage() -> PlanHarness:
+    made = PlanHarness(make_node("w1"), make_node("w2"))
+    made.create_network("front", Attachable=True)
+    made.create_network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/30"}]})
+    made.create_network("closed")
     return made
 
 
-def ask(found: Stage, command: object) -> None:
-    changes, _ = admit(found.now, found.world, command, {})
+def ask(found: PlanHarness, command: object) -> None:
+    changes, _ = admit(found.now, found.state, command, {})
     found.put(*changes)
     found.plan()
-    assert check(found.world) == []
+    assert check(found.state) == []
 
 
 def attach(
-    found: Stage, key: str, *names: str, on: str = "w1", ip: tuple[str, ...] = (), **more: str
-) -> Guest:
-    places = tuple(Attachment(network_id=f"network-{one}", addresses=ip) for one in names)
+    found: PlanHarness, key: str, *names: str, on: str = "w1", ip: tuple[str, ...] = (), **more: str
+) -> StandaloneContainer:
+    places = tuple(Attachment(network_id=f"network-{name}", addresses=ip) for name in names)
     ask(found, AttachContainer(id=key, node=f"node-{on}", networks=places, **more))
-    return found.world.guests[key]
+    return found.state.standalone_containers[key]
 
 
 def test_a_guest_has_an_address_of_its_own_and_is_told_to_both_nodes():
     found = stage()
     service = found.create(spec("web", 1, template={"Networks": [{"Target": "network-front"}]}))
-    guest = attach(found, "g", "front", on="w2", name="box", container_id="c" * 64)
-    held = [found.world.services[service].vips[0].address, found.live(service)[0].networks[0].addresses[0]]
-    assert guest.networks[0].addresses[0] not in held
-    table = tables.table(found.world, found.world.networks["network-front"])
-    (end,) = [one for one in table.endpoints if one.id == "g"]
+    standalone = attach(found, "g", "front", on="w2", name="box", container_id="c" * 64)
+    held = [found.state.services[service].vips[0].address, found.live(service)[0].networks[0].addresses[0]]
+    assert standalone.networks[0].addresses[0] not in held
+    table = tables.build_table(found.state, found.state.networks["network-front"])
+    (end,) = [endpoint for endpoint in table.endpoints if endpoint.id == "g"]
     assert (end.name, end.hostname, end.service_id, end.serving) == ("box", "c" * 12, "", False)
-    assert "network-front" in tables.of_node(found.world, "node-w2")
-    assert serialization.load(serialization.save(found.world)).guests_in("network-front") == {"g": guest}
+    assert "network-front" in tables.node_networks(found.state, "node-w2")
+    assert serialization.load(serialization.save(found.state)).standalones_in("network-front") == {
+        "g": standalone
+    }
 
 
 def test_the_last_address_goes_to_one_and_is_free_again_when_that_leaves():
@@ -59,7 +61,7 @@ def test_the_last_address_goes_to_one_and_is_free_again_when_that_leaves():
     attach(found, "g1", "small")
     with pytest.raises(FailedPrecondition, match="no address is free in network small"):
         attach(found, "g2", "front", "small")
-    assert "g2" not in found.world.guests, "all places or none"
+    assert "g2" not in found.state.standalone_containers, "all places or none"
     ask(found, DetachContainer(id="g1", node="node-w1"))
     assert attach(found, "g2", "front", "small").networks[1].addresses == ("10.9.0.2/30",)
 
@@ -68,16 +70,16 @@ def test_saying_it_again_changes_nothing_and_places_come_and_go_one_by_one():
     found = stage()
     first = attach(found, "g", "front", name="box")
     assert attach(found, "g", "front").networks == first.networks
-    before = found.world.version
+    before = found.state.version
     attach(found, "g", "front", name="box")
-    assert found.world.guests["g"] == first
-    assert found.world.version <= before + 1
+    assert found.state.standalone_containers["g"] == first
+    assert found.state.version <= before + 1
     assert len(attach(found, "g", "small").networks) == 2
     ask(found, DetachContainer(id="g", node="node-w1", networks=("network-small",)))
-    assert found.world.guests["g"].networks == first.networks
-    assert not found.world.guests_in("network-small")
+    assert found.state.standalone_containers["g"].networks == first.networks
+    assert not found.state.standalones_in("network-small")
     ask(found, DetachContainer(id="g", node="node-w1", networks=("network-front",)))
-    assert not found.world.guests.rows
+    assert not found.state.standalone_containers.rows
     ask(found, DetachContainer(id="g", node="node-w1"))
 
 
@@ -85,7 +87,9 @@ def test_saying_it_again_changes_nothing_and_places_come_and_go_one_by_one():
 def test_networks_are_named_as_users_name_them(called: str):
     found = stage()
     ask(found, AttachContainer(id="g", node="node-w1", networks=(Attachment(network_id=called),)))
-    assert [one.network_id for one in found.world.guests["g"].networks] == ["network-front"]
+    assert [network.network_id for network in found.state.standalone_containers["g"].networks] == [
+        "network-front"
+    ]
 
 
 def test_an_address_that_is_asked_for_is_given_unless_it_is_anothers():
@@ -119,7 +123,7 @@ def test_an_address_that_is_asked_for_is_given_unless_it_is_anothers():
         (RemoveNetwork(network="network-front"), FailedPrecondition, "in use by container box on node w1"),
     ],
 )  # fmt: skip
-def test_refusals(command: object, kind: type[Refusal], text: str):
+def test_refusals(command: object, kind: type[ClusterError], text: str):
     found = stage()
     attach(found, "g", "front", name="box")
     with pytest.raises(kind, match=text):
@@ -135,32 +139,44 @@ def test_guests_go_with_their_node_and_free_what_tasks_wait_for():
     service = found.create(body)
     assert "no address is free" in found.live(service)[0].status.err
     found.set_node("w1", state=NodeState.DOWN)
-    found.pass_time(3600)
-    assert "g" in found.world.guests, "it may come back"
-    found.pass_time(23 * 3600)
-    assert not found.world.guests.rows
+    found.advance(3600)
+    assert "g" in found.state.standalone_containers, "it may come back"
+    found.advance(23 * 3600)
+    assert not found.state.standalone_containers.rows
     assert found.live(service)[0].networks[0].addresses == ("10.9.0.2/30",)
     attach(found, "g", "front", on="w2")
-    ask(found, Leave(node="node-w2"))
-    assert not found.world.guests.rows
+    ask(found, LeaveCluster(node="node-w2"))
+    assert not found.state.standalone_containers.rows
     found.set_node("w1", state=NodeState.READY)
     attach(found, "g", "front")
     found.remove_node("w1")
-    assert not found.world.guests.rows
+    assert not found.state.standalone_containers.rows
 
 
 # ---------------------------------------------------------------- what a node tells
 
 
-def seen(**options: str) -> p.GuestSeen | None:
-    given = {OPTION + "task": "g", OPTION + "network": "n", OPTION + "addresses": "10.0.0.5/24"} | options
-    return p.guest_of("c" * 64, "box", "box1", {"front": given})
+def seen(**options: str) -> p.ObservedStandalone | None:
+    given = {
+        OPTION_PREFIX + "task": "g",
+        OPTION_PREFIX + "network": "n",
+        OPTION_PREFIX + "addresses": "10.0.0.5/24",
+    } | options
+    return p.parse_standalone("c" * 64, "box", "box1", {"front": given})
 
 
-def told(*guests: str, name: str = "box") -> dict[str, NetworkTable]:
+def told(*standalones: str, name: str = "box") -> dict[str, NetworkTable]:
     ends = tuple(
-        Endpoint(id=one, name=name, hostname="box1", node_id="n1", vtep="v", mac="m", addresses=("10.0.0.5",))
-        for one in guests
+        Endpoint(
+            id=standalone,
+            name=name,
+            hostname="box1",
+            node_id="n1",
+            vtep="v",
+            mac="m",
+            addresses=("10.0.0.5",),
+        )
+        for standalone in standalones
     )
     other = Endpoint(id="t", name="web.1.t", service_id="s", node_id="n1", vtep="v", mac="m", addresses=())
     far = Endpoint(id="f", name="far", node_id="n2", vtep="v", mac="m", addresses=())
@@ -171,27 +187,27 @@ def told(*guests: str, name: str = "box") -> dict[str, NetworkTable]:
     }
 
 
-def look(tables_: dict[str, NetworkTable], *here: p.GuestSeen, **more) -> p.Verdict:
-    return p.judge(more.pop("now", 0.0), p.World("n1", tables_, here, **more))
+def look(tables_: dict[str, NetworkTable], *here: p.ObservedStandalone, **more) -> p.AttachmentPlan:
+    return p.plan(more.pop("now", 0.0), p.AttachmentState("n1", tables_, here, **more))
 
 
 def test_a_place_without_container_is_given_up_but_not_while_one_is_being_made():
     first = look(told("g"))
-    assert (first.free, first.wait) == ((), p.GONE)
-    later = look(told("g"), now=p.GONE, missing=first.missing)
-    assert later.free == (p.Free("g", ("n",)),)
-    assert look(told("g"), now=99.0, expected=frozenset({"g"})).missing == {}
+    assert (first.release, first.recheck_after) == ((), p.RELEASE_DELAY)
+    later = look(told("g"), now=p.RELEASE_DELAY, missing_since=first.missing_since)
+    assert later.release == (p.Release("g", ("n",)),)
+    assert look(told("g"), now=99.0, expected=frozenset({"g"})).missing_since == {}
     one = seen()
     assert one is not None
-    kept = look(told("g"), one, now=99.0, missing=first.missing)
-    assert (kept.free, kept.tell, kept.missing, kept.wait) == ((), (), {}, None)
+    kept = look(told("g"), one, now=99.0, missing_since=first.missing_since)
+    assert (kept.release, kept.register, kept.missing_since, kept.recheck_after) == ((), (), {}, None)
 
 
 def test_a_container_without_place_or_with_another_name_is_told_with_its_address():
-    one = seen(**{ALIASES: "a,b"})
+    one = seen(**{ALIASES_OPTION: "a,b"})
     assert one is not None
-    assert look(told(), one).tell == (p.Tell(one),)
-    assert look(told("g", name="old"), one).tell == (p.Tell(one),)
-    (place,) = one.places.values()
+    assert look(told(), one).register == (p.Register(one),)
+    assert look(told("g", name="old"), one).register == (p.Register(one),)
+    (place,) = one.attachments.values()
     assert (place.addresses, place.aliases) == (("10.0.0.5/24",), ("a", "b"))
-    assert p.guest_of("c", "x", "x", {"bridge": {}}) is None
+    assert p.parse_standalone("c", "x", "x", {"bridge": {}}) is None

@@ -8,18 +8,18 @@ from msgspec.structs import replace
 
 from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
-from tests.plan.harness import Stage, node, spec
+from tests.plan.harness import PlanHarness, make_node, spec
 
 
-def told(found: Stage) -> dict[str, str]:
+def told(found: PlanHarness) -> dict[str, str]:
     """Host names by node."""
-    table = tables.table(found.world, found.world.networks["network-front"])
-    return {one.node_id: one.hostname for one in table.endpoints}
+    table = tables.build_table(found.state, found.state.networks["network-front"])
+    return {endpoint.node_id: endpoint.hostname for endpoint in table.endpoints}
 
 
-def stage(container: dict[str, Any]) -> Stage:
-    made = Stage(node("w1"), node("w2"))
-    made.network("front")
+def stage(container: dict[str, Any]) -> PlanHarness:
+    made = PlanHarness(make_node("w1"), make_node("w2"))
+    made.create_network("front")
     template = {"ContainerSpec": {"Image": "app:1", **container}, "Networks": [{"Target": "network-front"}]}
     made.create(spec("web", None, template=template, Labels={"team": "blue"}))
     return made
@@ -33,7 +33,7 @@ def test_a_template_is_told_as_the_container_has_it() -> None:
 def test_one_that_was_given_none_has_its_containers_short_id() -> None:
     made = stage({})
     assert set(told(made).values()) == {""}
-    made.agents()
+    made.run_agents()
     for task in made.live("service-web"):
         made.put(Put(replace(task, status=replace(task.status, container_id=task.node_id[-1] * 64))))
     assert told(made) == {"node-w1": "1" * 12, "node-w2": "2" * 12}

@@ -8,60 +8,60 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.api import render, render_networks
-from swarmpy.manager.dispatcher.table_cache import Tables, Told
+from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.model import codec
-from swarmpy.model.messages import Networks
-from swarmpy.model.network_tables import patched
+from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network_tables import apply_delta
 from swarmpy.model.objects import KeyRing
-from swarmpy.pki.ca import Authority
+from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.plan.network import key_rotation, tables
-from swarmpy.plan.types import finished
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.plan.types import run_to_completion
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import Snapshot
-from tests.plan.harness import SECOND, START, Stage, node, spec
+from swarmpy.state.snapshot import ClusterState
+from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 HOUR = 3600 * SECOND
 
 
-def stage(*names: str, encrypted: bool = True) -> Stage:
-    made = Stage(*(node(name, features=("encryption",)) for name in names or ("w1", "w2")))
-    made.network("plain")
+def stage(*names: str, encrypted: bool = True) -> PlanHarness:
+    made = PlanHarness(*(make_node(name, features=("encryption",)) for name in names or ("w1", "w2")))
+    made.create_network("plain")
     if encrypted:
-        made.network("sealed", Options={"encrypted": ""})
+        made.create_network("sealed", Options={"encrypted": ""})
     return made
 
 
-def ring(world: Snapshot) -> KeyRing:
-    assert world.cluster is not None
-    return world.cluster.network_keys
+def ring(state: ClusterState) -> KeyRing:
+    assert state.cluster is not None
+    return state.cluster.network_keys
 
 
 def test_no_keys_and_no_timer_without_an_encrypted_network() -> None:
     made = stage(encrypted=False)
-    assert ring(made.world).keys == ()
-    assert key_rotation.plan(made.now, made.world) == key_rotation.Plan()
+    assert ring(made.state).keys == ()
+    assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
 
 def test_an_encrypted_network_brings_three_and_a_timer() -> None:
     made = stage()
-    found = ring(made.world)
+    found = ring(made.state)
     assert [key.number for key in found.keys] == [1, 2, 3]
-    assert found.sending == 2
+    assert found.primary_key_number == 2
     assert found.since == made.now
-    assert key_rotation.plan(made.now, made.world) == key_rotation.Plan(wake_at=made.now + 12 * HOUR)
+    assert key_rotation.plan(made.now, made.state) == key_rotation.Plan(wake_at=made.now + 12 * HOUR)
 
 
 def test_a_turn_is_due_after_twelve_hours_and_not_before() -> None:
     made = stage()
-    before = ring(made.world)
-    made.pass_time(12 * 3600 - 1)
-    assert ring(made.world) == before
-    made.pass_time(1)
-    after = ring(made.world)
+    before = ring(made.state)
+    made.advance(12 * 3600 - 1)
+    assert ring(made.state) == before
+    made.advance(1)
+    after = ring(made.state)
     assert after.keys[:2] == before.keys[1:]
     assert [key.number for key in after.keys] == [2, 3, 4]
-    assert after.sending == 3
+    assert after.primary_key_number == 3
     assert after.since == made.now
     assert made.causes == ["the keys of encrypted networks were rotated"]
 
@@ -69,61 +69,61 @@ def test_a_turn_is_due_after_twelve_hours_and_not_before() -> None:
 def test_however_late_the_ring_turns_by_one() -> None:
     """A leader that was away for a week must not leave behind nodes that have last week's ring."""
     made = stage()
-    before = ring(made.world)
-    made.pass_time(7 * 24 * 3600)
-    assert ring(made.world).keys[:2] == before.keys[1:]
+    before = ring(made.state)
+    made.advance(7 * 24 * 3600)
+    assert ring(made.state).keys[:2] == before.keys[1:]
     made.plan()
-    assert ring(made.world).keys[:2] == before.keys[1:]
+    assert ring(made.state).keys[:2] == before.keys[1:]
 
 
 def test_numbers_and_secrets_never_come_again() -> None:
     """Not even when the last encrypted network goes and another comes."""
     made = stage()
-    seen = set(ring(made.world).keys)
+    seen = set(ring(made.state).keys)
     for day in range(1, 20):
         if day % 3 == 0:
             made.put(Delete("network", "network-sealed"))
             made.plan()
-            made.pass_time(13 * 3600)
-            made.network("sealed", Options={"encrypted": ""})
+            made.advance(13 * 3600)
+            made.create_network("sealed", Options={"encrypted": ""})
         else:
-            made.pass_time(13 * 3600)
-        seen |= set(ring(made.world).keys)
+            made.advance(13 * 3600)
+        seen |= set(ring(made.state).keys)
     assert len({key.number for key in seen}) == len({key.secret for key in seen}) == len(seen) == 22
 
 
 def test_what_is_kept_does_not_tell_what_was() -> None:
     """Each turn makes the seed anew, from the old one; no secret follows from what comes later."""
     made = stage()
-    first = ring(made.world)
+    first = ring(made.state)
     for _ in range(4):
-        made.pass_time(13 * 3600)
-    kept = codec.encode(made.world.cluster)
+        made.advance(13 * 3600)
+    kept = codec.encode(made.state.cluster)
     for key in first.keys:
         assert key.secret.encode() not in kept
     assert first.seed.encode() not in kept
 
 
 def test_clusters_share_no_secret() -> None:
-    one, two = (key_rotation.turn(KeyRing(seed=seed * 32), 0) for seed in ("00", "01"))
+    one, two = (key_rotation.rotate(KeyRing(seed=seed * 32), 0) for seed in ("00", "01"))
     assert not {key.secret for key in one.keys} & {key.secret for key in two.keys}
 
 
 @given(st.lists(st.integers(0, 100 * HOUR), max_size=30))
 def test_one_turn_apart_all_understand_each_other(pauses: list[int]) -> None:
-    now, old = START, key_rotation.turn(KeyRing(seed="07" * 32), START)
+    now, old = START, key_rotation.rotate(KeyRing(seed="07" * 32), START)
     for pause in pauses:
         now += pause
-        new = key_rotation.turn(old, now)
-        assert {old.sending, new.sending} <= {key.number for key in old.keys}
-        assert {old.sending, new.sending} <= {key.number for key in new.keys}
+        new = key_rotation.rotate(old, now)
+        assert {old.primary_key_number, new.primary_key_number} <= {key.number for key in old.keys}
+        assert {old.primary_key_number, new.primary_key_number} <= {key.number for key in new.keys}
         old = new
 
 
 def test_a_cluster_from_before_has_no_seed_and_no_keys() -> None:
     made = stage()
-    made.put(Put(replace(made.world.cluster, network_keys=KeyRing())))
-    assert key_rotation.plan(made.now, made.world) == key_rotation.Plan()
+    made.put(Put(replace(made.state.cluster, network_keys=KeyRing())))
+    assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
 
 # ---------------------------------------------------------------- who is told
@@ -136,12 +136,12 @@ def test_only_nodes_that_carry_an_encrypted_network_are_told() -> None:
             "Networks": [{"Target": f"network-{name}"}],
             "Placement": {"Constraints": [f"node.hostname=={'w1' if name == 'sealed' else 'w2'}"]},
         }))  # fmt: skip
-    known = Tables(lambda: made.world)
-    one = finished(Told().news(known, "node-w1", 1, full=True))
-    two = finished(Told().news(known, "node-w2", 1, full=True))
+    known = TableCache(lambda: made.state)
+    one = run_to_completion(NetworkSync().next_update(known, "node-w1", 1, full=True))
+    two = run_to_completion(NetworkSync().next_update(known, "node-w2", 1, full=True))
     assert one is not None
     assert two is not None
-    secret = ring(made.world).keys[1].secret.encode()
+    secret = ring(made.state).keys[1].secret.encode()
     assert secret in codec.encode(one)
     assert [delta.head.name for delta in two.deltas] == ["plain"]
     assert secret not in codec.encode(two)
@@ -150,32 +150,32 @@ def test_only_nodes_that_carry_an_encrypted_network_are_told() -> None:
 def test_a_turn_reaches_the_nodes() -> None:
     made = stage("w1")
     made.create(spec("web", 1, template={"Networks": [{"Target": "network-sealed"}]}))
-    known, told = Tables(lambda: made.world), Told()
-    first = finished(told.news(known, "node-w1", 1, full=True))
+    known, told = TableCache(lambda: made.state), NetworkSync()
+    first = run_to_completion(told.next_update(known, "node-w1", 1, full=True))
     assert first is not None
-    assert finished(told.news(known, "node-w1", 2, full=False)) is None
-    made.pass_time(13 * 3600)
-    news = finished(told.news(known, "node-w1", 2, full=False))
-    assert isinstance(news, Networks)
-    table = patched(patched(None, first.deltas[0]), news.deltas[0])
-    assert (table.keys, table.sending) == (ring(made.world).keys, 3)
+    assert run_to_completion(told.next_update(known, "node-w1", 2, full=False)) is None
+    made.advance(13 * 3600)
+    news = run_to_completion(told.next_update(known, "node-w1", 2, full=False))
+    assert isinstance(news, NetworkUpdates)
+    table = apply_delta(apply_delta(None, first.deltas[0]), news.deltas[0])
+    assert (table.keys, table.sending) == (ring(made.state).keys, 3)
 
 
 def test_neither_the_api_nor_the_agents_disk_shows_any() -> None:
     made = stage("w1")
-    found = ring(made.world)
-    authority = Authority.create(made.now)
-    cluster = replace(made.world.cluster, root_cert=authority.cert_pem.decode())
+    found = ring(made.state)
+    authority = CertificateAuthority.create(made.now)
+    cluster = replace(made.state.cluster, root_cert=authority.cert_pem.decode())
     shown = repr(render.cluster_with_tokens(cluster))
-    shown += repr([render_networks.network(one, {}) for one in made.world.networks])
+    shown += repr([render_networks.network(network, {}) for network in made.state.networks])
     assert cluster.id in shown
-    disk = SimDisk(Platter("seed"))
-    table = tables.table(made.world, made.world.networks["network-sealed"])
-    journal.save_networks(disk, journal.KeptNetworks(tables={"network-sealed": table}))
+    disk = SimDisk(SimStorage("seed"))
+    table = tables.build_table(made.state, made.state.networks["network-sealed"])
+    journal.save_networks(disk, journal.SavedNetworks(tables={"network-sealed": table}))
     assert journal.load_networks(disk).tables["network-sealed"] == replace(table, keys=(), sending=0)
     for word in (found.seed, *(key.secret for key in found.keys)):
         assert word not in shown
-        assert word.encode() not in disk.read(journal.NETWORKS)
+        assert word.encode() not in disk.read(journal.NETWORKS_FILE)
 
 
 def test_room_for_encryption_is_left_to_the_byte() -> None:
@@ -192,7 +192,7 @@ def test_room_for_encryption_is_left_to_the_byte() -> None:
     ):
         made.set_node("w1", about={"mtu": underlay})
         found = [
-            tables.table(made.world, made.world.networks[f"network-{name}"]).mtu
+            tables.build_table(made.state, made.state.networks[f"network-{name}"]).mtu
             for name in ("plain", "sealed")
         ]
         assert found == [plain, sealed]

@@ -8,11 +8,11 @@ import pytest
 
 from swarmpy.model import addressing, codec
 from swarmpy.model.network_tables import NetworkTable
-from swarmpy.model.objects import Published
+from swarmpy.model.objects import AllocatedPort
 from swarmpy.plan.agent.network import local_tables
 from swarmpy.plan.network import tables
-from swarmpy.plan.network.target_ports import differing
-from tests.plan.harness import Stage, node, spec
+from swarmpy.plan.network.target_ports import target_overrides
+from tests.plan.harness import PlanHarness, make_node, spec
 
 
 def raw(published: int, target: int, **more: object) -> dict[str, object]:
@@ -25,18 +25,18 @@ def web(*ports: dict[str, object], tag: str = "1") -> str:
     return spec("web", 2, template=template, EndpointSpec={"Ports": list(ports)}, **slowly)
 
 
-def reached(cluster: Stage) -> dict[int, dict[str, int]]:
+def reached(cluster: PlanHarness) -> dict[int, dict[str, int]]:
     """By published port: port by address of who gets its traffic, as node w1 sends it."""
-    table = tables.table(cluster.world, cluster.world.ingress_network())
-    made = local_tables.mesh_of(table, "node-w1")
-    return {one.published: one.places() for one in made.ports}
+    table = tables.build_table(cluster.state, cluster.state.ingress_network())
+    made = local_tables.desired_mesh(table, "node-w1")
+    return {port.published: port.backend_ports() for port in made.ports}
 
 
-def addresses(cluster: Stage, key: str) -> dict[str, int]:
+def addresses(cluster: PlanHarness, key: str) -> dict[str, int]:
     """Version of the spec by ingress address of the tasks in traffic."""
-    ingress = cluster.world.ingress_network().id
+    ingress = cluster.state.ingress_network().id
     return {
-        addressing.bare(place.addresses[0]): task.endpoint_view.ports[0].target_port
+        addressing.strip_prefix(place.addresses[0]): task.endpoint_view.ports[0].target_port
         for task in cluster.running(key)
         for place in task.networks
         if place.network_id == ingress
@@ -44,10 +44,10 @@ def addresses(cluster: Stage, key: str) -> dict[str, int]:
 
 
 def test_an_update_of_the_target_leaves_old_tasks_reachable():
-    cluster = Stage(node("w1"), node("w2"))
-    cluster.ingress()
+    cluster = PlanHarness(make_node("w1"), make_node("w2"))
+    cluster.create_ingress()
     key = cluster.create(web(raw(80, 8080)))
-    cluster.agents()
+    cluster.run_agents()
     before = addresses(cluster, key)
     assert reached(cluster) == {80: before}
     assert set(before.values()) == {8080}
@@ -61,20 +61,20 @@ def test_an_update_of_the_target_leaves_old_tasks_reachable():
             443: {address: 9443 for address, target in now.items() if target == 9090},
         }
         mixed += len(set(now.values())) == 2
-        cluster.agents()
-        cluster.pass_time(5)
+        cluster.run_agents()
+        cluster.advance(5)
     assert mixed
     assert set(addresses(cluster, key).values()) == {9090}
-    table = tables.table(cluster.world, cluster.world.ingress_network())
+    table = tables.build_table(cluster.state, cluster.state.ingress_network())
     assert b"targets" not in codec.encode(table), "tables do not grow by it"
 
 
 def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
-    cluster = Stage(node("w1"))
-    cluster.ingress()
+    cluster = PlanHarness(make_node("w1"))
+    cluster.create_ingress()
     cluster.create(web(raw(80, 8080)))
-    cluster.agents()
-    table = tables.table(cluster.world, cluster.world.ingress_network())
+    cluster.run_agents()
+    table = tables.build_table(cluster.state, cluster.state.ingress_network())
     assert codec.decode(NetworkTable, codec.encode(table)) == table
 
 
@@ -101,7 +101,7 @@ def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
 def test_what_a_port_is_to_an_earlier_task(
     old: list[dict[str, object]], new: list[tuple[int, int]], wanted: dict[int, int]
 ) -> None:
-    ports = [Published(published_port=published, target_port=target) for published, target in new]
-    ports.append(Published(published_port=99, target_port=99, publish_mode="host"))
-    found = differing(json.dumps({"Ports": old}), ports)
+    ports = [AllocatedPort(published_port=published, target_port=target) for published, target in new]
+    ports.append(AllocatedPort(published_port=99, target_port=99, publish_mode="host"))
+    found = target_overrides(json.dumps({"Ports": old}), ports)
     assert found == tuple(("tcp", published, target) for published, target in wanted.items())

@@ -10,40 +10,42 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.explain import explain
-from swarmpy.plan.orchestrator.progress import gave_up, progress
+from swarmpy.plan.orchestrator.progress import compute_progress, has_exhausted_restarts
 from swarmpy.state.invariants import check
-from tests.plan.harness import Stage, node, spec
+from tests.plan.harness import PlanHarness, make_node, spec
 
 
 def submit(stage, command):
-    stage.put(*admit(stage.now, stage.world, command, {})[0])
+    stage.put(*admit(stage.now, stage.state, command, {})[0])
     stage.plan()
 
 
 def job(mode, *, incremental=True, **restart):
     planner = reconcile.Planner().plan if incremental else reconcile.plan
 
-    def checked(now, world):
-        decided = planner(now, world)
-        after = world.evolve(decided.changes, world.version + 1, now)
+    def checked(now, state):
+        decided = planner(now, state)
+        after = state.with_changes(decided.changes, state.version + 1, now)
         assert check(after) == []
         assert reconcile.plan(now, after).changes == ()
         return decided
 
-    stage = Stage(node("a", feature_level=1), node("b", feature_level=1), planner=checked, history=1)
+    stage = PlanHarness(
+        make_node("a", feature_level=1), make_node("b", feature_level=1), planner=checked, history=1
+    )
     submit(stage, CreateService(id="job", spec=spec("job", template={"RestartPolicy": restart}, Mode=mode)))
     return stage
 
 
 def end(stage, state=TaskState.COMPLETE):
     """Let one running task end."""
-    stage.agents()
+    stage.run_agents()
     stage.report(stage.running("job")[0], state)
-    stage.agents()
+    stage.run_agents()
 
 
 def counts(stage):
-    found = progress(stage.world, stage.world.services["job"])
+    found = compute_progress(stage.state, stage.state.services["job"])
     return found.running, found.completed, found.converged
 
 
@@ -55,32 +57,32 @@ def test_a_replicated_job_completes_exactly_its_total_with_bounded_concurrency(i
         end(stage)
         seen.append(counts(stage))
     assert seen == [(2, 1, False), (2, 2, False), (2, 3, False), (1, 4, False), (0, 5, True)]
-    stage.pass_time(3600)
+    stage.advance(3600)
     assert [task.slot for task in stage.tasks("job")] == [0, 1, 2, 3, 4]
-    assert explain(stage.world, "job").summary.startswith("5 of 5 tasks have completed")
+    assert explain(stage.state, "job").summary.startswith("5 of 5 tasks have completed")
 
 
 def test_a_failed_task_is_retried_in_its_slot_after_the_delay_until_the_attempts_are_used():
     stage = job({"ReplicatedJob": {"TotalCompletions": 2}}, MaxAttempts=1)
     end(stage, TaskState.FAILED)
     assert [(task.slot, task.desired) for task in stage.live("job")] == [(0, TaskState.READY)]
-    stage.pass_time(5)
-    assert not gave_up(stage.world, stage.world.services["job"])
+    stage.advance(5)
+    assert not has_exhausted_restarts(stage.state, stage.state.services["job"])
     end(stage, TaskState.FAILED)
     assert [task.slot for task in stage.running("job")] == [1]
     end(stage)
     assert counts(stage) == (0, 1, False)
-    assert gave_up(stage.world, stage.world.services["job"])
+    assert has_exhausted_restarts(stage.state, stage.state.services["job"])
 
 
 def test_a_lost_node_reruns_only_what_had_not_completed():
     stage = job({"ReplicatedJob": {"MaxConcurrent": 4}})
-    stage.agents()
+    stage.run_agents()
     done, lost = (task for task in stage.running("job") if task.node_id == "node-a")
     stage.report(done, TaskState.COMPLETE)
     stage.set_node("a", state=NodeState.DOWN)
     stage.remove_node("a")
-    stage.agents()
+    stage.run_agents()
     assert counts(stage) == (3, 1, False)
     assert lost.slot in {task.slot for task in stage.running("job")}
 
@@ -89,14 +91,14 @@ def test_a_lost_node_reruns_only_what_had_not_completed():
 def test_any_update_runs_the_job_again_once_the_old_tasks_have_stopped(mode):
     stage = job(mode)
     end(stage)
-    old, service = {task.id for task in stage.tasks("job")}, stage.world.services["job"]
+    old, service = {task.id for task in stage.tasks("job")}, stage.state.services["job"]
     submit(stage, UpdateService(service="job", version=service.version, spec=service.spec))
-    assert sorted(task.desired.word for task in stage.live("job")) == ["ready", "running"]
-    stage.agents()
+    assert sorted(task.desired.api_name for task in stage.live("job")) == ["ready", "running"]
+    stage.run_agents()
     assert counts(stage) == (2, 0, False)
     assert old.isdisjoint(task.id for task in stage.tasks("job"))
     stage.remove("job")
-    stage.agents()
+    stage.run_agents()
     assert stage.tasks() == []
 
 
@@ -114,7 +116,7 @@ def test_a_global_job_runs_once_per_node_also_on_nodes_that_qualify_later():
 
 
 def test_counts_get_swarms_defaults_and_impossible_ones_are_refused():
-    stored = json.loads(job({"ReplicatedJob": {"MaxConcurrent": 3}}).world.services["job"].spec)
+    stored = json.loads(job({"ReplicatedJob": {"MaxConcurrent": 3}}).state.services["job"].spec)
     assert stored["Mode"] == {"ReplicatedJob": {"MaxConcurrent": 3, "TotalCompletions": 3}}
     with pytest.raises(InvalidArgument, match="would never run"):
         job({"ReplicatedJob": {"MaxConcurrent": 0, "TotalCompletions": 1}})

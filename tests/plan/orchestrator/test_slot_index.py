@@ -8,15 +8,15 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, TaskStatus
-from swarmpy.plan.allocator.attachments import Networks
-from swarmpy.plan.orchestrator.modes.replicated import victims
-from swarmpy.plan.orchestrator.slot_index import Roster
-from swarmpy.plan.orchestrator.slots import slots_of
-from swarmpy.plan.orchestrator.update_index import Survey, surveyed
-from swarmpy.plan.scheduler.pending import Waiting
+from swarmpy.plan.allocator.attachments import NetworkSummary
+from swarmpy.plan.orchestrator.modes.replicated import slots_to_remove
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.orchestrator.update_index import UpdateIndex, build_update_index
+from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import Snapshot
-from tests.plan.harness import node, spec
+from swarmpy.state.snapshot import ClusterState
+from tests.plan.harness import make_node, spec
 
 NODES = ("node-a", "node-b", "node-c")
 STATES = (
@@ -47,24 +47,24 @@ STORIES = st.lists(st.one_of(
 def told(story):
     """The world after each change, and the tasks that the change was about: as they were, as they are."""
     service = Service(id="s", name="web", spec=spec("web", 3, image="app:1"), spec_version=0)
-    world = Snapshot().evolve(
-        [Put(node(name.removeprefix("node-"))) for name in NODES] + [Put(service)], 1, 1
+    state = ClusterState().with_changes(
+        [Put(make_node(name.removeprefix("node-"))) for name in NODES] + [Put(service)], 1, 1
     )
     for change in story:
-        before = world
-        world = world.evolve([change], world.version + 1)
-        yield world, (before.tasks.get(change.key[1]), world.tasks.get(change.key[1]))
+        before = state
+        state = state.with_changes([change], state.version + 1)
+        yield state, (before.tasks.get(change.key[1]), state.tasks.get(change.key[1]))
 
 
-def anew(world, usable):
-    roster = Roster(usable)
-    roster.revise([(None, task) for task in world.tasks])
-    return roster
+def anew(state, usable):
+    slot_index = SlotIndex(usable)
+    slot_index.apply([(None, task) for task in state.tasks])
+    return slot_index
 
 
-def kept(roster):
+def kept(slot_index):
     return {
-        name: getattr(roster, name)
+        name: getattr(slot_index, name)
         for name in ("slots", "filled", "vacant", "broken", "preparing", "unwanted", "failed", "versions")
     }
 
@@ -72,73 +72,81 @@ def kept(roster):
 @settings(max_examples=200, deadline=None)
 @given(STORIES, st.sets(st.sampled_from(NODES)), st.integers(0, 60))
 def test_a_revised_roster_is_one_made_anew(story, usable, begin):
-    roster, survey = Roster(usable), Survey()
-    for number, (world, pair) in enumerate(told(story)):
-        places = roster.revise([pair])
+    slot_index, survey = SlotIndex(usable), UpdateIndex()
+    for number, (state, pair) in enumerate(told(story)):
+        places = slot_index.apply([pair])
         assert set(places) == {task.slot for task in pair if task is not None}
-        fresh = anew(world, usable)
-        assert kept(roster) == kept(fresh)
-        service = world.services["s"]
-        assert [slot for _, slot in sorted(roster.slots.items()) if slot.tasks] == slots_of(world, service)
-        free = [next(one.free()) for one in (roster, fresh)]
-        assert free[0] == free[1] == next(place for place in range(1, 99) if place not in roster.filled)
+        fresh = anew(state, usable)
+        assert kept(slot_index) == kept(fresh)
+        service = state.services["s"]
+        assert [slot for _, slot in sorted(slot_index.slots.items()) if slot.tasks] == service_slots(
+            state, service
+        )
+        free = [next(item.free_slots()) for item in (slot_index, fresh)]
+        assert free[0] == free[1] == next(place for place in range(1, 99) if place not in slot_index.filled)
         # What is worked out only when somebody asks, and kept up from then on.
         if number == begin:
-            roster.unsurveyed = set(roster.slots)
+            slot_index.update_pending = set(slot_index.slots)
         if number >= begin:
-            assert vars(roster.homes()) == vars(fresh.homes())
-            survey.revise(world, service, ((place, roster.slots.get(place)) for place in roster.unsurveyed))
-            roster.unsurveyed.clear()
-            assert survey == surveyed(world, service, slots_of(world, service))
+            assert vars(slot_index.locations()) == vars(fresh.locations())
+            survey.refresh(
+                state, service, ((place, slot_index.slots.get(place)) for place in slot_index.update_pending)
+            )
+            slot_index.update_pending.clear()
+            assert survey == build_update_index(state, service, service_slots(state, service))
 
 
 @settings(max_examples=200, deadline=None)
 @given(STORIES, st.integers(0, 6))
 def test_the_slots_given_up_are_the_last_in_swarms_order(story, count):
-    roster = Roster(set(NODES))
+    slot_index = SlotIndex(set(NODES))
     for _, pair in told(story):
-        roster.revise([pair])
+        slot_index.apply([pair])
     # Ranked one by one: how many copies of the healthier ones are on its node already.
-    slots = [roster.slots[place] for place in roster.filled]
-    runs = {slot.place: any(task.status.state == TaskState.RUNNING for task in slot.live) for slot in slots}
+    slots = [slot_index.slots[place] for place in slot_index.filled]
+    runs = {
+        slot.slot_key: any(task.status.state == TaskState.RUNNING for task in slot.live) for slot in slots
+    }
     copies, ranked = {}, []
-    for health, slot in enumerate(sorted(slots, key=lambda slot: (not runs[slot.place], slot.place))):
+    for health, slot in enumerate(sorted(slots, key=lambda slot: (not runs[slot.slot_key], slot.slot_key))):
         home = slot.live[0].node_id if len(slot.live) == 1 else ""
         if home:
             copies[home] = copies.get(home, 0) + 1
-        ranked.append((copies[home] if home else len(slots) + 1, health, slot.place))
+        ranked.append((copies[home] if home else len(slots) + 1, health, slot.slot_key))
     ranked.sort()
-    assert victims(roster, count) == [place for _, _, place in ranked[max(0, len(ranked) - count) :]]
+    assert slots_to_remove(slot_index, count) == [
+        place for _, _, place in ranked[max(0, len(ranked) - count) :]
+    ]
 
 
 @settings(max_examples=100, deadline=None)
 @given(STORIES)
 def test_who_waits_is_who_has_no_node(story):
-    waiting = Waiting(Networks())
-    for world, pair in told(story):
-        waiting.revise([pair])
-        fresh = Waiting(Networks(), world.unplaced())
-        assert {group: crowd.tasks for group, crowd in waiting.crowds.items()} == {
-            group: crowd.tasks for group, crowd in fresh.crowds.items()
+    waiting = PendingTasks(NetworkSummary())
+    for state, pair in told(story):
+        waiting.apply([pair])
+        fresh = PendingTasks(NetworkSummary(), state.unassigned_tasks())
+        assert {group: crowd.tasks for group, crowd in waiting.task_groups.items()} == {
+            group: crowd.tasks for group, crowd in fresh.task_groups.items()
         }
-        assert {group: crowd.turn() for group, crowd in waiting.crowds.items()} == {
-            group: crowd.turn() for group, crowd in fresh.crowds.items()
+        assert {group: crowd.priority() for group, crowd in waiting.task_groups.items()} == {
+            group: crowd.priority() for group, crowd in fresh.task_groups.items()
         }
-        assert (waiting.kinds, waiting.given) == (fresh.kinds, fresh.given)
-        assert set(map(tuple, waiting.lacking.queues())) == set(map(tuple, fresh.lacking.queues()))
-        assert waiting.groups.untried.members == waiting.crowds.keys()
+        assert (waiting.by_fit_key, waiting.preassigned) == (fresh.by_fit_key, fresh.preassigned)
+        assert set(map(tuple, waiting.unallocated.queues())) == set(map(tuple, fresh.unallocated.queues()))
+        assert waiting.group_queues.untried.members == waiting.task_groups.keys()
 
 
 def test_a_place_whose_node_is_lost_is_broken_until_it_is_back():
     usable = {"node-a"}
-    roster = Roster(usable)
+    slot_index = SlotIndex(usable)
     task = Task(id="t", service_id="s", service_name="web", slot=1, node_id="node-a",
                 status=TaskStatus(state=TaskState.RUNNING))  # fmt: skip
-    roster.revise([(None, task)])
-    assert roster.broken == set()
+    slot_index.apply([(None, task)])
+    assert slot_index.broken == set()
     usable.clear()
-    roster.restless.clear()
-    roster.recheck(1)
-    assert roster.broken == roster.restless == {1}
-    roster.revise([(task, replace(task, desired=TaskState.SHUTDOWN))])
-    assert roster.broken == set()
+    slot_index.dirty.clear()
+    slot_index.recheck(1)
+    assert slot_index.broken == slot_index.dirty == {1}
+    slot_index.apply([(task, replace(task, desired=TaskState.SHUTDOWN))])
+    assert slot_index.broken == set()

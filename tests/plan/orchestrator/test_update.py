@@ -13,14 +13,14 @@ from swarmpy.model.objects import UpdateStatus
 from swarmpy.plan.admission import service as admission
 from swarmpy.plan.orchestrator.slots import new_task, retire, with_state
 from swarmpy.state.changes import Put
-from tests.plan.harness import SECOND, START, Stage, node, spec
+from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 
 def updating(replicas=4, *, nodes=None, to="app:2", **config):
     """A running service and the text of its next spec."""
-    stage = Stage(*(nodes or (node("w1"), node("w2"))))
+    stage = PlanHarness(*(nodes or (make_node("w1"), make_node("w2"))))
     key = stage.create(spec("web", replicas, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     return stage, key, spec("web", replicas, image=to, UpdateConfig=config)
 
 
@@ -33,14 +33,14 @@ def images(stage, key, state=TaskState.RUNNING):
 
 def renewed(stage, key):
     """Slots that have a task of the present spec."""
-    version = stage.world.services[key].spec_version
+    version = stage.state.services[key].spec_version
     return {task.slot for task in stage.live(key) if task.spec_version == version}
 
 
 def step(stage, key):
     """Agents report one round of moves."""
     for task in stage.tasks(key):
-        state = stage._next(stage.world.tasks[task.id]) if task.id in stage.world.tasks else None
+        state = stage._next_state(stage.state.tasks[task.id]) if task.id in stage.state.tasks else None
         if state is not None:
             stage.report(task, state)
 
@@ -63,11 +63,11 @@ def test_stop_first_starts_the_new_task_only_when_the_old_one_stopped():
     stage.update(key, text)
     [new] = stage.live(key)
     assert (new.desired, new.replaces, new.status.state) == (TaskState.READY, old.id, TaskState.ASSIGNED)
-    assert stage.world.tasks[old.id].desired == TaskState.SHUTDOWN
+    assert stage.state.tasks[old.id].desired == TaskState.SHUTDOWN
     stage.report(new, TaskState.READY)
-    assert stage.world.tasks[new.id].desired == TaskState.READY
+    assert stage.state.tasks[new.id].desired == TaskState.READY
     stage.report(old, TaskState.SHUTDOWN)
-    assert stage.world.tasks[new.id].desired == TaskState.RUNNING
+    assert stage.state.tasks[new.id].desired == TaskState.RUNNING
 
 
 def test_start_first_keeps_the_old_task_until_the_new_one_runs():
@@ -77,9 +77,9 @@ def test_start_first_keeps_the_old_task_until_the_new_one_runs():
     [new] = [task for task in stage.live(key) if task.replaces]
     assert new.desired == TaskState.RUNNING
     stage.report(new, TaskState.RUNNING)
-    assert stage.world.tasks[new.replaces].desired == TaskState.SHUTDOWN
+    assert stage.state.tasks[new.replaces].desired == TaskState.SHUTDOWN
     assert len(stage.running(key)) == 2
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2", "app:2"]
 
 
@@ -90,8 +90,8 @@ def test_start_first_survives_a_new_task_that_fails():
     [new] = [task for task in stage.live(key) if task.replaces]
     stage.report(new, TaskState.REJECTED, "No such image: app:2")
     assert [task.id for task in stage.running(key)] == [old.id]
-    stage.pass_time(5)
-    stage.agents()
+    stage.advance(5)
+    stage.run_agents()
     assert images(stage, key) == ["app:2"]
 
 
@@ -108,51 +108,51 @@ def test_start_first_tries_a_failing_version_again_at_the_restart_policys_pace()
         assert images(stage, key) == ["app:1"]
         assert stage.plan().wake_at == stage.now + 5 * SECOND
         assert not [task for task in stage.live(key) if task.replaces]
-        stage.pass_time(5)
+        stage.advance(5)
         assert len([task for task in stage.tasks(key) if task.replaces]) == tries + 1
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"]
-    stage.pass_time(5)
-    assert stage.world.services[key].update.state == "completed"
+    stage.advance(5)
+    assert stage.state.services[key].update.state == "completed"
 
 
 def test_start_first_with_a_policy_that_allows_no_restart_leaves_the_old_task_alone():
     never = {"RestartPolicy": {"Condition": "none"}}
     config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 2, template=never, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 2, image="app:2", template=never, UpdateConfig=config))
     [new] = [task for task in stage.live(key) if task.replaces]
     stage.report(new, TaskState.REJECTED, "No such image: app:2")
-    stage.pass_time(60)
-    stage.agents()
+    stage.advance(60)
+    stage.run_agents()
     assert [task.id for task in stage.tasks(key) if task.slot == new.slot and task.replaces] == [new.id]
     assert images(stage, key) == ["app:1", "app:2"]
-    stage.pass_time(60)
-    assert stage.world.services[key].update.state == "completed"
+    stage.advance(60)
+    assert stage.state.services[key].update.state == "completed"
 
 
 def test_the_delay_passes_between_batches():
     stage, key, text = updating(2, Parallelism=1, Delay=10 * SECOND)
     stage.update(key, text)
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:1", "app:2"]
     assert stage.plan().wake_at == stage.now + 10 * SECOND
-    stage.pass_time(10)
-    stage.agents()
+    stage.advance(10)
+    stage.run_agents()
     assert images(stage, key) == ["app:2", "app:2"]
 
 
 def test_status_and_its_messages():
     stage, key, text = updating(1, Parallelism=1)
-    assert stage.world.services[key].update is None
+    assert stage.state.services[key].update is None
     stage.update(key, text)
-    status = stage.world.services[key].update
+    status = stage.state.services[key].update
     assert status == UpdateStatus(state="updating", started_at=stage.now, message="update in progress")
-    stage.agents()
-    stage.pass_time(5)
-    status = stage.world.services[key].update
+    stage.run_agents()
+    stage.advance(5)
+    status = stage.state.services[key].update
     assert (status.state, status.message) == ("completed", "update completed")
     assert status.completed_at == stage.now
 
@@ -162,40 +162,40 @@ def test_an_update_is_complete_when_its_last_slot_was_watched(delay, watched):
     """Whoever waits for it would hear that it is complete while the last tasks are not seen to run."""
     stage, key, text = updating(2, Parallelism=0, Delay=delay * SECOND, Monitor=7 * SECOND)
     stage.update(key, text)
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2", "app:2"]
-    assert stage.world.services[key].update.state == "updating"
-    began = stage.now
+    assert stage.state.services[key].update.state == "updating"
+    started = stage.now
     while (wake_at := stage.plan().wake_at) is not None:
-        assert stage.world.services[key].update.state == "updating"
+        assert stage.state.services[key].update.state == "updating"
         stage.now = wake_at
-    assert stage.world.services[key].update.state == "completed"
-    assert stage.now - began == watched * SECOND
+    assert stage.state.services[key].update.state == "completed"
+    assert stage.now - started == watched * SECOND
 
 
 def test_a_rollback_has_its_own_words_and_pace():
     stage, key, text = updating(3, Parallelism=0)
-    first = stage.world.services[key]
+    first = stage.state.services[key]
     stage.update(key, text)
-    stage.agents()
-    present = stage.world.services[key]
+    stage.run_agents()
+    present = stage.state.services[key]
     stage.put(Put(msgspec.structs.replace(
         present, spec=first.spec, spec_version=first.spec_version, previous_spec=present.spec,
         update=UpdateStatus(state="rollback_started", started_at=stage.now, message="manually requested rollback"),
     )))  # fmt: skip
     stage.plan()
     assert len(renewed(stage, key)) == 1
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:1"] * 3
-    stage.pass_time(5)
-    status = stage.world.services[key].update
+    stage.advance(5)
+    status = stage.state.services[key].update
     assert (status.state, status.message) == ("rollback_completed", "rollback completed")
 
 
 def test_what_follows_a_rollback_goes_by_the_rules_of_updates():
     """A global service was rolled back while one node was paused: its task was renewed as in a rollback."""
     stage, key, text = updating(1, Order="start-first")
-    service = stage.world.services[key]
+    service = stage.state.services[key]
     done = UpdateStatus(state="rollback_completed", started_at=stage.now, message="rollback completed")
     stage.put(Put(msgspec.structs.replace(service, spec=text, spec_version=99, update=done)))
     stage.plan()
@@ -205,10 +205,10 @@ def test_what_follows_a_rollback_goes_by_the_rules_of_updates():
 @pytest.mark.parametrize("both", [False, True])
 def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
     """It was kept there, ended, beside the old one, and the update waited for it for ever."""
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
     key = stage.create(spec("web", None, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", None, image="app:2", UpdateConfig=config))
     [new] = [task for task in stage.live(key) if task.replaces]
     name = new.node_id.removeprefix("node-")
@@ -217,36 +217,36 @@ def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
     ended = here if both else [new]  # as when the Engine restarts: one report tells of both
     stage.put(*(Put(with_state(task, stage.now, TaskState.FAILED, "ended")) for task in ended))
     for _ in range(3):
-        stage.pass_time(10)
-        stage.agents()
+        stage.advance(10)
+        stage.run_agents()
     assert images(stage, key) == (["app:2"] if both else ["app:1", "app:2"])
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
     stage.set_node(name, availability="active")
-    stage.pass_time(10)  # the restart policy's delay
-    stage.agents()
+    stage.advance(10)  # the restart policy's delay
+    stage.run_agents()
     assert images(stage, key) == ["app:2", "app:2"]
 
 
 def test_a_new_task_that_was_lost_on_a_paused_node_holds_up_nobody():
     """It went down with its machine before it ran: nothing follows there, and nothing did anywhere."""
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     config = {"Parallelism": 1}
     key = stage.create(spec("web", None, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", None, image="app:2", UpdateConfig=config))
     [new] = [task for task in stage.live(key) if task.replaces]
     name = new.node_id.removeprefix("node-")
-    old = stage.world.tasks[new.replaces]
+    old = stage.state.tasks[new.replaces]
     stage.set_node(name, availability="pause")
     stage.put(*(Put(with_state(task, stage.now, TaskState.SHUTDOWN, "shutdown")) for task in (old, new)))
     for _ in range(3):
-        stage.pass_time(10)
-        stage.agents()
+        stage.advance(10)
+        stage.run_agents()
     assert images(stage, key) == ["app:2"]
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
     stage.set_node(name, availability="active")
-    stage.pass_time(10)
-    stage.agents()
+    stage.advance(10)
+    stage.run_agents()
     assert images(stage, key) == ["app:2", "app:2"]
 
 
@@ -256,8 +256,11 @@ def test_an_attempt_before_the_present_one_does_not_count():
     stage, key, text = updating(2, Parallelism=1)
     [old] = [task for task in stage.live(key) if task.slot == 1]
     status = UpdateStatus(state="updating", started_at=stage.now + SECOND, message="update in progress")
-    service = msgspec.structs.replace(stage.world.services[key], spec=text, spec_version=99, update=status)
-    made = [new_task(stage.now, stage.world, service, 1, why=why, replaces=old.id) for why in ("then", "now")]
+    service = msgspec.structs.replace(stage.state.services[key], spec=text, spec_version=99, update=status)
+    made = [
+        new_task(stage.now, stage.state, service, 1, origin=reason, replaces=old.id)
+        for reason in ("then", "now")
+    ]
     tried, present = (
         msgspec.structs.replace(task, node_id=old.node_id, created_at=stage.now + count)
         for count, task in enumerate(made, 1)
@@ -266,39 +269,39 @@ def test_an_attempt_before_the_present_one_does_not_count():
     ended = retire(with_state(old, stage.now, TaskState.SHUTDOWN, "shutdown"), stage.now)
     present = with_state(present, stage.now, TaskState.STARTING, "starting")
     stage.put(*map(Put, (service, ended, tried, present)))
-    stage.pass_time(2)
+    stage.advance(2)
     assert renewed(stage, key) == {1}
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"] * 2
 
 
 def test_a_paused_update_goes_no_further():
     stage, key, text = updating(2, Parallelism=1)
     stage.update(key, text)
-    present = stage.world.services[key]
+    present = stage.state.services[key]
     paused = msgspec.structs.replace(present.update, state="paused", message="update paused")
     stage.put(Put(msgspec.structs.replace(present, update=paused)))
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:1", "app:2"]
 
 
 def fail(stage, key, *others, seconds=0.0):
     """New tasks of app:2, and of other images, end by themselves, those that run after so many seconds; agents do the rest."""
     for _ in range(40):
-        moves = [(task, stage._next(task)) for task in stage.tasks(key)]
+        moves = [(task, stage._next_state(task)) for task in stage.tasks(key)]
         moves = [(task, state) for task, state in moves if state is not None]
         if not moves:
             return
         for task, state in moves:
-            present = stage.world.tasks.get(task.id)
-            if present is None or stage._next(present) != state:
+            present = stage.state.tasks.get(task.id)
+            if present is None or stage._next_state(present) != state:
                 continue
             if state != TaskState.RUNNING or present.view.container.image not in ("app:2", *others):
                 stage.report(task, state)
                 continue
             if seconds:
                 stage.report(task, TaskState.RUNNING)
-                stage.pass_time(seconds)
+                stage.advance(seconds)
             stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
     raise AssertionError("it never comes to rest")
 
@@ -310,14 +313,14 @@ def test_an_update_to_what_fails_pauses_at_the_first_failure(seconds):
     stage.update(key, text)
     fail(stage, key, seconds=seconds)
     for _ in range(20):
-        stage.pass_time(20)
+        stage.advance(20)
         fail(stage, key, seconds=seconds)
     assert len(stage.running(key)) == 5
-    status = stage.world.services[key].update
+    status = stage.state.services[key].update
     assert status.state == "paused"
     assert status.message.startswith("update paused due to failure or early termination of task ")
     stage.update(key, spec("web", 6, image="app:3", UpdateConfig={"Parallelism": 2}))
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:3"] * 6
 
 
@@ -326,15 +329,15 @@ def test_a_paused_update_that_is_asked_for_again_begins_anew():
     stage, key, text = updating(6, Parallelism=1)
     stage.update(key, text)
     fail(stage, key)
-    assert stage.world.services[key].update.state == "paused"
-    stage.agents()
-    stage.pass_time(10)
-    stage.agents()
+    assert stage.state.services[key].update.state == "paused"
+    stage.run_agents()
+    stage.advance(10)
+    stage.run_agents()
     stage.update(key, text)
-    stage.agents()
-    stage.pass_time(10)
+    stage.run_agents()
+    stage.advance(10)
     assert images(stage, key) == ["app:2"] * 6
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
 
 
 @pytest.mark.parametrize("attempts", [0, 1])
@@ -343,25 +346,25 @@ def test_an_update_that_is_asked_for_again_is_judged_anew(attempts):
     which no task ever ran was called complete; where the attempts were used up, it was not even tried."""
     template = {"RestartPolicy": {"MaxAttempts": attempts}}
     config = {"Parallelism": 1, "Order": "start-first"}
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 2, template=template, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     for times in range(1, 5):
         stage.update(key, spec("web", 2, image="app:2", template=template, UpdateConfig=config))
         [new] = [task for task in stage.live(key) if task.replaces]
-        stage.pass_time(10)
+        stage.advance(10)
         assert [task.id for task in stage.live(key) if task.replaces] == [new.id], "one at a time"
         stage.report(new, TaskState.REJECTED, "No such image: app:2")
-        stage.pass_time(10)
+        stage.advance(10)
         assert images(stage, key) == ["app:1", "app:1"]
-        assert stage.world.services[key].update.state == "paused", times
+        assert stage.state.services[key].update.state == "paused", times
 
 
 def rolled_back(stage, key):
     """Somebody takes back the last change."""
-    service = stage.world.services[key]
+    service = stage.state.services[key]
     command = UpdateService(service=key, version=service.version, spec=service.spec, rollback="previous")
-    changes, _ = admission.update(stage.now, stage.world, command)
+    changes, _ = admission.update(stage.now, stage.state, command)
     stage.put(*changes)
     stage.now += SECOND // 10
     stage.plan()
@@ -370,10 +373,10 @@ def rolled_back(stage, key):
 def test_a_version_that_comes_back_is_paced_by_its_new_tasks():
     """Where few tasks are kept, those between were forgotten: what had ended in its first time stood for what was to
     run now, and the update was all over the service at once."""
-    stage = Stage(node("w1"), node("w2"), history=1)
+    stage = PlanHarness(make_node("w1"), make_node("w2"), history=1)
     config = {"Parallelism": 1}
     key = stage.create(spec("web", 3, UpdateConfig=config, RollbackConfig=config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 3, image="app:2", UpdateConfig=config, RollbackConfig=config))
     [first] = [task for task in stage.live(key) if task.replaces]
     rolled_back(stage, key)
@@ -382,7 +385,7 @@ def test_a_version_that_comes_back_is_paced_by_its_new_tasks():
     stage.report(between, TaskState.SHUTDOWN)
     stage.report(first, TaskState.SHUTDOWN)
     assert renewed(stage, key) == {first.slot}
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"] * 3
 
 
@@ -391,50 +394,50 @@ def test_what_crashed_long_ago_is_no_failure_of_a_rollback():
     for _ in range(6):
         for task in stage.running(key):
             stage.report(task, TaskState.FAILED)
-        stage.agents()
-        stage.pass_time(5)
-        stage.agents()
-    stage.pass_time(30 * 24 * 3600)
+        stage.run_agents()
+        stage.advance(5)
+        stage.run_agents()
+    stage.advance(30 * 24 * 3600)
     stage.update(key, text)
     fail(stage, key)
-    stage.agents()
-    stage.pass_time(10)
+    stage.run_agents()
+    stage.advance(10)
     assert images(stage, key) == ["app:1"] * 3
-    assert stage.world.services[key].update.state == "rollback_completed"
+    assert stage.state.services[key].update.state == "rollback_completed"
 
 
 def test_a_machine_that_is_lost_during_an_update_is_no_failure_of_it():
     """Back again, it reports that the container failed, which died with it."""
-    stage, key, text = updating(4, nodes=(node("w1"), node("w2"), node("w3")), Parallelism=1)
+    stage, key, text = updating(4, nodes=(make_node("w1"), make_node("w2"), make_node("w3")), Parallelism=1)
     stage.update(key, text)
     while not (begun := [task for task in stage.live(key) if task.view.container.image == "app:2"
                          and task.status.state >= TaskState.ASSIGNED]):  # fmt: skip
         step(stage, key)
     name = begun[0].node_id.removeprefix("node-")
     stage.set_node(name, state=NodeState.DOWN)
-    stage.agents()
+    stage.run_agents()
     stage.set_node(name, state=NodeState.READY)
     stage.report(begun[0], TaskState.FAILED, "task: non-zero exit (255)")
-    stage.agents()
-    stage.pass_time(10)
+    stage.run_agents()
+    stage.advance(10)
     assert images(stage, key) == ["app:2"] * 4
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
 
 
 def test_what_fails_later_is_no_failure_of_the_update():
     stage, key, text = updating(2, Parallelism=1, Monitor=5 * SECOND)
     stage.update(key, text)
-    stage.agents()
-    stage.pass_time(5)
+    stage.run_agents()
+    stage.advance(5)
     for task in stage.running(key):
         stage.report(task, TaskState.FAILED)
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
     stage.update(key, spec("web", 2, image="app:3", UpdateConfig={"Delay": 60 * SECOND, "Parallelism": 1}))
-    stage.agents()
-    stage.pass_time(6)
-    [task] = [one for one in stage.running(key) if one.view.container.image == "app:3"]
+    stage.run_agents()
+    stage.advance(6)
+    [task] = [item for item in stage.running(key) if item.view.container.image == "app:3"]
     stage.report(task, TaskState.FAILED)
-    assert stage.world.services[key].update.state == "updating"
+    assert stage.state.services[key].update.state == "updating"
 
 
 def test_so_many_slots_may_fail_as_the_ratio_says():
@@ -442,7 +445,7 @@ def test_so_many_slots_may_fail_as_the_ratio_says():
     stage.update(key, text)
     fail(stage, key)
     assert len(stage.running(key)) == 2
-    assert stage.world.services[key].update.state == "paused"
+    assert stage.state.services[key].update.state == "paused"
 
 
 def test_a_failing_update_may_go_on():
@@ -450,7 +453,7 @@ def test_a_failing_update_may_go_on():
     stage.update(key, text)
     fail(stage, key)
     assert images(stage, key) == []
-    assert stage.world.services[key].update.state == "updating"
+    assert stage.state.services[key].update.state == "updating"
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
@@ -460,17 +463,17 @@ def test_one_slot_that_fails_holds_up_no_other(order, attempts, replicas):
     """An update that is to go on whatever fails never got past the first that did, beside its old task."""
     template = {"RestartPolicy": {"MaxAttempts": attempts}}
     config = {"Parallelism": 1, "Order": order, "FailureAction": "continue"}
-    stage = Stage(*(node(name) for name in ("w1", "w2", "w3", "w4")))
+    stage = PlanHarness(*(make_node(name) for name in ("w1", "w2", "w3", "w4")))
     key = stage.create(spec("web", replicas, template=template, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     bad = min((task.slot, task.node_id) for task in stage.running(key))[1]
     stage.update(key, spec("web", replicas, image="app:2", template=template, UpdateConfig=config))
     for _ in range(60):
         for task in stage.live(key):
-            if task.spec_version == stage.world.services[key].spec_version and task.node_id == bad:
+            if task.spec_version == stage.state.services[key].spec_version and task.node_id == bad:
                 stage.report(task, TaskState.REJECTED, "No such image: app:2")
         step(stage, key)
-        stage.pass_time(1)
+        stage.advance(1)
     assert images(stage, key).count("app:2") >= 3
 
 
@@ -481,12 +484,12 @@ def test_an_update_remembers_when_each_slot_was_renewed():
     stage, key, text = updating(4, **config)
     stage.update(key, text)
     for second in range(300):
-        stage.agents()
+        stage.run_agents()
         for task in stage.running(key):
             if second > 120 and task.slot == 1:
                 stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
-        stage.pass_time(1)
-    status = stage.world.services[key].update
+        stage.advance(1)
+    status = stage.state.services[key].update
     assert (status.state, renewed(stage, key)) == ("completed", {1, 2, 3, 4}), status.message
 
 
@@ -494,11 +497,11 @@ def test_a_failing_update_is_taken_back_where_that_is_asked_for():
     stage, key, text = updating(4, Parallelism=1, FailureAction="rollback")
     stage.update(key, text)
     fail(stage, key)
-    stage.agents()
-    stage.pass_time(10)
-    stage.agents()
-    stage.pass_time(10)
-    service = stage.world.services[key]
+    stage.run_agents()
+    stage.advance(10)
+    stage.run_agents()
+    stage.advance(10)
+    service = stage.state.services[key]
     assert images(stage, key) == ["app:1"] * 4
     assert service.view.task_template.container.image == "app:1"
     assert (service.update.state, service.previous_spec) == ("rollback_completed", "")
@@ -506,15 +509,15 @@ def test_a_failing_update_is_taken_back_where_that_is_asked_for():
 
 def test_a_rollback_goes_on_although_nothing_else_happens():
     never = {"RestartPolicy": {"Condition": "none"}}
-    stage = Stage(node("w1"))
+    stage = PlanHarness(make_node("w1"))
     config = {"FailureAction": "rollback"}
     key = stage.create(spec("web", 2, template=never, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 1, image="app:2", template=never, UpdateConfig=config))
-    stage.agents()
+    stage.run_agents()
     [new] = stage.live(key)
     assert stage.report(new, TaskState.FAILED, "task: non-zero exit (1)").wake_at == stage.now
-    assert stage.world.services[key].update.state == "rollback_started"
+    assert stage.state.services[key].update.state == "rollback_started"
     stage.plan()
     assert len(stage.live(key)) == 2
 
@@ -523,7 +526,7 @@ def test_a_rollback_that_fails_pauses():
     stage, key, text = updating(2, Parallelism=1, FailureAction="rollback")
     stage.update(key, text)
     fail(stage, key, "app:1")
-    status = stage.world.services[key].update
+    status = stage.state.services[key].update
     assert status.state == "rollback_paused"
     assert status.message.startswith("rollback paused due to failure or early termination of task ")
 
@@ -533,9 +536,9 @@ def test_a_drained_node_is_no_failure_of_an_update():
     stage.update(key, text)
     step(stage, key)
     stage.set_node("w1", availability="drain")
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"] * 2
-    assert stage.world.services[key].update.state == "updating"
+    assert stage.state.services[key].update.state == "updating"
 
 
 def test_scale_up_tasks_are_outside_the_update():
@@ -544,7 +547,7 @@ def test_scale_up_tasks_are_outside_the_update():
     fresh = [task for task in stage.live(key) if task.slot in (3, 4)]
     assert [task.view.container.image for task in fresh] == ["app:2", "app:2"]
     assert len(renewed(stage, key) & {1, 2}) == 1
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"] * 4
 
 
@@ -559,34 +562,34 @@ def test_scale_up_tasks_are_outside_the_update():
 def test_what_is_not_the_template_restarts_nothing(change):
     stage, key, _ = updating(2)
     before = {task.id for task in stage.running(key)}
-    raw = json.loads(stage.world.services[key].spec) | change
+    raw = json.loads(stage.state.services[key].spec) | change
     stage.update(key, json.dumps(raw))
     assert {task.id for task in stage.running(key)} == before
-    assert stage.world.services[key].update is None
+    assert stage.state.services[key].update is None
 
 
 def test_a_port_restarts_every_task():
     stage, key, _ = updating(2)
     before = {task.id for task in stage.running(key)}
-    raw = json.loads(stage.world.services[key].spec) | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
+    raw = json.loads(stage.state.services[key].spec) | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
     stage.update(key, json.dumps(raw))
-    stage.agents()
+    stage.run_agents()
     assert not before & {task.id for task in stage.running(key)}
 
 
 def test_placement_alone_moves_only_what_no_longer_fits():
-    stage, key, _ = updating(2, nodes=(node("w1", labels={"zone": "a"}), node("w2")))
+    stage, key, _ = updating(2, nodes=(make_node("w1", labels={"zone": "a"}), make_node("w2")))
     stays = {task.id for task in stage.running(key) if task.node_id == "node-w1"}
     stage.update(key, spec("web", 2, template={"Placement": {"Constraints": ["node.labels.zone==a"]}}))
-    stage.agents()
+    stage.run_agents()
     assert stays < {task.id for task in stage.running(key)}
-    assert stage.places(key) == {"w1": 2}
+    assert stage.tasks_per_node(key) == {"w1": 2}
 
 
 def test_nulls_in_a_spec_are_no_change():
     stage, key, _ = updating(1)
     [old] = stage.running(key)
-    raw = json.loads(stage.world.services[key].spec)
+    raw = json.loads(stage.state.services[key].spec)
     raw["TaskTemplate"]["Networks"] = None
     stage.update(key, json.dumps(raw))
     assert [task.id for task in stage.running(key)] == [old.id]
@@ -598,36 +601,36 @@ def test_what_clients_write_in_other_words_is_no_change():
         "ContainerSpec": {"Image": "app:1", "Mounts": [], "Env": []},
         "Placement": {"Constraints": []},
     }
-    stage = Stage(node("w1"))
+    stage = PlanHarness(make_node("w1"))
     key = stage.create(spec("web", 2, template=template))
-    stage.agents()
+    stage.run_agents()
     before = {task.id for task in stage.running(key)}
     stage.update(key, spec("web", 3, template={"ContainerSpec": {"Image": "app:1"}, "Placement": {}}))
-    stage.agents()
+    stage.run_agents()
     assert before < {task.id for task in stage.running(key)}
-    assert stage.world.services[key].update is None
+    assert stage.state.services[key].update is None
 
 
 def test_an_update_replaces_tasks_that_never_found_a_node():
     reserve = {"Resources": {"Reservations": {"NanoCPUs": 9 * 10**9}}}
-    stage = Stage(node("w1"))
+    stage = PlanHarness(make_node("w1"))
     key = stage.create(spec("web", 1, template=reserve))
     [waiting] = stage.live(key)
     stage.update(key, spec("web", 1))
     [new] = stage.live(key)
-    assert stage.world.tasks[waiting.id].status.state == TaskState.SHUTDOWN
+    assert stage.state.tasks[waiting.id].status.state == TaskState.SHUTDOWN
     assert (new.status.state, new.desired) == (TaskState.ASSIGNED, TaskState.RUNNING)
 
 
 def test_global_services_roll_too():
-    stage = Stage(node("w1"), node("w2"), node("w3"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     key = stage.create(spec("agent", None, UpdateConfig={"Parallelism": 1}))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("agent", None, image="app:2", UpdateConfig={"Parallelism": 1}))
     assert len([task for task in stage.live(key) if task.replaces]) == 1
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:2"] * 3
-    assert stage.places(key) == {"w1": 1, "w2": 1, "w3": 1}
+    assert stage.tasks_per_node(key) == {"w1": 1, "w2": 1, "w3": 1}
 
 
 def test_a_second_update_cancels_the_first():
@@ -635,7 +638,7 @@ def test_a_second_update_cancels_the_first():
     stage.update(key, text)
     stage.now = START + SECOND
     stage.update(key, spec("web", 3, image="app:3", UpdateConfig={"Parallelism": 1}))
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:3"] * 3
     assert all(len([task for task in stage.live(key) if task.slot == slot]) == 1 for slot in (1, 2, 3))
 
@@ -647,44 +650,44 @@ def test_an_overtaken_start_first_update_leaves_no_second_task():
     stage.update(key, spec("web", 2, image="app:3", UpdateConfig={"Parallelism": 1}))
     [third] = [task for task in stage.live(key) if task.view.container.image == "app:3"]
     other = next(task for task in stage.live(key) if task.slot != third.slot)
-    stage.agents()
+    stage.run_agents()
     assert images(stage, key) == ["app:3", "app:3"]
-    assert stage.world.tasks[new.id].desired == TaskState.SHUTDOWN
-    assert stage.world.tasks[other.id].desired == TaskState.SHUTDOWN
+    assert stage.state.tasks[new.id].desired == TaskState.SHUTDOWN
+    assert stage.state.tasks[other.id].desired == TaskState.SHUTDOWN
 
 
 @pytest.mark.parametrize("lost", ["w1", "w2", "w3"])
 def test_an_update_goes_on_though_one_replica_has_no_room(lost):
     """The room of the first task that it stopped went to the old one that waited, and it stood still."""
     one_each = {"Placement": {"MaxReplicas": 1}}
-    stage = Stage(node("w1"), node("w2"), node("w3"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     key = stage.create(spec("web", 3, template=one_each))
-    stage.agents()
+    stage.run_agents()
     stage.set_node(lost, state=NodeState.DOWN)
-    stage.pass_time(10)
+    stage.advance(10)
     stage.update(key, spec("web", 3, image="app:2", template=one_each))
-    stage.agents()
+    stage.run_agents()
     assert [task.view.container.image for task in stage.running(key)] == ["app:2"] * 2
     stage.set_node(lost, state=NodeState.READY)
-    stage.agents()
+    stage.run_agents()
     assert [task.view.container.image for task in stage.running(key)] == ["app:2"] * 3
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
 def test_a_node_without_its_engine_holds_up_no_global_update(order):
-    stage = Stage(*map(node, ("w1", "w2", "w3", "w4")))
+    stage = PlanHarness(*map(make_node, ("w1", "w2", "w3", "w4")))
     key = stage.create(spec("agent", None))
-    stage.agents()
+    stage.run_agents()
     for name in ("w1", "w2", "w3", "w4"):
         stage.set_node(name, about={"trouble": "the container engine has not answered"})
         stage.update(
             key, spec("agent", None, image=f"app:{name}", UpdateConfig={"Parallelism": 1, "Order": order})
         )
-        stage.agents()
+        stage.run_agents()
         new = [task for task in stage.running(key) if task.view.container.image == f"app:{name}"]
         assert {task.node_id for task in new} == {
-            f"node-{one}" for one in ("w1", "w2", "w3", "w4") if one != name
+            f"node-{item}" for item in ("w1", "w2", "w3", "w4") if item != name
         }
         stage.set_node(name, about={"trouble": ""})
-        stage.agents()
+        stage.run_agents()
         assert {task.view.container.image for task in stage.running(key)} == {f"app:{name}"}

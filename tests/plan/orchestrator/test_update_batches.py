@@ -8,25 +8,25 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.reconcile import Planner
 from swarmpy.plan.types import Plan
-from tests.plan.harness import Stage, node, spec
+from tests.plan.harness import PlanHarness, make_node, spec
 
 REPLICAS = 12
 
 
-def updating(most: int, **config: object) -> tuple[Stage, str]:
+def updating(most: int, **config: object) -> tuple[PlanHarness, str]:
     """A service whose update has begun, and a leader that makes so many changes in a step at most."""
-    stage = Stage(*(node(f"w{number}") for number in range(4)), planner=Planner(most).plan)
+    stage = PlanHarness(*(make_node(f"w{number}") for number in range(4)), planner=Planner(most).plan)
     config = {"Parallelism": 0} | config
     key = stage.create(spec("web", REPLICAS, UpdateConfig=config))
     settle(stage)
-    stage.agents()
+    stage.run_agents()
     settle(stage)
     assert len(stage.running(key)) == REPLICAS
     stage.update(key, spec("web", REPLICAS, image="app:2", UpdateConfig=config))
     return stage, key
 
 
-def settle(stage: Stage) -> None:
+def settle(stage: PlanHarness) -> None:
     while stage.plan().changes:
         pass
 
@@ -40,20 +40,20 @@ def test_a_large_update_to_what_fails_is_taken_back(order: str) -> None:
         for task in stage.live(key):
             if task.view.container.image == "app:2" and task.node_id:
                 stage.report(task, TaskState.REJECTED, "No such image: app:2")
-        stage.agents()
-        stage.pass_time(1)
+        stage.run_agents()
+        stage.advance(1)
     assert {task.view.container.image for task in stage.running(key)} == {"app:1"}
     assert len(stage.running(key)) == REPLICAS
-    assert stage.world.services[key].update.state == "rollback_completed"
+    assert stage.state.services[key].update.state == "rollback_completed"
 
 
-def waiting_for_a_leader(replicas: int, most: int) -> tuple[Stage, str]:
+def waiting_for_a_leader(replicas: int, most: int) -> tuple[PlanHarness, str]:
     """A service that was just updated, and nobody has planned yet."""
-    stage = Stage(node("w1"), planner=Planner(most).plan)
+    stage = PlanHarness(make_node("w1"), planner=Planner(most).plan)
     key = stage.create(spec("web", replicas, UpdateConfig={"Parallelism": 0}))
     settle(stage)
-    stage.agents()
-    stage.planner = lambda _now, _world: Plan()
+    stage.run_agents()
+    stage.planner = lambda _now, _state: Plan()
     stage.update(key, spec("web", replicas, image="app:2", UpdateConfig={"Parallelism": 0}))
     return stage, key
 
@@ -61,7 +61,7 @@ def waiting_for_a_leader(replicas: int, most: int) -> tuple[Stage, str]:
 def test_an_update_is_under_way_before_its_first_new_task() -> None:
     """Whatever part of a plan is committed."""
     stage, key = waiting_for_a_leader(12, 1000)
-    first = Planner().plan(stage.now, stage.world).changes[0]
+    first = Planner().plan(stage.now, stage.state).changes[0]
     assert first.key == ("service", key)
     assert first.item.update.state == "updating"
 
@@ -75,7 +75,7 @@ def test_no_more_slots_are_renewed_than_can_be_committed(monkeypatch: pytest.Mon
         update, "new_task", lambda *args, **rest: made.append(args) or original(*args, **rest)
     )
     planner = Planner(10)
-    while (decided := planner.plan(stage.now, stage.world)).changes:
+    while (decided := planner.plan(stage.now, stage.state)).changes:
         stage.put(*decided.changes)
     assert [task.view.container.image for task in stage.live(key)] == ["app:2"] * 100
     assert len(made) <= 110

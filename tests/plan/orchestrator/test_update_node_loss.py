@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.model.lifecycle import NodeState, TaskState
-from tests.plan.harness import SECOND, Stage, node, spec
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 ONE_EACH = {"Placement": {"MaxReplicas": 1}}
 HALF = {"Resources": {"Reservations": {"NanoCPUs": 2 * 10**9}}}
@@ -13,14 +13,14 @@ LOSSES = [{"state": NodeState.DOWN}, {"availability": "drain"}]
 NAMES = ("w1", "w2", "w3", "w4")
 
 
-def images(stage: Stage, key: str) -> list[str]:
+def images(stage: PlanHarness, key: str) -> list[str]:
     return sorted(task.view.container.image for task in stage.running(key))
 
 
-def go_on(stage: Stage, seconds: int) -> None:
+def go_on(stage: PlanHarness, seconds: int) -> None:
     for _ in range(seconds):
-        stage.pass_time(1)
-        stage.agents()
+        stage.advance(1)
+        stage.run_agents()
 
 
 @pytest.mark.parametrize("history", [0, 5])
@@ -29,33 +29,33 @@ def go_on(stage: Stage, seconds: int) -> None:
 def test_an_update_goes_on_without_a_node_that_is_lost(lost: str, loss: dict, history: int) -> None:
     """In a full cluster the task of that node had to wait, and the update waited for it for ever."""
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
-    stage = Stage(*map(node, NAMES), history=history)
+    stage = PlanHarness(*map(make_node, NAMES), history=history)
     key = stage.create(spec("web", 4, template=ONE_EACH, **config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 4, image="app:2", template=ONE_EACH, **config))
-    stage.agents()
+    stage.run_agents()
     stage.set_node(lost, **loss)
-    stage.agents()
+    stage.run_agents()
     go_on(stage, 60)
     assert images(stage, key) == ["app:2"] * 3
     stage.set_node(lost, state=NodeState.READY, availability="active")
-    stage.agents()
+    stage.run_agents()
     go_on(stage, 20)
     assert images(stage, key) == ["app:2"] * 4
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
 
 
 def test_an_update_goes_on_without_a_node_that_no_longer_fits() -> None:
     fast = {"Placement": {"MaxReplicas": 1, "Constraints": ["node.labels.disk==ssd"]}}
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
-    stage = Stage(*[node(name, labels={"disk": "ssd"}) for name in NAMES])
+    stage = PlanHarness(*[make_node(name, labels={"disk": "ssd"}) for name in NAMES])
     key = stage.create(spec("web", 4, template=fast, **config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 4, image="app:2", template=fast, **config))
-    stage.agents()
+    stage.run_agents()
     old = next(task for task in stage.running(key) if task.view.container.image == "app:1")
     stage.set_node(old.node_id.removeprefix("node-"), labels={})
-    stage.agents()
+    stage.run_agents()
     go_on(stage, 60)
     assert images(stage, key) == ["app:2"] * 3
 
@@ -63,11 +63,11 @@ def test_an_update_goes_on_without_a_node_that_no_longer_fits() -> None:
 def test_the_room_that_a_slot_gives_up_is_its_own_successors() -> None:
     """The lowest slot took it, which had lost its own, and the one that was renewed had none."""
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
-    stage = Stage(*map(node, NAMES[:3]))
+    stage = PlanHarness(*map(make_node, NAMES[:3]))
     key = stage.create(spec("web", 6, template=HALF, **config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 6, image="app:2", template=HALF, **config))
-    stage.agents()
+    stage.run_agents()
     old = [task for task in stage.running(key) if task.view.container.image == "app:1"]
     stage.set_node(old[-1].node_id.removeprefix("node-"), state=NodeState.DOWN)
     for _ in range(60):
@@ -78,12 +78,12 @@ def test_the_room_that_a_slot_gives_up_is_its_own_successors() -> None:
 
 def test_a_version_that_fits_nowhere_still_costs_one_slot_alone() -> None:
     """Though a node is lost meanwhile."""
-    stage = Stage(*map(node, NAMES))
+    stage = PlanHarness(*map(make_node, NAMES))
     key = stage.create(spec("web", 8))
-    stage.agents()
+    stage.run_agents()
     nowhere = {"Placement": {"Constraints": ["node.labels.disk==none"]}}
     stage.update(key, spec("web", 8, image="app:2", template=nowhere))
-    stage.agents()
+    stage.run_agents()
     assert len(stage.running(key)) == 7
     stage.set_node("w1", state=NodeState.DOWN)
     go_on(stage, 60)
@@ -95,51 +95,51 @@ def test_a_version_that_fits_nowhere_still_costs_one_slot_alone() -> None:
 def test_an_update_is_judged_by_the_first_task_that_ran(loss: dict, history: int) -> None:
     """The first one lost its node before that; what followed it crashed for ever, and the update was complete."""
     config = {"UpdateConfig": {"FailureAction": "rollback"}}
-    stage = Stage(*map(node, NAMES[:3]), history=history)
+    stage = PlanHarness(*map(make_node, NAMES[:3]), history=history)
     key = stage.create(spec("web", **config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", image="app:2", **config))
     stage.set_node(stage.live(key)[-1].node_id.removeprefix("node-"), **loss)
     for _ in range(90):
-        stage.pass_time(1)
+        stage.advance(1)
         for task in stage.tasks(key):
-            state = stage._next(stage.world.tasks[task.id]) if task.id in stage.world.tasks else None
+            state = stage._next_state(stage.state.tasks[task.id]) if task.id in stage.state.tasks else None
             if state is not None:
                 fails = state == TaskState.RUNNING and task.view.container.image == "app:2"
                 stage.report(task, TaskState.FAILED if fails else state)
     assert images(stage, key) == ["app:1"]
-    assert stage.world.services[key].update.state == "rollback_completed"
+    assert stage.state.services[key].update.state == "rollback_completed"
 
 
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_lost_task_that_nothing_follows_holds_up_no_update(loss: dict) -> None:
     """By its policy: the update waited for it until its node was given up, after a day."""
     never = {"RestartPolicy": {"Condition": "none"}}
-    stage = Stage(*map(node, NAMES))
+    stage = PlanHarness(*map(make_node, NAMES))
     key = stage.create(spec("web", 4, template=never))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", 4, image="app:2", template=never))
     [new] = [task for task in stage.live(key) if task.replaces]
     stage.set_node(new.node_id.removeprefix("node-"), **loss)
-    stage.agents()
+    stage.run_agents()
     go_on(stage, 20)
     assert set(images(stage, key)) == {"app:2"}
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"
 
 
 def test_what_ran_before_its_node_was_removed_was_the_test() -> None:
     """What crashes later, on another node, is no failure of the update."""
     config = {"UpdateConfig": {"FailureAction": "rollback", "Monitor": 30 * SECOND}}
-    stage = Stage(*map(node, NAMES[:2]))
+    stage = PlanHarness(*map(make_node, NAMES[:2]))
     key = stage.create(spec("web", **config))
-    stage.agents()
+    stage.run_agents()
     stage.update(key, spec("web", image="app:2", **config))
-    stage.agents()
+    stage.run_agents()
     [new] = stage.running(key)
-    stage.pass_time(3)
+    stage.advance(3)
     stage.remove_node(new.node_id.removeprefix("node-"))
-    stage.agents()
+    stage.run_agents()
     stage.report(stage.running(key)[0], TaskState.FAILED)
     go_on(stage, 40)
     assert images(stage, key) == ["app:2"]
-    assert stage.world.services[key].update.state == "completed"
+    assert stage.state.services[key].update.state == "completed"

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan import reconcile
-from swarmpy.plan.scheduler.placement import RETOLD
+from swarmpy.plan.scheduler.placement import REASON_UPDATE_INTERVAL
 from swarmpy.state.changes import Change, Put
-from tests.plan.harness import Stage, node, spec
+from tests.plan.harness import PlanHarness, make_node, spec
 
 MOST = 10
 NODES = ("a", "b")
@@ -28,30 +28,30 @@ SHAPES = {
 """Replicas of each service, for so many tasks."""
 
 
-def calls(stage: Stage, *changes: Change) -> int:
+def calls(stage: PlanHarness, *changes: Change) -> int:
     """What it takes to come to rest after these."""
     stage.put(*changes)
     with cProfile.Profile(builtins=False) as profile:
         while stage.plan().wake_at == stage.now:
             pass
     stage.plan()
-    return sum(one.callcount for one in profile.getstats())
+    return sum(getstat.callcount for getstat in profile.getstats())
 
 
 def story(shape: str, tasks: int) -> dict[str, int]:
     """Tasks are made that fit nowhere; their reason becomes another; then there is room."""
-    stage = Stage(planner=reconcile.Planner(MOST).plan)
-    stage.put(*(Put(node(name, memory=1)) for name in NODES))
+    stage = PlanHarness(planner=reconcile.Planner(MOST).plan)
+    stage.put(*(Put(make_node(name, memory=1)) for name in NODES))
     template = {"Resources": {"Reservations": {"MemoryBytes": 2}}}
     made = calls(stage, *(
         Put(Service(id=f"s{n}", name=f"s{n}", spec=spec(f"s{n}", replicas, template=template), spec_version=1))
         for n, replicas in enumerate(SHAPES[shape](tasks))
     ))  # fmt: skip
     [reason] = {task.status.err for task in stage.tasks()}
-    stage.now += RETOLD
-    retold = calls(stage, *(Put(node(name, availability="pause")) for name in NODES))
+    stage.now += REASON_UPDATE_INTERVAL
+    retold = calls(stage, *(Put(make_node(name, availability="pause")) for name in NODES))
     assert reason not in {task.status.err for task in stage.tasks()}
-    placed = calls(stage, *(Put(node(name, memory=2 * tasks)) for name in NODES))
+    placed = calls(stage, *(Put(make_node(name, memory=2 * tasks)) for name in NODES))
     assert [task.status.state for task in stage.tasks()] == tasks * [TaskState.ASSIGNED]
     return {"made": made, "retold": retold, "placed": placed}
 
@@ -66,15 +66,15 @@ def test_four_times_as_many_that_wait_are_four_times_the_work(shape: str) -> Non
 
 def beside_a_full_network(tasks: int) -> tuple[int, int]:
     """What a report costs, and a task that gives its address to another."""
-    stage = Stage(node("a"), planner=reconcile.Planner().plan)
-    network = stage.network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
+    stage = PlanHarness(make_node("a"), planner=reconcile.Planner().plan)
+    network = stage.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
     key = stage.create(spec("web", tasks, template={"Networks": [{"Target": network}]}))
-    stage.agents()
+    stage.run_agents()
     stage.plan()
     one, other, *_ = running = stage.running(key)
     report = calls(stage, Put(replace(one, status=replace(one.status, container_id="c"))))
     freed = calls(stage, Put(replace(other, status=replace(other.status, state=TaskState.FAILED))))
-    stage.agents()
+    stage.run_agents()
     assert len(stage.running(key)) == len(running)
     return report, freed
 

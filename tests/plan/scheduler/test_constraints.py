@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.model.lifecycle import Role
-from swarmpy.plan.scheduler.constraints import Constraint, parse, satisfied
-from tests.plan.harness import node
+from swarmpy.plan.scheduler.constraints import Constraint, node_matches, parse
+from tests.plan.harness import make_node
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_what_does_not_parse(text, sentence):
     assert str(caught.value) == sentence
 
 
-ONE = node("w1", labels={"Zone": "East", "empty": ""}, role=Role.WORKER, engine_labels={"disk": "ssd"})
+ONE = make_node("w1", labels={"Zone": "East", "empty": ""}, role=Role.WORKER, engine_labels={"disk": "ssd"})
 
 
 @pytest.mark.parametrize(
@@ -73,11 +73,11 @@ ONE = node("w1", labels={"Zone": "East", "empty": ""}, role=Role.WORKER, engine_
     ],
 )
 def test_allows(text, allowed):
-    assert parse(text).allows(ONE) is allowed
-    assert satisfied((text,), ONE) is allowed
+    assert parse(text).matches(ONE) is allowed
+    assert node_matches((text,), ONE) is allowed
 
 
 def test_all_must_hold_and_none_always_does():
-    assert satisfied((), ONE)
-    assert not satisfied(("node.role==worker", "node.role==manager"), ONE)
-    assert not satisfied(("not a constraint",), ONE)
+    assert node_matches((), ONE)
+    assert not node_matches(("node.role==worker", "node.role==manager"), ONE)
+    assert not node_matches(("not a constraint",), ONE)

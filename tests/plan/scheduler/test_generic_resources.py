@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.agent.description import description_of
-from swarmpy.manager.dispatcher.session import assigned
+from swarmpy.agent.description import describe_node
+from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
 from swarmpy.plan import reconcile
 from swarmpy.plan.agent.tasks.container import create_body
-from swarmpy.plan.template import NodeFacts
-from swarmpy.plan.types import NOTHING
+from swarmpy.plan.template import NodeContext
+from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
-from tests.plan.harness import Stage, node, spec
+from swarmpy.state.snapshot import ClusterState
+from tests.plan.harness import PlanHarness, make_node, spec
 
 ENGINE = [
     {"NamedResourceSpec": {"Kind": "gpu", "Value": "UUID1"}},
@@ -32,13 +32,13 @@ def asking(name, replicas=1, **kinds):
 
 
 def stage_of_one():
-    return Stage(node("a", generic=description_of({"GenericResources": ENGINE}).generic))
+    return PlanHarness(make_node("a", generic=describe_node({"GenericResources": ENGINE}).generic))
 
 
 def test_a_task_has_names_that_no_other_has_until_it_has_ended():
     stage = stage_of_one()
     web, db = stage.create(asking("web", gpu=2)), stage.create(asking("db", 2, gpu=1))
-    stage.agents()
+    stage.run_agents()
     assert [task.generic for task in stage.live(web)] == [(Resource("gpu", names=("UUID1", "UUID2")),)]
     assert [task.generic for task in stage.live(db)] == [(Resource("gpu", names=("UUID3",)),), ()]
     [old] = stage.live(web)
@@ -50,12 +50,12 @@ def test_a_task_has_names_that_no_other_has_until_it_has_ended():
 
 def test_what_another_leader_gave_a_task_counts_and_not_what_this_one_would_have():
     stage, planner = stage_of_one(), reconcile.Planner()
-    stage.planner = lambda now, world: NOTHING
+    stage.planner = lambda now, state: EMPTY_PLAN
     stage.create(asking("web", gpu=1))
-    [mine] = planner.plan(stage.now, stage.world).changes
+    [mine] = planner.plan(stage.now, stage.state).changes
     stage.put(Put(replace(mine.item, generic=(Resource("gpu", names=("UUID2",)),))))
     stage.create(asking("db", gpu=1))
-    [change] = planner.plan(stage.now, stage.world).changes
+    [change] = planner.plan(stage.now, stage.state).changes
     assert change.item.generic == (Resource("gpu", names=("UUID1",)),)
 
 
@@ -63,6 +63,6 @@ def test_the_container_is_told_what_it_has():
     stage = stage_of_one()
     [task] = stage.live(stage.create(asking("web", gpu=2, ssd=3)))
     body, _ = create_body(
-        assigned(task, None, Snapshot()), NodeFacts("a", "a", "linux", "x86_64"), "cluster", {}
+        build_assignment(task, None, ClusterState()), NodeContext("a", "a", "linux", "x86_64"), "cluster", {}
     )
     assert body["Env"] == ["DOCKER_RESOURCE_GPU=UUID1,UUID2", "DOCKER_RESOURCE_SSD=3"]

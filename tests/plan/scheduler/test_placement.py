@@ -14,16 +14,16 @@ from swarmpy.model.objects import Resource, Service
 from swarmpy.plan import reconcile
 from swarmpy.plan.scheduler import placement, ranking
 from swarmpy.plan.scheduler.constraints import lookup
-from swarmpy.plan.scheduler.filters import first_failing, info_of, needs_of
-from swarmpy.plan.scheduler.node_set import shuffle
-from swarmpy.plan.scheduler.pending import group_of
+from swarmpy.plan.scheduler.filters import build_node_info, first_failing_filter, task_requirements
+from swarmpy.plan.scheduler.node_set import tiebreak_key
+from swarmpy.plan.scheduler.pending import group_key
 from swarmpy.state.changes import Delete, Put
-from tests.plan.harness import GIB, SECOND, Stage, node, spec
+from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec
 
 
 def err(*nodes, replicas=1, **rest):
     """Status.Err of the first task that waits."""
-    stage = Stage(*nodes)
+    stage = PlanHarness(*nodes)
     key = stage.create(spec("web", replicas, **rest))
     waiting = [task for task in stage.live(key) if task.status.state == TaskState.PENDING]
     assert all(task.status.message == "pending task scheduling" for task in waiting)
@@ -41,27 +41,27 @@ HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80
     ("nodes", "rest", "sentence"),
     [
         ((), {}, "no suitable node"),
-        ((node("a", availability="drain"),), {}, "no suitable node (1 node not available for new tasks)"),
-        ((node("a", state=NodeState.DISCONNECTED), node("b", availability="pause")), {},
+        ((make_node("a", availability="drain"),), {}, "no suitable node (1 node not available for new tasks)"),
+        ((make_node("a", state=NodeState.DISCONNECTED), make_node("b", availability="pause")), {},
          "no suitable node (2 nodes not available for new tasks)"),
-        ((node("a"),), {"template": reserve(NanoCPUs=5 * 10**9)},
+        ((make_node("a"),), {"template": reserve(NanoCPUs=5 * 10**9)},
          "no suitable node (insufficient resources on 1 node)"),
-        ((node("a"), node("b")), {"template": reserve(MemoryBytes=9 * GIB)},
+        ((make_node("a"), make_node("b")), {"template": reserve(MemoryBytes=9 * GIB)},
          "no suitable node (insufficient resources on 2 nodes)"),
-        ((node("a"),), {"template": reserve(
+        ((make_node("a"),), {"template": reserve(
             GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}])},
          "no suitable node (insufficient resources on 1 node)"),
-        ((node("a", plugins=(("Log", "json-file"),)),),
+        ((make_node("a", plugins=(("Log", "json-file"),)),),
          {"template": {"LogDriver": {"Name": "syslog"}}}, "no suitable node (missing plugin on 1 node)"),
-        ((node("a"),), {"template": {"Placement": {"Constraints": ["node.labels.x==1"]}}},
+        ((make_node("a"),), {"template": {"Placement": {"Constraints": ["node.labels.x==1"]}}},
          "no suitable node (scheduling constraints not satisfied on 1 node)"),
-        ((node("a"),), {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
+        ((make_node("a"),), {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
          "no suitable node (unsupported platform on 1 node)"),
-        ((node("a"),), {"replicas": 2, "EndpointSpec": HOST_PORT},
+        ((make_node("a"),), {"replicas": 2, "EndpointSpec": HOST_PORT},
          "no suitable node (host-mode port already in use on 1 node)"),
-        ((node("a"), node("b")), {"replicas": 3, "template": {"Placement": {"MaxReplicas": 1}}},
+        ((make_node("a"), make_node("b")), {"replicas": 3, "template": {"Placement": {"MaxReplicas": 1}}},
          "no suitable node (max replicas per node limit exceed)"),
-        ((node("a", availability="drain"), node("b"), node("c")),
+        ((make_node("a", availability="drain"), make_node("b"), make_node("c")),
          {"template": {"Placement": {"Constraints": ["node.labels.x==1"]}}},
          "no suitable node (scheduling constraints not satisfied on 2 nodes; "
          "1 node not available for new tasks)"),
@@ -86,47 +86,47 @@ def test_sentences(nodes, rest, sentence):
     ],
 )  # fmt: skip
 def test_what_fits(about, rest):
-    assert err(node("a", **about), **rest) == ""
+    assert err(make_node("a", **about), **rest) == ""
 
 
 def test_nodes_without_ipsec_get_no_tasks_of_encrypted_networks():
-    stage = Stage(node("a", features=("encryption",)))
-    vault = stage.network("vault", Options={"encrypted": ""})
-    stage.put(Put(node("b"), "a node without IPsec joins"))
+    stage = PlanHarness(make_node("a", features=("encryption",)))
+    vault = stage.create_network("vault", Options={"encrypted": ""})
+    stage.put(Put(make_node("b"), "a node without IPsec joins"))
     inside = {"template": {"Networks": [{"Target": vault}]}}
-    assert stage.places(stage.create(spec("web", 4))) == {"a": 2, "b": 2}
-    assert stage.places(stage.create(spec("safe", 4, **inside))) == {"a": 4}
+    assert stage.tasks_per_node(stage.create(spec("web", 4))) == {"a": 2, "b": 2}
+    assert stage.tasks_per_node(stage.create(spec("safe", 4, **inside))) == {"a": 4}
     everywhere = stage.create(spec("agent", None, **inside))
     [waits] = [task for task in stage.live(everywhere) if task.status.state == TaskState.PENDING]
     assert (waits.node_id, waits.status.err) == ("node-b", "no IPsec for encrypted networks on 1 node")
     stage.set_node("b", about={"features": ("encryption",)})
-    assert stage.places(everywhere) == {"a": 1, "b": 1}
+    assert stage.tasks_per_node(everywhere) == {"a": 1, "b": 1}
     assert all(task.status.state == TaskState.ASSIGNED for task in stage.live(everywhere))
 
 
 def test_an_encrypted_routing_mesh_is_an_encrypted_network():
-    stage = Stage(node("a", features=("encryption",)))
-    stage.network("mesh", Ingress=True, Options={"encrypted": ""})
-    stage.put(Put(node("b"), "a node without IPsec joins"))
+    stage = PlanHarness(make_node("a", features=("encryption",)))
+    stage.create_network("mesh", Ingress=True, Options={"encrypted": ""})
+    stage.put(Put(make_node("b"), "a node without IPsec joins"))
     published = {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
-    assert stage.places(stage.create(spec("web", 4, **published))) == {"a": 4}
+    assert stage.tasks_per_node(stage.create(spec("web", 4, **published))) == {"a": 4}
 
 
 def test_limits_are_not_reservations():
-    assert err(node("a"), template={"Resources": {"Limits": {"NanoCPUs": 99 * 10**9}}}) == ""
+    assert err(make_node("a"), template={"Resources": {"Limits": {"NanoCPUs": 99 * 10**9}}}) == ""
 
 
 def test_identical_reasons_are_not_written_again():
-    stage = Stage(node("a", availability="drain"))
+    stage = PlanHarness(make_node("a", availability="drain"))
     stage.create(spec("web"))
-    before = stage.world.version
-    stage.pass_time(60)
-    assert stage.world.version == before
+    before = stage.state.version
+    stage.advance(60)
+    assert stage.state.version == before
 
 
 def test_a_reason_that_changes_is_told_every_few_seconds():
     """It counts nodes: as they came back to a new leader, each of them was a write for every task that waited."""
-    stage = Stage(*(node(f"n{number}", availability="drain") for number in range(20)))
+    stage = PlanHarness(*(make_node(f"n{number}", availability="drain") for number in range(20)))
     key = stage.create(spec("web", 10, template=reserve(NanoCPUs=5 * 10**9)))
     written = 0
     for number in range(20):
@@ -135,7 +135,7 @@ def test_a_reason_that_changes_is_told_every_few_seconds():
         written += len(stage.causes)
     assert written == 0
     assert stage.plan().wake_at == stage.now + 3 * SECOND
-    assert len(stage.pass_time(3).changes) == 10
+    assert len(stage.advance(3).changes) == 10
     assert {task.status.err for task in stage.live(key)} == {
         "no suitable node (insufficient resources on 20 nodes)"
     }
@@ -145,7 +145,7 @@ def test_a_reason_that_changes_is_told_every_few_seconds():
 
 
 def test_room_is_used_as_soon_as_it_appears():
-    stage = Stage(node("a", availability="drain"))
+    stage = PlanHarness(make_node("a", availability="drain"))
     key = stage.create(spec("web"))
     stage.set_node("a", availability="active")
     [task] = stage.live(key)
@@ -154,78 +154,82 @@ def test_room_is_used_as_soon_as_it_appears():
 
 
 def test_a_stopping_task_keeps_its_reservation_until_it_has_stopped():
-    stage = Stage(node("a"))
+    stage = PlanHarness(make_node("a"))
     key = stage.create(spec("web", template=reserve(NanoCPUs=3 * 10**9)))
-    stage.agents()
+    stage.run_agents()
     stage.remove(key)
     other = stage.create(spec("db", template=reserve(NanoCPUs=3 * 10**9)))
     assert stage.live(other)[0].status.state == TaskState.PENDING
-    stage.agents()
+    stage.run_agents()
     assert stage.live(other)[0].status.state == TaskState.RUNNING
 
 
 def test_fewest_tasks_of_the_service_come_before_fewest_tasks():
-    stage = Stage(node("a"), node("b"))
+    stage = PlanHarness(make_node("a"), make_node("b"))
     stage.set_node("b", availability="pause")
     busy = stage.create(spec("busy", 4))
     stage.set_node("b", availability="active")
     web = stage.create(spec("web", 4))
-    assert stage.places(busy) == {"a": 4}
-    assert stage.places(web) == {"a": 2, "b": 2}
-    assert stage.places(stage.create(spec("db", 1))) == {"b": 1}
+    assert stage.tasks_per_node(busy) == {"a": 4}
+    assert stage.tasks_per_node(web) == {"a": 2, "b": 2}
+    assert stage.tasks_per_node(stage.create(spec("db", 1))) == {"b": 1}
 
 
 def test_a_node_with_five_recent_failures_goes_last():
-    stage = Stage(node("a"), node("b", availability="pause"))
+    stage = PlanHarness(make_node("a"), make_node("b", availability="pause"))
     key = stage.create(spec("web", template={"RestartPolicy": {"Delay": 0}}))
-    stage.agents()
+    stage.run_agents()
     for _ in range(4):
         stage.report(stage.running(key)[0], TaskState.FAILED)
-        stage.agents()
+        stage.run_agents()
     stage.set_node("b", availability="active")
     for _ in range(8):
         stage.create(spec(f"filler{_}", 1))
     stage.set_node("a", availability="active")
-    assert stage.places(key) == {"a": 1}
+    assert stage.tasks_per_node(key) == {"a": 1}
     filler = stage.create(spec("filler", 30, template={"Placement": {"Constraints": ["node.hostname==b"]}}))
-    assert stage.places(filler) == {"b": 30}
+    assert stage.tasks_per_node(filler) == {"b": 30}
     stage.report(stage.running(key)[0], TaskState.FAILED)
-    assert stage.places(key) == {"b": 1}
+    assert stage.tasks_per_node(key) == {"b": 1}
     # Five minutes later the failures are forgotten, and the emptier node is the better one again.
-    stage.agents()
+    stage.run_agents()
     stage.now += 301 * SECOND
     stage.report(stage.running(key)[0], TaskState.FAILED)
-    assert stage.places(key) == {"a": 1}
+    assert stage.tasks_per_node(key) == {"a": 1}
 
 
 def test_spread_evens_out_the_zones_before_the_nodes():
     nodes = [
-        node("a1", labels={"zone": "a"}),
-        *(node(f"b{n}", labels={"zone": "b"}) for n in range(3)),
-        node("x"),
+        make_node("a1", labels={"zone": "a"}),
+        *(make_node(f"b{n}", labels={"zone": "b"}) for n in range(3)),
+        make_node("x"),
     ]
-    stage = Stage(*nodes)
+    stage = PlanHarness(*nodes)
     spread = {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]}}
-    places = stage.places(stage.create(spec("web", 9, template=spread)))
+    places = stage.tasks_per_node(stage.create(spec("web", 9, template=spread)))
     assert (places["a1"], places["x"], sum(places[f"b{n}"] for n in range(3))) == (3, 3, 3)
 
 
 def test_spread_overflows_a_full_branch():
-    stage = Stage(node("a", cpus=1, labels={"zone": "a"}), node("b", cpus=8, labels={"zone": "b"}))
+    stage = PlanHarness(
+        make_node("a", cpus=1, labels={"zone": "a"}), make_node("b", cpus=8, labels={"zone": "b"})
+    )
     spread = {
         "Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]}, **reserve(NanoCPUs=10**9)
     }  # fmt: skip
-    assert stage.places(stage.create(spec("web", 5, template=spread))) == {"a": 1, "b": 4}
+    assert stage.tasks_per_node(stage.create(spec("web", 5, template=spread))) == {"a": 1, "b": 4}
 
 
 def test_nested_spread():
-    nodes = [node(f"{zone}{rack}", labels={"zone": zone, "rack": rack}) for zone in "ab" for rack in "12"]
-    extra = node("b3", labels={"zone": "b", "rack": "3"})
-    stage = Stage(*nodes, extra)
+    nodes = [
+        make_node(f"{zone}{rack}", labels={"zone": zone, "rack": rack}) for zone in "ab" for rack in "12"
+    ]
+    extra = make_node("b3", labels={"zone": "b", "rack": "3"})
+    stage = PlanHarness(*nodes, extra)
     spread = {"Placement": {"Preferences": [
         {"Spread": {"SpreadDescriptor": "node.labels.zone"}}, {"Spread": {"SpreadDescriptor": "node.labels.rack"}},
     ]}}  # fmt: skip
-    assert stage.places(stage.create(spec("web", 12, template=spread))) == {
+    assert stage.tasks_per_node(stage.create(spec("web", 12, template=spread))) == {
         "a1": 3, "a2": 3, "b1": 2, "b2": 2, "b3": 2,
     }  # fmt: skip
 
@@ -234,54 +238,58 @@ def test_spread_over_many_labels_costs_no_more_than_over_few(monkeypatch):
     """For each task all branches were compared anew: a thousand tasks on as many nodes stopped the leader for
     seconds."""
     looks = []
-    original = ranking.order_of
-    monkeypatch.setattr(ranking, "order_of", lambda *args: looks.append(args) or original(*args))
-    stage = Stage(*(node(f"n{number}", labels={"rack": f"r{number}"}) for number in range(60)))
+    original = ranking.score_node
+    monkeypatch.setattr(ranking, "score_node", lambda *args: looks.append(args) or original(*args))
+    stage = PlanHarness(*(make_node(f"n{number}", labels={"rack": f"r{number}"}) for number in range(60)))
     spread = {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.rack"}}]}}
     key = stage.create(spec("web", 120, template=spread))
-    assert set(stage.places(key).values()) == {2}
+    assert set(stage.tasks_per_node(key).values()) == {2}
     assert len(looks) < 10 * 120
 
 
 # ---------------------------------------------------------------- the naive twin
 
 
-def naive(now, world):
+def naive(now, state):
     """Place every open task alone, looking at every node afresh each time."""
-    tasks = [task for task in world.unplaced() if task.desired <= TaskState.COMPLETE]
+    tasks = [task for task in state.unassigned_tasks() if task.desired <= TaskState.COMPLETE]
     ages = {}
-    for group in map(group_of, tasks):
-        alike = [task for task in tasks if group_of(task) == group]
+    for group in map(group_key, tasks):
+        alike = [task for task in tasks if group_key(task) == group]
         successors = [-task.created_at for task in alike if task.replaces]
         ages[group] = min(successors or [task.created_at for task in alike])
     order = sorted(tasks, key=lambda task: (
-        ages[group_of(task)], group_of(task), not task.replaces, -task.created_at if task.replaces else 0,
+        ages[group_key(task)], group_key(task), not task.replaces, -task.created_at if task.replaces else 0,
         task.slot, task.id,
     ))  # fmt: skip
-    ranked = sorted(world.nodes, key=lambda one: shuffle(one.id), reverse=True)
-    node_set = {one.id: info_of(one, rank, world.tasks_on(one.id)) for rank, one in enumerate(ranked)}
+    ranked = sorted(state.nodes, key=lambda item: tiebreak_key(item.id), reverse=True)
+    node_set = {one.id: build_node_info(one, rank, state.tasks_on(one.id)) for rank, one in enumerate(ranked)}
     placed = {}
     for task in order:
-        need, failures = needs_of(task), {}
-        for other in world.tasks_of(task.service_id):
+        need, failures = task_requirements(task), {}
+        for other in state.tasks_of(task.service_id):
             if (other.status.state in (TaskState.FAILED, TaskState.REJECTED)
                     and other.spec_version == task.spec_version
                     and other.state_since > now - placement.FAILURE_WINDOW):  # fmt: skip
                 failures[other.node_id] = failures.get(other.node_id, 0) + 1
         failures = {key: count for key, count in failures.items() if count >= placement.MAX_FAILURES}
-        fitting = [info for info in node_set.values() if first_failing(need, info, task.service_id) is None]
+        fitting = [
+            info for info in node_set.values() if first_failing_filter(need, info, task.service_id) is None
+        ]
 
         def key(info, task=task, failures=failures):
-            return ranking.order_of(info, task.service_id, failures)
+            return ranking.score_node(info, task.service_id, failures)
 
         for depth in range(len(need.spread)):
             # Keep the branches with the fewest tasks; of those, the one that has the best node.
             def branch(info, depth=depth, need=need):
-                return tuple(lookup(one, info.node) or "" for one in need.spread[: depth + 1])
+                return tuple(lookup(item, info.node) or "" for item in need.spread[: depth + 1])
 
             counts = {}
             for info in node_set.values():
-                counts[branch(info)] = counts.get(branch(info), 0) + info.services.get(task.service_id, 0)
+                counts[branch(info)] = counts.get(branch(info), 0) + info.active_by_service.get(
+                    task.service_id, 0
+                )
             least = min((counts[branch(info)] for info in fitting), default=0)
             fitting = [info for info in fitting if counts[branch(info)] == least]
             if fitting:
@@ -289,7 +297,7 @@ def naive(now, world):
                 fitting = [info for info in fitting if branch(info) == branch(best)]
         if fitting:
             best = min(fitting, key=key)
-            best.hold(task, need)
+            best.add_task(task, need)
             placed[task.id] = best.node.id
     return placed
 
@@ -298,9 +306,11 @@ def counts_of(node_set, need, task):
     """Tasks of the service by every prefix of the label path."""
     counts = {}
     for info in node_set.values():
-        path = tuple(lookup(one, info.node) or "" for one in need.spread)
+        path = tuple(lookup(item, info.node) or "" for item in need.spread)
         for length in range(1, len(path) + 1):
-            counts[path[:length]] = counts.get(path[:length], 0) + info.services.get(task.service_id, 0)
+            counts[path[:length]] = counts.get(path[:length], 0) + info.active_by_service.get(
+                task.service_id, 0
+            )
     return counts
 
 
@@ -312,7 +322,7 @@ def best_of(fitting, need, depth, counts, key):
             return min(group, key=key)
         branches = {}
         for info in group:
-            path = tuple(lookup(one, info.node) or "" for one in need.spread[: level + 1])
+            path = tuple(lookup(item, info.node) or "" for item in need.spread[: level + 1])
             branches.setdefault(path, []).append(info)
         least = min(counts[path] for path in branches)
         return min(
@@ -321,7 +331,7 @@ def best_of(fitting, need, depth, counts, key):
 
     branches = {}
     for info in fitting:
-        path = tuple(lookup(one, info.node) or "" for one in need.spread[: depth + 1])
+        path = tuple(lookup(item, info.node) or "" for item in need.spread[: depth + 1])
         branches.setdefault(path, []).append(info)
     return min((offer(rest, depth + 1) for rest in branches.values()), key=key)
 
@@ -329,7 +339,7 @@ def best_of(fitting, need, depth, counts, key):
 @st.composite
 def crowds(draw):
     nodes = [
-        node(f"n{place}", cpus=draw(st.integers(1, 4)), labels=draw(st.sampled_from(
+        make_node(f"n{place}", cpus=draw(st.integers(1, 4)), labels=draw(st.sampled_from(
             [{}, {"zone": "a"}, {"zone": "b"}, {"zone": "a", "rack": "1"}, {"zone": "b", "rack": "2"}])))
         for place in range(draw(st.integers(1, 6)))
     ]  # fmt: skip
@@ -349,10 +359,10 @@ def crowds(draw):
     return nodes, services, failing
 
 
-def unstamped(world, tasks):
+def unstamped(state, tasks):
     """The world with these tasks as well, exactly as they are."""
-    after = world.evolve([Put(task) for task in tasks])
-    unplaced = {"": {task.id: task for task in (*after.unplaced(), *tasks)}}
+    after = state.with_changes([Put(task) for task in tasks])
+    unplaced = {"": {task.id: task for task in (*after.unassigned_tasks(), *tasks)}}
     return dataclasses.replace(after, indexes={**after.indexes, ("task", "unplaced"): unplaced})
 
 
@@ -361,30 +371,32 @@ def unstamped(world, tasks):
 def test_placement_equals_its_naive_twin(crowd):
     nodes, services, failing = crowd
 
-    def compared(now, world, node_set, most):
-        waiting = [task for crowd in node_set.waiting.crowds.values() for task in crowd.tasks.values()]
-        decided = yield from placement.steps(now, world, node_set, most)
+    def compared(now, state, node_set, most):
+        waiting = [task for crowd in node_set.pending.task_groups.values() for task in crowd.tasks.values()]
+        decided = yield from placement.plan_steps(now, state, node_set, most)
         # Tasks that the same plan makes are in no world yet.
-        world = unstamped(world, [task for task in waiting if task.id not in world.tasks])
-        assert decided == placement.plan(now, world)
+        state = unstamped(state, [task for task in waiting if task.id not in state.tasks])
+        assert decided == placement.plan(now, state)
         found = {
             change.item.id: change.item.node_id for change in decided.changes
             if change.item.status.state == TaskState.ASSIGNED
         }  # fmt: skip
-        assert found == naive(now, world)
+        assert found == naive(now, state)
         return decided
 
-    stage = Stage(*nodes, history=20)
+    stage = PlanHarness(*nodes, history=20)
     from swarmpy.plan import reconcile
 
-    def planner(now, world):
+    def planner(now, state):
         steps = tuple(
-            reconcile.Step(node_set=compared, apart=True) if step.node_set is placement.steps else step
+            reconcile.Step(node_set=compared, independent=True)
+            if step.node_set is placement.plan_steps
+            else step
             for step in reconcile.STEPS
         )
         original, reconcile.STEPS = reconcile.STEPS, steps
         try:
-            return reconcile.plan(now, world)
+            return reconcile.plan(now, state)
         finally:
             reconcile.STEPS = original
 
@@ -410,42 +422,42 @@ def test_placement_equals_its_naive_twin(crowd):
 
 
 def test_a_node_in_trouble_keeps_what_it_has_and_gets_nothing_new():
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 2))
-    stage.agents()
+    stage.run_agents()
     stage.set_node("w1", about={"trouble": "the container engine does not answer"})
     stage.update(key, spec("web", 6))
-    stage.agents()
-    assert stage.places(key) == {"w1": 1, "w2": 5}
+    stage.run_agents()
+    assert stage.tasks_per_node(key) == {"w1": 1, "w2": 5}
     stage.set_node("w1", about={"trouble": ""})
     stage.update(key, spec("web", 8))
-    assert stage.places(key) == {"w1": 3, "w2": 5}
+    assert stage.tasks_per_node(key) == {"w1": 3, "w2": 5}
 
 
 def test_a_node_that_was_removed_in_a_draft_and_in_the_world_is_gone():
     """Both are made of the world before, so that what differs between them names the node, which neither has."""
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     planner = reconcile.Planner()
-    planner.plan(stage.now, stage.world)
+    planner.plan(stage.now, stage.state)
     for _ in range(2):
-        without = stage.world.evolve([Delete("node", "node-w2")], stage.world.version + 1, stage.now)
+        without = stage.state.with_changes([Delete("node", "node-w2")], stage.state.version + 1, stage.now)
         assert planner.plan(stage.now, without).changes == ()
 
 
 @pytest.mark.parametrize("history", [0, 1, 5])
 def test_the_only_node_that_can_run_a_service_is_found_whatever_history_is_kept(history):
     """Where two idle nodes lack its files, it went back and forth between them for ever."""
-    stage = Stage(node("w1"), node("w2"), node("w3"), history=history)
+    stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"), history=history)
     stage.create(spec("busy", 3, template={"Placement": {"Constraints": ["node.hostname==w3"]}}))
     key = stage.create(spec("web"))
     for _ in range(2 * placement.MAX_FAILURES):
         [task] = stage.live(key)
         assert task.node_id != "node-w3"
         stage.report(task, TaskState.REJECTED, "invalid mount config: bind source path does not exist")
-        stage.pass_time(5)
-    assert stage.places(key) == {"w3": 1}
-    stage.agents()
-    stage.pass_time(300)
+        stage.advance(5)
+    assert stage.tasks_per_node(key) == {"w3": 1}
+    stage.run_agents()
+    stage.advance(300)
     assert len(stage.tasks(key)) == max(1, history)
 
 
@@ -453,20 +465,20 @@ def test_the_only_node_that_can_run_a_service_is_found_whatever_history_is_kept(
 def test_the_room_that_a_task_gives_up_is_its_successors(how):
     """Whoever had waited longer took it: each crash and each update cost a service a replica."""
     template = {"Resources": {"Reservations": {"MemoryBytes": 4 * GIB}}}
-    stage = Stage(node("w1"), node("w2"))
+    stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 4, template=template))
-    stage.agents()
+    stage.run_agents()
     other = stage.create(spec("other", 1, template=template))
-    stage.pass_time(10)
+    stage.advance(10)
     if how == "crash":
         stage.report(stage.running(key)[0], TaskState.FAILED)
     else:
         stage.update(key, spec("web", 4, image="app:2", template=template))
-    stage.agents()
-    stage.pass_time(5)
-    stage.agents()
+    stage.run_agents()
+    stage.advance(5)
+    stage.run_agents()
     assert len(stage.running(key)) == 4
     assert stage.running(other) == []
     stage.update(key, spec("web", 3, image="app:2", template=template))
-    stage.agents()
+    stage.run_agents()
     assert len(stage.running(other)) == 1

@@ -7,7 +7,7 @@ from itertools import islice
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.plan.scheduler.queue import Line
+from swarmpy.plan.scheduler.queue import PriorityQueue
 
 MOVES = st.tuples(
     st.sampled_from(["put", "add", "discard", "serve"]), st.sampled_from("abcde"), st.integers(0, 3)
@@ -17,20 +17,20 @@ MOVES = st.tuples(
 @given(st.lists(MOVES, max_size=60))
 def test_a_line_equals_a_set_that_is_sorted_each_time(story):
     turns, naive = dict.fromkeys("abcde", 0), set()
-    line = Line(turns.__getitem__)
+    line = PriorityQueue(turns.__getitem__)
     for move, one, number in [*story, ("serve", "", 5)]:
         if move == "put":
             turns[one] = number
             line.put(one)
             naive.add(one)
         elif move == "add":
-            line.add({one})
+            line.add_all({one})
             naive.add(one)
         elif move == "discard":
             line.discard(one)
             naive.discard(one)
         else:
-            list(line.arrange())
+            list(line.sort())
             first = sorted(naive, key=lambda key: (turns[key], key))[:number]
             assert list(islice(line, number)) == first
             naive -= set(first)
@@ -38,12 +38,12 @@ def test_a_line_equals_a_set_that_is_sorted_each_time(story):
 
 
 def test_who_comes_back_while_it_is_served_waits_for_the_next_time():
-    line = Line(lambda _: 0)
+    line = PriorityQueue(lambda _: 0)
     for _ in range(2):  # so that he has had two places
         line.put("a")
-        list(line.arrange())
+        list(line.sort())
     served = []
-    for one in line:
-        served.append(one)
-        line.put(one)
+    for item in line:
+        served.append(item)
+        line.put(item)
     assert (served, line.members) == (["a"], {"a"})

@@ -13,61 +13,67 @@ import pytest
 from swarmpy.sim.checkers.linearizability import (
     INFINITY,
     Op,
-    States,
+    StatesByIndex,
     check_effects,
     check_indexed,
-    linearizable,
+    is_linearizable,
 )
 from swarmpy.sim.workloads.clients import Workload
 
 
 def test_known_histories() -> None:
     write = Op(1, "write", "k", 0, 1, value="a", ok=True)
-    assert linearizable([write, Op(2, "read", "k", 2, 3, value="a", ok=True)])
-    assert not linearizable([write, Op(2, "read", "k", 2, 3, value=None, ok=True)])
-    assert linearizable([write, Op(2, "read", "k", 0.5, 3, value=None, ok=True)])
+    assert is_linearizable([write, Op(2, "read", "k", 2, 3, value="a", ok=True)])
+    assert not is_linearizable([write, Op(2, "read", "k", 2, 3, value=None, ok=True)])
+    assert is_linearizable([write, Op(2, "read", "k", 0.5, 3, value=None, ok=True)])
     unknown = Op(1, "write", "k", 0, value="a")
-    assert linearizable([unknown, Op(2, "read", "k", 5, 6, value="a", ok=True)])
-    assert linearizable([unknown, Op(2, "read", "k", 5, 6, value=None, ok=True)])
+    assert is_linearizable([unknown, Op(2, "read", "k", 5, 6, value="a", ok=True)])
+    assert is_linearizable([unknown, Op(2, "read", "k", 5, 6, value=None, ok=True)])
     back = [Op(2, "read", "k", 5, 6, value="a", ok=True), Op(2, "read", "k", 7, 8, value=None, ok=True)]
-    assert not linearizable([unknown, *back])
+    assert not is_linearizable([unknown, *back])
     cas = Op(3, "cas", "k", 2, 3, value="b", expected="a", ok=True)
-    assert linearizable([write, cas])
-    assert not linearizable([write, Op(3, "cas", "k", 2, 3, value="b", expected="z", ok=True)])
+    assert is_linearizable([write, cas])
+    assert not is_linearizable([write, Op(3, "cas", "k", 2, 3, value="b", expected="z", ok=True)])
 
 
 def test_the_search_agrees_with_brute_force() -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     verdicts = []
     for _ in range(400):
-        ops = [random_op(chance, number) for number in range(chance.randint(1, 5))]
-        verdict = linearizable(ops)
+        ops = [random_op(rng, number) for number in range(rng.randint(1, 5))]
+        verdict = is_linearizable(ops)
         assert verdict == brute(ops)
         verdicts.append(verdict)
     assert True in verdicts
     assert False in verdicts
 
 
-def random_op(chance: random.Random, number: int) -> Op:
-    began = chance.uniform(0, 10)
-    value = chance.choice(["a", "b", None])
-    kind, expected = chance.choice(["read", "write", "cas"]), chance.choice(["a", None])
-    op = Op(number, kind, "k", began, began + chance.uniform(0.1, 5), value=value, expected=expected, ok=True)
-    op.took = chance.random() < 0.7
+def random_op(rng: random.Random, number: int) -> Op:
+    started = rng.uniform(0, 10)
+    value = rng.choice(["a", "b", None])
+    kind, expected = rng.choice(["read", "write", "cas"]), rng.choice(["a", None])
+    op = Op(
+        number, kind, "k", started, started + rng.uniform(0.1, 5), value=value, expected=expected, ok=True
+    )
+    op.matched = rng.random() < 0.7
     return op
 
 
 def brute(ops: list[Op]) -> bool:
     for order in itertools.permutations(ops):
-        if any(late.ended < early.began for place, early in enumerate(order) for late in order[place + 1 :]):
+        if any(
+            late.ended_at < early.started_at
+            for place, early in enumerate(order)
+            for late in order[place + 1 :]
+        ):
             continue
         value = None
         for op in order:
             if op.kind == "read" and op.value != value:
                 break
-            if op.kind == "cas" and op.took != (op.expected == value):
+            if op.kind == "cas" and op.matched != (op.expected == value):
                 break
-            if op.kind == "write" or (op.kind == "cas" and op.took):
+            if op.kind == "write" or (op.kind == "cas" and op.matched):
                 value = op.value
         else:
             return True
@@ -77,59 +83,59 @@ def brute(ops: list[Op]) -> bool:
 def test_what_the_log_shows_agrees_with_the_search() -> None:
     """An honest register's history is right for both; once it is spoilt, what the search finds wrong is wrong by the
     log as well. (The log shows more: an answer that is wrong, and could have been right.)"""
-    chance = random.Random(11)
+    rng = random.Random(11)
     caught = 0
     for _ in range(3000):
-        ops, states = honest(chance)
-        assert (judged(ops, states), linearizable(ops)) == (None, True)
-        spoil(chance.choice([op for op in ops if op.ok] or ops), ops, chance)
-        if not linearizable(ops):
+        ops, states = honest(rng)
+        assert (judged(ops, states), is_linearizable(ops)) == (None, True)
+        spoil(rng.choice([op for op in ops if op.ok] or ops), ops, rng)
+        if not is_linearizable(ops):
             caught += 1
             assert judged(ops, states) is not None, "\n".join(map(str, ops))
     assert caught > 500
 
 
-def judged(ops: list[Op], states: States) -> str | None:
+def judged(ops: list[Op], states: StatesByIndex) -> str | None:
     return check_indexed(ops, states) or check_effects(ops, states)
 
 
-def honest(chance: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
+def honest(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
     """Clients of one register, each served at a moment of its own; some writes are never answered."""
     value, index, ops, states = None, 0, [], {0: dict[str, Any]()}
-    for number in range(chance.randint(2, 6)):
-        began, ended = 3 * number - chance.uniform(0, 5), 3 * number + chance.uniform(0, 5)
+    for number in range(rng.randint(2, 6)):
+        started, ended = 3 * number - rng.uniform(0, 5), 3 * number + rng.uniform(0, 5)
         op = Op(
-            number, chance.choice(("read", "write", "cas")), "k", began, ended, value=f"v{number}", ok=True
+            number, rng.choice(("read", "write", "cas")), "k", started, ended, value=f"v{number}", ok=True
         )
         if op.kind == "read":
             op.value = value
         else:
             index += 1
-            op.expected = chance.choice((value, "v0")) if op.kind == "cas" else None
-            op.took = op.kind == "write" or op.expected == value
-            value = op.value if op.took else value
+            op.expected = rng.choice((value, "v0")) if op.kind == "cas" else None
+            op.matched = op.kind == "write" or op.expected == value
+            value = op.value if op.matched else value
             states[index] = {"k": value}
-            if chance.random() < 0.2:
-                op.ok, op.ended = None, INFINITY
+            if rng.random() < 0.2:
+                op.ok, op.ended_at = None, INFINITY
         op.index = index if op.ok else 0
         ops.append(op)
     return ops, states
 
 
-def spoil(op: Op, ops: list[Op], chance: random.Random) -> None:
+def spoil(op: Op, ops: list[Op], rng: random.Random) -> None:
     # That an unanswered write is read before it begins is not looked for: nobody could do that.
-    moved = ("early", "late") if all(one.ok for one in ops) else ()
-    match chance.choice(("value", "took", "refused", *moved)):
+    moved = ("early", "late") if all(op.ok for op in ops) else ()
+    match rng.choice(("value", "took", "refused", *moved)):
         case "value":
-            op.value = chance.choice(ops).value
+            op.value = rng.choice(ops).value
         case "took":
-            op.took = not op.took if op.kind == "cas" else op.took
+            op.matched = not op.matched if op.kind == "cas" else op.matched
         case "refused":
             op.ok = False
         case "early":
-            op.began, op.ended = op.began - 20, op.began - 15
+            op.started_at, op.ended_at = op.started_at - 20, op.started_at - 15
         case "late":
-            op.began, op.ended = op.began + 20, op.began + 25
+            op.started_at, op.ended_at = op.started_at + 20, op.started_at + 25
 
 
 def test_indexed_histories() -> None:
@@ -157,9 +163,9 @@ def test_a_change_that_another_one_followed_in_the_same_entry_was_made(then: str
     workload = Workload(cast(Any, None), 2)
     workload.history = [
         Op(0, "write", "s", 0, 1, value=spec("1"), ok=True, index=1),
-        Op(0, "cas", "s", 2, 9, expected=spec("1"), value=spec("2"), ok=True, index=5, saw=1),
-        Op(1, "cas", "s", 2, 9, expected=spec(then), value=spec("4"), ok=True, index=5, saw=1),
+        Op(0, "cas", "s", 2, 9, expected=spec("1"), value=spec("2"), ok=True, index=5, read_index=1),
+        Op(1, "cas", "s", 2, 9, expected=spec(then), value=spec("4"), ok=True, index=5, read_index=1),
     ]
     states = {0: {}, 1: {"s": spec("1")}, 3: {"s": spec("4")}, 5: {"s": spec("4")}}
-    why = workload.without_effect(states)
-    assert why is None if judged is None else why is not None and re.search(judged, why)
+    reason = workload.check_writes(states)
+    assert reason is None if judged is None else reason is not None and re.search(judged, reason)

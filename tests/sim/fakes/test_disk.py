@@ -6,12 +6,12 @@ import errno
 
 import pytest
 
-from swarmpy.sim.fakes.disk import Platter, SimDisk
+from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
 
 
-def many(number: int = 200) -> list[tuple[Platter, SimDisk]]:
-    platters = [Platter(f"seed {place}") for place in range(number)]
+def many(number: int = 200) -> list[tuple[SimStorage, SimDisk]]:
+    platters = [SimStorage(f"seed {place}") for place in range(number)]
     return [(platter, SimDisk(platter)) for platter in platters]
 
 
@@ -51,7 +51,7 @@ def test_names_need_the_sync_of_their_folder() -> None:
 
 def test_replace_is_all_or_nothing_at_every_crash_point() -> None:
     for point in range(20):
-        platter = Platter(f"seed {point}")
+        platter = SimStorage(f"seed {point}")
         disk = SimDisk(platter)
         disk.replace("meta", b"old")
         left = [point]
@@ -74,7 +74,7 @@ def test_replace_is_all_or_nothing_at_every_crash_point() -> None:
 
 
 def test_full_disk_writes_a_part() -> None:
-    platter = Platter("s")
+    platter = SimStorage("s")
     disk = SimDisk(platter)
     platter.capacity = 4
     with pytest.raises(OSError, match="No space") as caught:
@@ -84,7 +84,7 @@ def test_full_disk_writes_a_part() -> None:
 
 
 def test_a_failed_sync_loses_its_pages_for_good() -> None:
-    platter = Platter("seed 3")
+    platter = SimStorage("seed 3")
     disk = SimDisk(platter)
     disk.append("file", b"kept")
     disk.sync("file")
@@ -94,19 +94,19 @@ def test_a_failed_sync_loses_its_pages_for_good() -> None:
     with pytest.raises(OSError, match="Input/output"):
         disk.sync("file")
     disk.sync("file")
-    assert platter.live["file"].safe == 4
+    assert platter.live["file"].synced == 4
 
 
 def test_rot_changes_a_byte() -> None:
-    platter = Platter("s")
+    platter = SimStorage("s")
     disk = SimDisk(platter)
     disk.append("file", b"\x00\x00")
-    platter.rot("file", 1, 0x80)
+    platter.flip_bits("file", 1, 0x80)
     assert disk.read("file") == b"\x00\x80"
 
 
 def test_list_shows_files_and_folders_sorted() -> None:
-    disk = SimDisk(Platter("s"))
+    disk = SimDisk(SimStorage("s"))
     disk.mkdir("raft/wal")
     disk.append("raft/meta", b"")
     disk.append("raft/wal/2", b"")
@@ -120,18 +120,18 @@ def test_list_shows_files_and_folders_sorted() -> None:
 
 def test_work_is_in_order_and_takes_time() -> None:
     loop = SimLoop()
-    disk = SimDisk(Platter("s"))
+    disk = SimDisk(SimStorage("s"))
     order: list[int] = []
 
     async def main() -> float:
         import asyncio
 
-        tasks = [asyncio.create_task(disk.work(lambda n=n: order.append(n))) for n in range(5)]
+        tasks = [asyncio.create_task(disk.run_blocking(lambda n=n: order.append(n))) for n in range(5)]
         await asyncio.sleep(0)
         tasks[3].cancel()
         await asyncio.wait(tasks)
         with pytest.raises(FileNotFoundError):
-            await disk.work(lambda: disk.read("none"))
+            await disk.run_blocking(lambda: disk.read("none"))
         return loop.time()
 
     assert loop.run(main()) > 0
@@ -140,7 +140,7 @@ def test_work_is_in_order_and_takes_time() -> None:
 
 def test_a_dead_process_cannot_write() -> None:
     process = Process("m1")
-    disk = SimDisk(Platter("s"), process)
+    disk = SimDisk(SimStorage("s"), process)
     process.alive = False
     with pytest.raises(OSError, match="dead"):
         disk.append("file", b"x")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import EngineError, EngineGoneError, LogQuery, NameTakenError
+from swarmpy.ports import EngineError, EngineUnavailableError, LogQuery, NameConflictError
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.runtime.clock import SimClock
@@ -37,7 +37,7 @@ def test_life_of_a_container() -> None:
         assert [seen.id for seen in await engine.containers(["k=v"])] == [key]
         assert await engine.containers(["k=other"]) == []
         assert (await engine.inspect(key)).state == "running"
-        with pytest.raises(NameTakenError):
+        with pytest.raises(NameConflictError):
             await engine.create("c", {"Image": "web:1"})
         await engine.stop(key, 10)
         assert (await engine.inspect(key)).exit_code == 0
@@ -96,23 +96,23 @@ def test_events_and_death_with_live_restore() -> None:
             try:
                 async for event in engine.events():
                     seen.append(event.action)  # noqa: PERF401  what came before the end counts
-            except EngineGoneError:
+            except EngineUnavailableError:
                 seen.append("gone")
 
         watching = asyncio.create_task(watch())
         await asyncio.sleep(0)
         key = await make(engine, "web")
-        daemon.die()
+        daemon.crash()
         await watching
-        with pytest.raises(EngineGoneError):
+        with pytest.raises(EngineUnavailableError):
             await engine.info()
-        with pytest.raises(EngineGoneError):
+        with pytest.raises(EngineUnavailableError):
             await engine.events().__anext__()
-        daemon.revive()
+        daemon.restart()
         assert (await engine.inspect(key)).state == "running"
         daemon.live_restore = False
-        daemon.die()
-        daemon.revive()
+        daemon.crash()
+        daemon.restart()
         assert (await engine.inspect(key)).state == "exited"
         return seen
 

@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import EngineError, EngineGoneError, FabricError, Joined, Link, Plug, Plugged
+from swarmpy.ports import (
+    EndpointRequest,
+    EngineError,
+    EngineUnavailableError,
+    JoinResponse,
+    Link,
+    NetworkError,
+    VethPort,
+)
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.kernel import Kernel
@@ -28,7 +36,7 @@ class Stand:
         trace = Trace(self.loop.time)
         self.failures: list[BaseException] = []
         self.kernel = Kernel(
-            self.loop, "w1", "seed", trace, "192.0.2.1", lambda _, one: self.failures.append(one)
+            self.loop, "w1", "seed", trace, "192.0.2.1", lambda _, item: self.failures.append(item)
         )
         self.daemon = Dockerd(self.loop, "w1", "seed", SimClock(self.loop.time), trace)
         self.daemon.images.add("web:1")
@@ -39,26 +47,29 @@ class Stand:
         self.refuses = ""
         self.seen: list[str] = []
 
-    async def create(self, endpoint: Plugged) -> tuple[tuple[str, ...], str]:
+    async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
         self.seen.append("create")
         return ("10.0.1.7/24",), "02:00:00:00:00:07"
 
-    async def join(self, endpoint: Plugged) -> Joined:
+    async def join(self, endpoint: EndpointRequest) -> JoinResponse:
         self.seen.append("join")
         if self.refuses:
-            raise FabricError(self.refuses)
-        assert not self.kernel.exists(endpoint.sandbox)
-        return Joined(
-            await self.ports.overlay.plug(Plug(endpoint.endpoint_id, "n1", "02:00:00:00:00:07", 1450)), "eth"
+            raise NetworkError(self.refuses)
+        assert not self.kernel.has_namespace(endpoint.sandbox)
+        return JoinResponse(
+            await self.ports.overlay.add_veth(
+                VethPort(endpoint.endpoint_id, "n1", "02:00:00:00:00:07", 1450)
+            ),
+            "eth",
         )
 
     async def leave(self, endpoint_id: str) -> None:
         self.seen.append("leave")
-        await self.ports.overlay.unplug("n1", endpoint_id)
+        await self.ports.overlay.remove_veth("n1", endpoint_id)
 
     def die(self) -> None:
         self.loop.kill(self.process)
-        self.kernel.process_gone()
+        self.kernel.on_process_exit()
 
     async def container(self) -> str:
         await self.ports.overlay.ensure(LINK)
@@ -72,7 +83,7 @@ class Stand:
     @property
     def free_ends(self) -> list[str]:
         """Where the free ends of the pairs are."""
-        return [port.place for port in self.kernel.stack._ports()]
+        return [port.sandbox for port in self.kernel.stack._ports()]
 
     def run(self, scenario: Callable[[Stand, str], Coroutine[Any, Any, None]]) -> None:
         async def main() -> None:
@@ -80,13 +91,13 @@ class Stand:
 
         self.loop.run(main())
         assert not self.failures
-        assert not self.loop.problems
+        assert not self.loop.unhandled_errors
 
 
 def test_a_container_is_connected_before_it_runs_and_given_back_when_it_ends() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
-        assert await stand.ports.sandboxes.appeared(stand.daemon.find(key).sandbox_of(1), patience=5.0)
+        assert await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
         assert stand.daemon.find(key).state == "created"
         await starting
         assert stand.seen == ["create", "join"]
@@ -119,10 +130,10 @@ def test_without_a_driver_a_start_fails_after_a_while_and_an_end_leaves_links_be
         await asyncio.sleep(40.0)
         assert stand.free_ends == [""]
         assert stand.kernel.namespaces == {}
-        began = stand.loop.time()
+        started = stand.loop.time()
         with pytest.raises(EngineError, match="connection refused"):
             await stand.engine.start(key)
-        assert 14.0 < stand.loop.time() - began < 17.0
+        assert 14.0 < stand.loop.time() - started < 17.0
 
     Stand().run(scenario)
 
@@ -130,13 +141,13 @@ def test_without_a_driver_a_start_fails_after_a_while_and_an_end_leaves_links_be
 def test_an_engine_that_dies_during_a_start_cleans_up_when_it_is_back() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
-        await stand.ports.sandboxes.appeared(stand.daemon.find(key).sandbox_of(1), patience=5.0)
-        stand.daemon.die()
-        with pytest.raises(EngineGoneError):
+        await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
+        stand.daemon.crash()
+        with pytest.raises(EngineUnavailableError):
             await starting
         await asyncio.sleep(1.0)
         assert stand.daemon.find(key).state == "created"
-        stand.daemon.revive()
+        stand.daemon.restart()
         await asyncio.sleep(1.0)
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 
@@ -147,13 +158,13 @@ def test_with_live_restore_an_engines_death_disturbs_nothing() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         await stand.engine.start(key)
         path = stand.daemon.find(key).sandbox
-        stand.daemon.die()
+        stand.daemon.crash()
         await asyncio.sleep(1.0)
         assert stand.free_ends == [path]
-        stand.daemon.finish(stand.daemon.find(key), 1)
+        stand.daemon.exit_container(stand.daemon.find(key), 1)
         await asyncio.sleep(1.0)
         assert stand.free_ends == [path], "nobody is there to clean up"
-        stand.daemon.revive()
+        stand.daemon.restart()
         await asyncio.sleep(1.0)
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.ports import FabricError, MeshPort, MeshTable, Return, SandboxTable, VirtualService
+from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable, VirtualService
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -34,45 +34,48 @@ def play(scenario: Callable[[SimLoop, Netfilter], Coroutine[Any, Any, Any]]) -> 
 def test_what_connections_meet() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
-        assert kernel.pick("s", "10.0.0.2") is None
+        assert kernel.pick_backend("s", "10.0.0.2") is None
         await balancer.apply("s", WANTED, None)
-        assert Counter(kernel.pick("s", "10.0.0.2") for _ in range(4)) == {"10.0.0.3": 2, "10.0.0.4": 2}
-        assert kernel.pick("s", "10.0.0.5") == ""
-        assert kernel.pick("s", "10.0.0.6") is None
-        assert kernel.pick("other", "10.0.0.2") is None
-        assert kernel.returned("s") == {"10.1.0.2"}
+        assert Counter(kernel.pick_backend("s", "10.0.0.2") for _ in range(4)) == {
+            "10.0.0.3": 2,
+            "10.0.0.4": 2,
+        }
+        assert kernel.pick_backend("s", "10.0.0.5") == ""
+        assert kernel.pick_backend("s", "10.0.0.6") is None
+        assert kernel.pick_backend("other", "10.0.0.2") is None
+        assert kernel.return_addresses("s") == {"10.1.0.2"}
         await balancer.apply("s", LESS, WANTED)
-        assert {kernel.pick("s", "10.0.0.2") for _ in range(4)} == {"10.0.0.4"}
+        assert {kernel.pick_backend("s", "10.0.0.2") for _ in range(4)} == {"10.0.0.4"}
         mesh = SimMesh(kernel)
-        assert kernel.enter("tcp", 80) is None
+        assert kernel.pick_ingress_backend("tcp", 80) is None
         await mesh.apply(MESH, None)
-        assert kernel.enter("tcp", 80) == "10.1.0.9"
-        assert kernel.enter("udp", 53) is None
-        assert kernel.enter("udp", 53, "192.0.2.1") == ""
-        assert kernel.enter("tcp", 80, six=True) is None
+        assert kernel.pick_ingress_backend("tcp", 80) == "10.1.0.9"
+        assert kernel.pick_ingress_backend("udp", 53) is None
+        assert kernel.pick_ingress_backend("udp", 53, "192.0.2.1") == ""
+        assert kernel.pick_ingress_backend("tcp", 80, ipv6=True) is None
 
     play(scenario)
 
 
 def test_the_mesh_over_ipv6() -> None:
-    six = MeshTable(
+    ipv6 = MeshTable(
         network_id="ingress", addresses=("10.1.0.2", "fd00::2"),
         ports=(MeshPort("tcp", 80, 8080, ("10.1.0.9", "fd00::9")), MeshPort("udp", 53, 53, ("10.1.0.9",))),
         hosts=(("tcp", 80, ""), ("udp", 53, "2001:db8::1")),
     )  # fmt: skip
 
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
-        await SimMesh(kernel).apply(six, None)
-        assert {kernel.enter("tcp", 80) for _ in range(3)} == {"10.1.0.9"}
-        assert {kernel.enter("tcp", 80, six=True) for _ in range(3)} == {"fd00::9"}
-        assert kernel.enter("udp", 53, six=True) is None
-        assert kernel.enter("udp", 53, "2001:db8::1") == ""
+        await SimMesh(kernel).apply(ipv6, None)
+        assert {kernel.pick_ingress_backend("tcp", 80) for _ in range(3)} == {"10.1.0.9"}
+        assert {kernel.pick_ingress_backend("tcp", 80, ipv6=True) for _ in range(3)} == {"fd00::9"}
+        assert kernel.pick_ingress_backend("udp", 53, ipv6=True) is None
+        assert kernel.pick_ingress_backend("udp", 53, "2001:db8::1") == ""
         ways = (
             Return(1, "02:00:00:00:00:01", "10.1.0.2", "fd00::2"),
             Return(2, "02:00:00:00:00:02", "10.1.0.3"),
         )
         await SimBalancer(kernel).apply("s", SandboxTable(returns=ways), None)
-        assert kernel.returned("s") == {"10.1.0.2", "fd00::2", "10.1.0.3"}
+        assert kernel.return_addresses("s") == {"10.1.0.2", "fd00::2", "10.1.0.3"}
 
     play(scenario)
 
@@ -93,7 +96,7 @@ def test_fingerprints() -> None:
         await balancer.clear("s")
         await mesh.clear()
         assert await balancer.observe("s") == await mesh.observe() == ""
-        with pytest.raises(FabricError, match="cannot be opened"):
+        with pytest.raises(NetworkError, match="cannot be opened"):
             await balancer.apply("gone", WANTED, None)
         await balancer.clear("gone")
 
@@ -104,15 +107,15 @@ def test_refused_is_not_done_and_unsealed_is_done_without_a_fingerprint() -> Non
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
         print_of = await balancer.apply("s", LESS, None)
-        kernel.refuse = 1.0
-        with pytest.raises(FabricError, match="Cannot allocate memory"):
+        kernel.failure_rate = 1.0
+        with pytest.raises(NetworkError, match="Cannot allocate memory"):
             await balancer.apply("s", WANTED, LESS)
         assert await balancer.observe("s") == print_of
-        kernel.refuse, kernel.unsealed = 0.0, 1.0
-        with pytest.raises(FabricError, match="does not answer"):
+        kernel.failure_rate, kernel.partial_failure_rate = 0.0, 1.0
+        with pytest.raises(NetworkError, match="does not answer"):
             await balancer.apply("s", WANTED, LESS)
         assert await balancer.observe("s") == ""
-        assert kernel.pick("s", "10.0.0.5") == ""
+        assert kernel.pick_backend("s", "10.0.0.5") == ""
         kernel.heal()
         assert await balancer.apply("s", WANTED, LESS) == await balancer.observe("s")
 
@@ -125,11 +128,11 @@ def test_it_outlives_the_agent_and_finishes_what_the_agent_began() -> None:
         kernel.hang()
         loop.spawn(agent, SimBalancer(kernel).apply("s", LESS, None))
         await asyncio.sleep(1)
-        assert kernel.pick("s", "10.0.0.2") is None
+        assert kernel.pick_backend("s", "10.0.0.2") is None
         loop.kill(agent)
         kernel.unhang()
         await asyncio.sleep(1)
-        assert kernel.pick("s", "10.0.0.2") == "10.0.0.4"
+        assert kernel.pick_backend("s", "10.0.0.2") == "10.0.0.4"
         assert await SimBalancer(kernel).observe("s") != ""
         kernel.power_cut()
         assert await SimBalancer(kernel).observe("s") == ""

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from swarmpy.model.errors import NotFound
-from swarmpy.ports import Body, Channel, Peer, RefusedError, WireError
-from swarmpy.sim.fakes.transport import SimWire
+from swarmpy.ports import Body, Channel, Peer, RemoteError, TransportError
+from swarmpy.sim.fakes.transport import SimTransport
 from swarmpy.sim.runtime.loop import Process, SimLoop
-from swarmpy.sim.runtime.network import Conditions, SimNet
+from swarmpy.sim.runtime.network import LinkConditions, SimNet
 from swarmpy.sim.runtime.trace import Trace
 
 
@@ -23,8 +23,8 @@ class Two:
         self.loop = SimLoop()
         self.net = SimNet(self.loop, seed, Trace(self.loop.time))
         self.a_process, self.b_process = Process("a"), Process("b")
-        self.a = SimWire(self.net, "10.0.0.1", self.a_process, Peer("a", "manager", "c", "1"))
-        self.b = SimWire(self.net, "10.0.0.2", self.b_process, Peer("b", "manager", "c", "2"))
+        self.a = SimTransport(self.net, "10.0.0.1", self.a_process, Peer("a", "manager", "c", "1"))
+        self.b = SimTransport(self.net, "10.0.0.2", self.b_process, Peer("b", "manager", "c", "2"))
         self.at = "10.0.0.1:2377"
 
     def run(self, scenario: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
@@ -50,18 +50,18 @@ def test_a_call_and_its_refusals() -> None:
 
     async def scenario() -> None:
         assert await two.b.call(two.at, "ping", {"n": 1}) == {"from": "b", "n": 1}
-        with pytest.raises(RefusedError, match="no such thing") as refused:
+        with pytest.raises(RemoteError, match="no such thing") as refused:
             await two.b.call(two.at, "cluster.managers", {})
         assert refused.value.code == "NotFound"
-        with pytest.raises(RefusedError, match="serves no call"):
+        with pytest.raises(RemoteError, match="serves no call"):
             await two.b.call(two.at, "rm -rf", {})
-        two.b.me = Peer("w", "worker", "c", "3")
-        with pytest.raises(RefusedError, match="managers only"):
+        two.b.identity = Peer("w", "worker", "c", "3")
+        with pytest.raises(RemoteError, match="managers only"):
             await two.b.call(two.at, "control.submit", {})
-        two.b.me = Peer("w", "worker", "other", "3")
-        with pytest.raises(RefusedError, match="another cluster"):
+        two.b.identity = Peer("w", "worker", "other", "3")
+        with pytest.raises(RemoteError, match="another cluster"):
             await two.b.call(two.at, "ping", {})
-        with pytest.raises(WireError, match="refuses connections"):
+        with pytest.raises(TransportError, match="refuses connections"):
             await two.b.call("10.0.0.1:1", "ping", {})
 
     two.run(scenario)
@@ -72,9 +72,9 @@ def test_a_wall_times_calls_out_and_healing_helps() -> None:
     two.a.on_call("ping", echo)
 
     async def scenario() -> None:
-        heal = two.net.wall(["10.0.0.1"], ["10.0.0.2"], both=False)
+        heal = two.net.partition(["10.0.0.1"], ["10.0.0.2"], symmetric=False)
         before = two.loop.time()
-        with pytest.raises(WireError, match="no answer"):
+        with pytest.raises(TransportError, match="no answer"):
             await two.b.call(two.at, "ping", {}, timeout=2)
         assert two.loop.time() == pytest.approx(before + 2)
         heal()
@@ -93,7 +93,7 @@ def test_channels_keep_order_under_loss() -> None:
         await channel.send({"bye": True})
 
     two.a.on_channel("raft", serve)
-    two.net.usual = Conditions(latency=(0.001, 0.5), loss=0.3)
+    two.net.default_conditions = LinkConditions(latency=(0.001, 0.5), loss=0.3)
 
     async def scenario() -> Body:
         channel = await two.b.open(two.at, "raft", {})
@@ -135,12 +135,12 @@ def test_a_handler_can_refuse_the_channel() -> None:
     two = Two()
 
     async def serve(channel: Channel, hello: Body) -> None:
-        raise RefusedError("Unavailable", "not the leader")
+        raise RemoteError("Unavailable", "not the leader")
 
     two.a.on_channel("raft", serve)
 
     async def scenario() -> None:
-        with pytest.raises(RefusedError, match="not the leader"):
+        with pytest.raises(RemoteError, match="not the leader"):
             await two.b.open(two.at, "raft", {})
 
     two.run(scenario)
@@ -166,12 +166,12 @@ def test_the_death_of_a_process_breaks_its_channels_and_calls() -> None:
         channel = await opening
         await asyncio.sleep(1)
         two.loop.kill(two.a_process)
-        two.a.gone("killed")
-        with pytest.raises(WireError):
+        two.a.shut_down("killed")
+        with pytest.raises(TransportError):
             await channel.recv()
-        with pytest.raises(WireError, match="broke"):
+        with pytest.raises(TransportError, match="broke"):
             await call
-        with pytest.raises(WireError):
+        with pytest.raises(TransportError):
             await channel.send({})
 
     two.run(scenario)
@@ -186,14 +186,14 @@ def test_a_long_partition_delivers_or_breaks(seed: int) -> None:
         try:
             while True:
                 ends.append(str((await channel.recv())["n"]))
-        except WireError:
+        except TransportError:
             ends.append("broken")
 
     two.a.on_channel("raft", serve)
 
     async def scenario() -> None:
         channel = await two.b.open(two.at, "raft", {})
-        heal = two.net.wall(["10.0.0.1"], ["10.0.0.2"])
+        heal = two.net.partition(["10.0.0.1"], ["10.0.0.2"])
         await channel.send({"n": 1})
         await asyncio.sleep(1 + seed * 2)
         heal()
@@ -212,7 +212,7 @@ def test_a_duplicated_call_runs_twice() -> None:
         return {}
 
     two.a.on_call("ping", count)
-    two.net.usual = Conditions(duplicate=1.0)
+    two.net.default_conditions = LinkConditions(duplicate=1.0)
 
     async def scenario() -> None:
         await two.b.call(two.at, "ping", {})
@@ -235,9 +235,9 @@ def test_revocation_cuts_and_refuses() -> None:
         channel = await two.b.open(two.at, "raft", {})
         await channel.recv()
         two.a.revoked.revoke("b")
-        with pytest.raises(WireError):
+        with pytest.raises(TransportError):
             await channel.recv()
-        with pytest.raises(RefusedError, match="removed"):
+        with pytest.raises(RemoteError, match="removed"):
             await two.b.open(two.at, "raft", {})
 
     two.run(scenario)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.sim.runtime.loop import Deadlock, Killed, Process, SimLoop, Spinning, TooLong
+from swarmpy.sim.runtime.loop import Deadlock, Killed, LimitExceeded, Livelock, Process, SimLoop
 
 
 def test_waiting_is_free_and_exact() -> None:
@@ -53,13 +53,13 @@ def test_spinning_is_reported() -> None:
         while True:
             await asyncio.sleep(0)
 
-    with pytest.raises(Spinning, match="time did not pass"):
+    with pytest.raises(Livelock, match="time did not pass"):
         loop.run(main())
 
 
 def test_bound_on_time() -> None:
     loop = SimLoop(max_time=10)
-    with pytest.raises(TooLong):
+    with pytest.raises(LimitExceeded):
         loop.run(asyncio.sleep(11))
 
 
@@ -123,7 +123,7 @@ def test_dying_inside_a_callback() -> None:
 
     loop.run(main())
     assert seen == ["before"]
-    assert loop.problems == []
+    assert loop.unhandled_errors == []
 
 
 def test_a_paused_process_waits_and_goes_on() -> None:
@@ -159,8 +159,8 @@ def test_unhandled_errors_are_collected() -> None:
         await asyncio.sleep(1)
 
     loop.run(main())
-    assert len(loop.problems) == 1
-    assert "oops" in loop.problems[0]
+    assert len(loop.unhandled_errors) == 1
+    assert "oops" in loop.unhandled_errors[0]
 
 
 def test_a_task_may_have_a_name_whichever_python_asks_for_it() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.sim.fakes.environment import Stage
+from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.runtime.loop import Killed
@@ -50,10 +50,10 @@ def test_a_lost_observation_is_made_again() -> None:
 
 def test_who_is_killed_over_a_request_is_not_at_fault() -> None:
     """A node that died in the middle of leaving was taken for one that crashed (seed 186, of another time)."""
-    stage = Stage(1)
-    stage.unexpected("w1", Killed())
+    stage = Simulation(1)
+    stage.report_crash("w1", Killed())
     assert stage.violation is None
-    stage.unexpected("w1", RuntimeError())
+    stage.report_crash("w1", RuntimeError())
     assert stage.violation is not None
     stage.loop.dispose()
 

@@ -12,21 +12,21 @@ import pytest
 from swarmpy.adapters.raft import RaftLog
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.liveness import EXCUSE
-from swarmpy.sim.faults.base import _leader, down
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.plan.liveness import RESTART_GRACE
+from swarmpy.sim.faults.base import _find_leader, take_down
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.test_membership import play, tasks_of, until
 
 
-async def becomes(cluster: Cluster, node_id: str, state: NodeState, seconds: float = 30.0) -> None:
-    await until(cluster, lambda: cluster.newest.nodes[node_id].status.state is state, seconds)
+async def becomes(cluster: ClusterScenario, node_id: str, state: NodeState, seconds: float = 30.0) -> None:
+    await until(cluster, lambda: cluster.latest.nodes[node_id].status.state is state, seconds)
 
 
 @pytest.mark.parametrize("name", ["w1", "m1"])
 def test_a_killed_daemon_that_is_slow_to_start_costs_no_task(name: str) -> None:
-    async def scene(cluster: Cluster) -> None:
-        before, box = await tasks_of(cluster, 8), cluster.stage.boxes[name]
-        down(box, power=False)
+    async def scene(cluster: ClusterScenario) -> None:
+        before, box = await tasks_of(cluster, 8), cluster.sim.machines[name]
+        take_down(box, power=False)
         await asyncio.sleep(8)
         box.start()
         await asyncio.sleep(5)
@@ -36,26 +36,28 @@ def test_a_killed_daemon_that_is_slow_to_start_costs_no_task(name: str) -> None:
 
 
 def test_a_killed_daemon_that_stays_away_is_missed() -> None:
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["w1"]
-        node_id = cluster.keeper.node_of(box)
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["w1"]
+        node_id = cluster.operator.node_of(box)
         await becomes(cluster, node_id, NodeState.READY)
-        down(box, power=False)
+        take_down(box, power=False)
         await becomes(cluster, node_id, NodeState.DOWN, 10.2)
 
     play(scene)
 
 
 def test_a_machine_that_dies_is_down_as_soon_however_often_it_was_cut_off_before() -> None:
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["w1"]
-        node_id = cluster.keeper.node_of(box)
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["w1"]
+        node_id = cluster.operator.node_of(box)
         for _ in range(3):
-            mend = cluster.stage.net.wall([box.host], [one.host for one in cluster.stage.boxes.values()])
+            repair = cluster.sim.net.partition(
+                [box.host], [machine.host for machine in cluster.sim.machines.values()]
+            )
             await becomes(cluster, node_id, NodeState.DOWN)
-            mend()
+            repair()
             await becomes(cluster, node_id, NodeState.READY)
-        down(box, power=True)
+        take_down(box, power=True)
         await becomes(cluster, node_id, NodeState.DOWN, 4.7)
 
     play(scene)
@@ -74,19 +76,19 @@ def commits_take(seconds: float) -> Iterator[None]:
         yield
 
 
-async def seconds_until_down(cluster: Cluster, node_id: str) -> float:
-    began = cluster.stage.loop.instant
+async def seconds_until_down(cluster: ClusterScenario, node_id: str) -> float:
+    started = cluster.sim.loop.now
     await becomes(cluster, node_id, NodeState.DOWN)
-    return cluster.stage.loop.instant - began
+    return cluster.sim.loop.now - started
 
 
 def test_a_machine_is_asked_in_time_though_the_log_is_slow() -> None:
-    async def scene(cluster: Cluster) -> None:
-        box, loop = cluster.stage.boxes["w1"], cluster.stage.loop
+    async def scene(cluster: ClusterScenario) -> None:
+        box, loop = cluster.sim.machines["w1"], cluster.sim.loop
         await tasks_of(cluster, 8)
         with commits_take(2.5):
             loop.pause(box.process)
-            assert await seconds_until_down(cluster, cluster.keeper.node_of(box)) > 9
+            assert await seconds_until_down(cluster, cluster.operator.node_of(box)) > 9
         loop.resume(box.process)
 
     play(scene)
@@ -95,16 +97,16 @@ def test_a_machine_is_asked_in_time_though_the_log_is_slow() -> None:
 def test_the_old_leaders_machine_is_asked_in_time_after_a_long_election() -> None:
     """Its silence is counted from its last word, so its time is almost over when anybody leads."""
 
-    async def scene(cluster: Cluster) -> None:
-        await asyncio.sleep(EXCUSE / SECOND)
-        stage, box = cluster.stage, _leader(cluster.stage)
-        node_id = cluster.keeper.node_of(box)
-        others = [one.host for one in stage.boxes.values() if one is not box]
-        mend = stage.net.wall(others, others)
-        down(box, power=False)
+    async def scene(cluster: ClusterScenario) -> None:
+        await asyncio.sleep(RESTART_GRACE / SECOND)
+        stage, box = cluster.sim, _find_leader(cluster.sim)
+        node_id = cluster.operator.node_of(box)
+        others = [machine.host for machine in stage.machines.values() if machine is not box]
+        repair = stage.net.partition(others, others)
+        take_down(box, power=False)
         await asyncio.sleep(4)
         with commits_take(0.6):
-            mend()
+            repair()
             assert await seconds_until_down(cluster, node_id) > 5
 
     play(scene)

@@ -13,7 +13,7 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.model import messages as m
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.specs import SECOND
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.test_membership import play
 
 
@@ -23,35 +23,38 @@ def test_another_period_reaches_sessions_and_costs_no_node(
 ) -> None:
     """Nodes kept the pace of their welcome: after a minute was taken back, a silent one was missed after 24 s.
     Older agents still keep it, and are judged by it."""
-    hear, take, beats = Dispatcher._hear, Session._take, list[Dispatcher]()
+    hear, take, beats = Dispatcher._handle_message, Session._handle, list[Dispatcher]()
 
-    async def count(dispatcher: Dispatcher, session, message: m.Up | None) -> None:
-        if isinstance(message, m.Beat):
+    async def count(dispatcher: Dispatcher, session, message: m.AgentMessage | None) -> None:
+        if isinstance(message, m.Heartbeat):
             beats.append(dispatcher)
-            message = m.Beat(seq=message.seq) if older else message
+            message = m.Heartbeat(seq=message.seq) if older else message
         await hear(dispatcher, session, message)
 
-    def overhear(session: Session, message: m.Down) -> bool:
-        return take(session, replace(message, beat_seconds=0) if isinstance(message, m.Cluster) else message)
+    def overhear(session: Session, message: m.LeaderMessage) -> bool:
+        return take(
+            session,
+            replace(message, heartbeat_seconds=0) if isinstance(message, m.ClusterUpdate) else message,
+        )
 
-    monkeypatch.setattr(Dispatcher, "_hear", count)
+    monkeypatch.setattr(Dispatcher, "_handle_message", count)
     if older:
-        monkeypatch.setattr(Session, "_take", overhear)
+        monkeypatch.setattr(Session, "_handle", overhear)
 
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         await asyncio.sleep(10)
-        leader, before = beats[-1], list(cluster.newest_world().nodes)
+        leader, before = beats[-1], list(cluster.latest_state().nodes)
         for period in (60, 5, 2):
-            known = leader._world().cluster
+            known = leader._state().cluster
             assert known is not None
             spec = json.loads(known.spec) | {"Dispatcher": {"HeartbeatPeriod": period * SECOND}}
             await leader._submit(UpdateCluster(version=known.version, spec=json.dumps(spec)))
             await asyncio.sleep(1)
             kept = 5 if older else period
-            assert {one.period for one in leader.sessions.values()} == {kept}
+            assert {session.period for session in leader.sessions.values()} == {kept}
             beats.clear()
             await asyncio.sleep(kept)
             assert 4 <= len(beats) / len(before) <= 6
-        assert list(cluster.newest_world().nodes) == before, "none was missed, not for a moment"
+        assert list(cluster.latest_state().nodes) == before, "none was missed, not for a moment"
 
     play(scene)

@@ -15,32 +15,32 @@ from swarmpy.adapters.raft.consensus.core import Core
 from swarmpy.model.commands import CreateService
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.node import record
-from swarmpy.ports import LogError, LogRole, Member, RefusedError, WireError
+from swarmpy.ports import RaftError, RaftMember, RaftRole, RemoteError, TransportError
 from swarmpy.sim.fakes.disk import SimDisk
-from swarmpy.sim.fakes.environment import Box
-from swarmpy.sim.faults.base import down
+from swarmpy.sim.fakes.environment import SimMachine
+from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.runs import first_violation, quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 
 pytestmark = pytest.mark.slow
 
-Scene = Callable[[Cluster], Awaitable[None]]
+Scene = Callable[[ClusterScenario], Awaitable[None]]
 FAULTS = ("join-worker", "join-manager", "crash-joining", "promote", "demote", "crash-promoted", "crash-demoted",
           "demote-leader", "role-flips", "transfer", "leave", "remove-node", "remove-lost", "wipe", "amnesia")  # fmt: skip
 
 
-def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> Cluster:
+def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
     """Form a cluster, play the scene, and see that everything comes to rest."""
-    cluster = Cluster(seed, workers=workers, faults=[])
+    cluster = ClusterScenario(seed, workers=workers, faults=[])
 
     async def main() -> None:
         await cluster.form()
         await scene(cluster)
-        cluster.stage.heal()
-        tidying = asyncio.create_task(cluster.keeper.tidy())
-        await cluster.settle()
+        cluster.sim.heal()
+        tidying = asyncio.create_task(cluster.operator.repair_forever())
+        await cluster.wait_converged()
         tidying.cancel()
-        cluster.last_checks()
+        cluster.run_final_checks()
 
     cluster.main = main  # type: ignore[method-assign]  # this scene instead of chance
     with quiet_logs():
@@ -49,31 +49,31 @@ def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> Cluster:
     return cluster
 
 
-async def until(cluster: Cluster, condition: Callable[[], bool], seconds: float = 30.0) -> None:
+async def until(cluster: ClusterScenario, condition: Callable[[], bool], seconds: float = 30.0) -> None:
     """Return once the condition holds."""
-    end = cluster.stage.loop.instant + seconds
+    end = cluster.sim.loop.now + seconds
     while not condition():
-        assert cluster.stage.loop.instant < end, "it does not happen in time"
+        assert cluster.sim.loop.now < end, "it does not happen in time"
         await asyncio.sleep(0.1)
 
 
-def roles(cluster: Cluster, box: Box) -> list[LogRole]:
+def roles(cluster: ClusterScenario, box: SimMachine) -> list[RaftRole]:
     """What the machine's manager is to the log; none where it has no manager."""
     log = cluster.log_of(box)
     return [log.status().role] if log else []
 
 
-async def make(cluster: Cluster, box: Box, role: str) -> None:
+async def make(cluster: ClusterScenario, box: SimMachine, role: str) -> None:
     """Have the machine's node be wanted so, whichever manager it takes."""
-    node_id = cluster.keeper.node_of(box)
-    while cluster.newest_world().nodes[node_id].view.role != role:
-        await cluster.keeper.set_role(node_id, role)
+    node_id = cluster.operator.node_of(box)
+    while cluster.latest_state().nodes[node_id].view.role != role:
+        await cluster.operator.set_role(node_id, role)
         await asyncio.sleep(0.1)
 
 
-def is_worker(cluster: Cluster, box: Box) -> bool:
+def is_worker(cluster: ClusterScenario, box: SimMachine) -> bool:
     """Whether the machine's node has become a worker and runs no manager."""
-    return cluster.world_of(box) is None
+    return cluster.state_of(box) is None
 
 
 def test_changes_of_the_membership_alone_are_survived() -> None:
@@ -84,12 +84,12 @@ def test_changes_of_the_membership_alone_are_survived() -> None:
 def test_without_its_memory_an_agent_finds_the_managers_of_today() -> None:
     """It went back to those that there were when it joined, although all of them may be gone since."""
 
-    async def scene(cluster: Cluster) -> None:
-        first, worker = cluster.stage.boxes["m1"], cluster.stage.boxes["w1"]
-        await cluster.keeper.set_role(cluster.keeper.node_of(first), "worker")
+    async def scene(cluster: ClusterScenario) -> None:
+        first, worker = cluster.sim.machines["m1"], cluster.sim.machines["w1"]
+        await cluster.operator.set_role(cluster.operator.node_of(first), "worker")
         await until(cluster, lambda: is_worker(cluster, first))
-        down(worker, power=False)
-        worker.platter.erase("agent/tasks")
+        take_down(worker, power=False)
+        worker.storage.erase("agent/tasks")
 
     play(scene)
 
@@ -110,17 +110,17 @@ def test_a_seat_that_could_not_be_given_up_keeps_nobody_from_the_next(
     monkeypatch.setattr(SimDisk, "replace", replace)
     full = False
 
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         nonlocal full
-        box = cluster.stage.boxes["m3"]
-        node_id = cluster.keeper.node_of(box)
+        box = cluster.sim.machines["m3"]
+        node_id = cluster.operator.node_of(box)
         full = True
-        await cluster.keeper.set_role(node_id, "worker")
+        await cluster.operator.set_role(node_id, "worker")
         await until(cluster, lambda: bool(refused))
-        await cluster.keeper.set_role(node_id, "manager")
+        await cluster.operator.set_role(node_id, "manager")
         await asyncio.sleep(5)
         full = False
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
     play(scene)
 
@@ -129,21 +129,21 @@ def test_a_seat_that_could_not_be_given_up_keeps_nobody_from_the_next(
 def test_who_was_demoted_and_promoted_meanwhile_gets_another_seat(full: bool) -> None:
     """It came back with the certificate of a manager, a seat that is never given again, and nothing to do."""
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["m3"]
-        node_id = cluster.keeper.node_of(box)
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["m3"]
+        node_id = cluster.operator.node_of(box)
         if full:
-            box.platter.capacity = box.platter.used
+            box.storage.capacity = box.storage.used
         else:
-            down(box, power=False)
+            take_down(box, power=False)
         await make(cluster, box, "worker")
-        await until(cluster, lambda: cluster.newest.nodes[node_id].role is Role.WORKER)
+        await until(cluster, lambda: cluster.latest.nodes[node_id].role is Role.WORKER)
         await asyncio.sleep(2)
         await make(cluster, box, "manager")
         await asyncio.sleep(2)
-        box.platter.capacity = None
+        box.storage.capacity = None
         box.start()
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
     play(scene)
 
@@ -161,27 +161,29 @@ def test_a_log_that_could_not_start_at_once_is_remembered_before_its_seat_is_tak
             raise OSError("no room")
         await start(log)
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["w1"]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["w1"]
         monkeypatch.setattr(RaftLog, "start", start_later)
         await make(cluster, box, "manager")
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
         assert failed
-        assert box.program_state["node"]._member.record.logged
+        assert box.program_state["node"]._member.record.has_log
 
     play(scene)
 
 
 def test_a_promotion_that_takes_long_holds_up_no_demotion(monkeypatch: pytest.MonkeyPatch) -> None:
     """While one was to become a manager, and had not heard the whole log, everybody's seat stayed as it was."""
-    caught_up = Core.caught_up
+    caught_up = Core.is_caught_up
 
-    async def scene(cluster: Cluster) -> None:
-        joins, leaves = cluster.stage.boxes["w1"], cluster.stage.boxes["m3"]
-        seat = cluster.keeper.node_of(joins)
-        monkeypatch.setattr(Core, "caught_up", lambda core, one: one != seat and caught_up(core, one))
+    async def scene(cluster: ClusterScenario) -> None:
+        joins, leaves = cluster.sim.machines["w1"], cluster.sim.machines["m3"]
+        member_id = cluster.operator.node_of(joins)
+        monkeypatch.setattr(
+            Core, "is_caught_up", lambda core, item: item != member_id and caught_up(core, item)
+        )
         await make(cluster, joins, "manager")
-        await until(cluster, lambda: roles(cluster, joins) == [LogRole.LEARNER])
+        await until(cluster, lambda: roles(cluster, joins) == [RaftRole.LEARNER])
         await make(cluster, leaves, "worker")
         await until(cluster, lambda: is_worker(cluster, leaves), 6)
         await make(cluster, joins, "worker")
@@ -195,21 +197,21 @@ def test_a_demotion_in_the_middle_of_a_promotion_leaves_no_seat(monkeypatch: pyt
     """The seat was added between the look for seats to take away and the change of the role."""
     add, begun = RaftLog.add_member, list[str]()
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["w1"]
-        node = cluster.keeper.node_of(box)
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["w1"]
+        node = cluster.operator.node_of(box)
 
-        async def late(log: RaftLog, member: Member, *, timeout: float = 30.0) -> None:
+        async def late(log: RaftLog, member: RaftMember, *, timeout: float = 30.0) -> None:
             if not begun:
                 begun.append(member.id)
-                cluster.keeper.begin(cluster.keeper.set_role(node, "worker"))
-                while cluster.newest_world().nodes[node].view.role != "worker":
+                cluster.operator.spawn(cluster.operator.set_role(node, "worker"))
+                while cluster.latest_state().nodes[node].view.role != "worker":
                     await asyncio.sleep(0.0001)
                 await asyncio.sleep(0.0005)
             await add(log, member, timeout=timeout)
 
         monkeypatch.setattr(RaftLog, "add_member", late)
-        cluster.keeper.begin(cluster.keeper.set_role(node, "manager"))
+        cluster.operator.spawn(cluster.operator.set_role(node, "manager"))
         await until(cluster, lambda: bool(begun))
         await until(cluster, lambda: is_worker(cluster, box))
 
@@ -220,18 +222,20 @@ def test_a_demotion_that_is_taken_back_in_time_costs_no_seat(monkeypatch: pytest
     """It had waited while another node got its seat, and was carried out all the same."""
     add, held = RaftLog.add_member, list[str]()
 
-    async def late(log: RaftLog, member: Member, *, timeout: float = 30.0) -> None:
+    async def late(log: RaftLog, member: RaftMember, *, timeout: float = 30.0) -> None:
         if not member.voter and not held:
             held.append(member.id)
             await asyncio.sleep(4)
         await add(log, member, timeout=timeout)
 
-    async def scene(cluster: Cluster) -> None:
-        box = next(box for box in cluster.stage.boxes.values() if box.kind == "manager" and not box.leads())
+    async def scene(cluster: ClusterScenario) -> None:
+        box = next(
+            box for box in cluster.sim.machines.values() if box.role == "manager" and not box.is_leader()
+        )
         log = cluster.log_of(box)
         assert log is not None
         monkeypatch.setattr(RaftLog, "add_member", late)
-        await make(cluster, cluster.stage.boxes["w1"], "manager")
+        await make(cluster, cluster.sim.machines["w1"], "manager")
         await until(cluster, lambda: bool(held))
         await make(cluster, box, "worker")
         await asyncio.sleep(1)
@@ -245,13 +249,13 @@ def test_a_demotion_that_is_taken_back_in_time_costs_no_seat(monkeypatch: pytest
 def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> None:
     """A node that reached no manager for a while asked for the certificate of a worker without end."""
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["m3"]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["m3"]
         member = box.program_state["node"]._member
         renew = member._renewal.renew
 
         async def later() -> None:
-            raise WireError("no manager answers")
+            raise TransportError("no manager answers")
 
         member._renewal.renew = later
         await make(cluster, box, "worker")
@@ -259,7 +263,7 @@ def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> Non
         await make(cluster, box, "manager")
         await until(cluster, lambda: member._role == "manager")
         member._renewal.renew = renew
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
     play(scene)
 
@@ -267,15 +271,15 @@ def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> Non
 def test_who_leaves_in_the_middle_of_a_promotion_leaves_no_manager_behind() -> None:
     """One that had started, and was not written down yet, went on beside the next."""
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["w1"]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["w1"]
         node, started = box.program_state["node"], list[Any]()
 
         async def slow_disk(log: Any) -> None:
             started.append(log)
             await asyncio.sleep(60)
 
-        node._member._seat.remember = slow_disk
+        node._member._raft_member.record_log_exists = slow_disk
         await make(cluster, box, "manager")
         await until(cluster, lambda: bool(started))
 
@@ -283,9 +287,9 @@ def test_who_leaves_in_the_middle_of_a_promotion_leaves_no_manager_behind() -> N
             await node.stop()
             return ""
 
-        await cluster.keeper.inside(box, end(), "ends")
-        assert started[0].status().role is LogRole.STOPPED
-        down(box, power=False)
+        await cluster.operator.run_on(box, end(), "ends")
+        assert started[0].status().role is RaftRole.STOPPED
+        take_down(box, power=False)
 
     play(scene)
 
@@ -294,39 +298,39 @@ def test_a_log_that_is_stopped_refuses_who_waits_for_it() -> None:
     """Stopping the log of a demoted manager cancelled the requests that were under way there."""
     seen: list[BaseException | None] = []
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["m2"]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["m2"]
         log = cluster.log_of(box)
         assert log is not None
-        waiting = cluster.stage.loop.spawn(box.process, log.wait_applied(1 << 40, timeout=60.0))
-        await cluster.keeper.set_role(cluster.keeper.node_of(box), "worker")
+        waiting = cluster.sim.loop.spawn(box.process, log.wait_applied(1 << 40, timeout=60.0))
+        await cluster.operator.set_role(cluster.operator.node_of(box), "worker")
         await until(cluster, lambda: is_worker(cluster, box))
         await asyncio.wait({waiting}, timeout=5.0)
         assert waiting.done()
         seen.append(None if waiting.cancelled() else waiting.exception())
 
     play(scene)
-    assert isinstance(seen[0], LogError)
+    assert isinstance(seen[0], RaftError)
 
 
 def test_a_demoted_manager_is_refused_what_is_for_managers() -> None:
     """Its certificate still says manager until it is renewed: the leader knows better."""
     answers: list[tuple[str, str]] = []
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["m3"]
-        node_id, wire = cluster.keeper.node_of(box), box.program_state["wires"][-1]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["m3"]
+        node_id, transport = cluster.operator.node_of(box), box.program_state["wires"][-1]
 
         async def ask() -> None:
-            leader = next(box for box in cluster.stage.up if box.leads())
-            with pytest.raises(RefusedError) as refused:
-                await wire.call(leader.address, "control.submit", {})
-            answers.append((wire.me.role, refused.value.code))
+            leader = next(box for box in cluster.sim.running if box.is_leader())
+            with pytest.raises(RemoteError) as refused:
+                await transport.call(leader.address, "control.submit", {})
+            answers.append((transport.identity.role, refused.value.code))
 
-        cluster.keeper.begin(cluster.keeper.demote(node_id))
-        while cluster.newest_world().nodes[node_id].role.word == "manager":
+        cluster.operator.spawn(cluster.operator.demote(node_id))
+        while cluster.latest_state().nodes[node_id].role.api_name == "manager":
             await asyncio.sleep(0.0005)
-        await asyncio.wait({cluster.stage.loop.spawn(box.process, ask())}, timeout=20.0)
+        await asyncio.wait({cluster.sim.loop.spawn(box.process, ask())}, timeout=20.0)
 
     play(scene)
     assert answers == [("manager", "PermissionDenied")]
@@ -342,26 +346,26 @@ def test_a_rotten_bit_is_never_served(wanted: str, share: float) -> None:
     managers go on, and an empty disk and a join bring the machine back."""
     said: list[str] = []
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes["m2"]
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines["m2"]
         await asyncio.sleep(1.0)
-        down(box, power=False)
-        path = next(path for path in sorted(box.platter.live, reverse=True) if path.startswith(wanted))
-        box.platter.rot(path, int(len(box.platter.live[path].data) * share), 4)
-        box.rotted = True
+        take_down(box, power=False)
+        path = next(path for path in sorted(box.storage.live, reverse=True) if path.startswith(wanted))
+        box.storage.flip_bits(path, int(len(box.storage.live[path].data) * share), 4)
+        box.disk_corrupted = True
         box.start()
-        await until(cluster, lambda: bool(box.broken or box.program_state.get("joined")))
-        said.append(box.broken)
-        other = cluster.control(cluster.stage.boxes["m1"])
+        await until(cluster, lambda: bool(box.fatal_error or box.program_state.get("joined")))
+        said.append(box.fatal_error)
+        other = cluster.control(cluster.sim.machines["m1"])
         assert other is not None
-        await other.world()
+        await other.read_state()
 
     cluster = play(scene)
     if wanted == "agent/tasks":
         assert said == [""]
     elif wanted != "raft/journal/" or said != [""]:  # padding that nothing reads may rot unseen
         assert "join" in said[0]
-        assert cluster.stage.boxes["m2"].platter.generation == 1
+        assert cluster.sim.machines["m2"].storage.generation == 1
 
 
 def test_a_paused_node_holds_up_no_update() -> None:
@@ -370,15 +374,15 @@ def test_a_paused_node_holds_up_no_update() -> None:
     assert broken is None, f"{broken.violation}"
 
 
-async def tasks_of(cluster: Cluster, replicas: int) -> dict[str, str]:
+async def tasks_of(cluster: ClusterScenario, replicas: int) -> dict[str, str]:
     """Create a service, if there is none; its running tasks and their nodes, once there are so many."""
-    if not cluster.newest.services.rows:
+    if not cluster.latest.services.rows:
         spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}}
         made = json.dumps({**spec, "Mode": {"Replicated": {"Replicas": replicas}}})
-        assert await cluster.keeper.submit(lambda _: CreateService(id="web", spec=made), "create web")
+        assert await cluster.operator.submit(lambda _: CreateService(id="web", spec=made), "create web")
 
     def running() -> dict[str, str]:
-        return {task.id: task.node_id for task in cluster.newest.tasks.rows.values()
+        return {task.id: task.node_id for task in cluster.latest.tasks.rows.values()
                 if task.status.state is task.desired is TaskState.RUNNING}  # fmt: skip
 
     await until(cluster, lambda: len(running()) == replicas)
@@ -389,30 +393,30 @@ async def tasks_of(cluster: Cluster, replicas: int) -> dict[str, str]:
 def test_a_daemon_that_says_that_it_restarts_may_be_away_for_half_a_minute(name: str) -> None:
     """The leader itself, too. One that says nothing is down after 10 s, and its tasks run elsewhere."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         before = await tasks_of(cluster, 8)
-        box = cluster.stage.boxes[name]
-        assert cluster.keeper.node_of(box) in before.values()
-        await cluster.keeper.end_daemon(box)
+        box = cluster.sim.machines[name]
+        assert cluster.operator.node_of(box) in before.values()
+        await cluster.operator.stop_daemon(box)
         await asyncio.sleep(25)
         assert await tasks_of(cluster, 8) == before
         box.start()
         await until(cluster, lambda: bool(box.program_state.get("joined")))
         await asyncio.sleep(5)
         assert await tasks_of(cluster, 8) == before
-        assert not cluster.newest.nodes[cluster.keeper.node_of(box)].status.excused
+        assert not cluster.latest.nodes[cluster.operator.node_of(box)].status.grace_until
 
     play(scene)
 
 
 @pytest.mark.parametrize("dead", ["m1", "m2", "m3"])
 def test_a_dead_manager_silences_no_farewell(dead: str) -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
-        down(cluster.stage.boxes[dead], power=True)
+        take_down(cluster.sim.machines[dead], power=True)
         await asyncio.sleep(10)
         before = await tasks_of(cluster, 8)
-        await cluster.keeper.end_daemon(cluster.stage.boxes["w1"])
+        await cluster.operator.stop_daemon(cluster.sim.machines["w1"])
         await asyncio.sleep(15)
         assert await tasks_of(cluster, 8) == before
 
@@ -420,10 +424,10 @@ def test_a_dead_manager_silences_no_farewell(dead: str) -> None:
 
 
 def test_a_daemon_that_does_not_come_back_from_its_restart_is_missed() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
-        lost = cluster.keeper.node_of(cluster.stage.boxes["w1"])
-        await cluster.keeper.end_daemon(cluster.stage.boxes["w1"])
+        lost = cluster.operator.node_of(cluster.sim.machines["w1"])
+        await cluster.operator.stop_daemon(cluster.sim.machines["w1"])
         await asyncio.sleep(32)
         assert lost not in (await tasks_of(cluster, 8)).values()
 
@@ -431,18 +435,18 @@ def test_a_daemon_that_does_not_come_back_from_its_restart_is_missed() -> None:
 
 
 def test_a_machine_that_shuts_down_is_missed_at_once() -> None:
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
-        box = cluster.stage.boxes["w1"]
-        lost, node = cluster.keeper.node_of(box), box.program_state["node"]
+        box = cluster.sim.machines["w1"]
+        lost, node = cluster.operator.node_of(box), box.program_state["node"]
 
         async def shut_down() -> str:
             await node.stop(machine=True)
             return ""
 
-        await cluster.keeper.inside(box, shut_down(), "shuts down")
-        assert cluster.newest.nodes[lost].status.state is NodeState.DOWN
-        down(box, power=True)
+        await cluster.operator.run_on(box, shut_down(), "shuts down")
+        assert cluster.latest.nodes[lost].status.state is NodeState.DOWN
+        take_down(box, power=True)
         assert lost not in (await tasks_of(cluster, 8)).values()
 
     play(scene)
@@ -452,48 +456,50 @@ def test_a_machine_that_shuts_down_is_missed_at_once() -> None:
 def test_a_disk_that_was_put_back_costs_a_manager_its_log_and_not_its_vote(name: str, seat: str) -> None:
     """It took the seat that it had had since, a voter's, with an empty log: the leader counted it for ever."""
 
-    async def scene(cluster: Cluster) -> None:
-        box = cluster.stage.boxes[name]
-        platter = box.platter
-        down(box, power=False)
-        kept = copy.deepcopy((platter.live, platter.durable, platter.folders))
+    async def scene(cluster: ClusterScenario) -> None:
+        box = cluster.sim.machines[name]
+        platter = box.storage
+        take_down(box, power=False)
+        kept = copy.deepcopy((platter.live, platter.durable, platter.directories))
         box.start()
         await until(cluster, lambda: bool(box.program_state.get("joined")))
         if name == "m3":
-            await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+            await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
             await make(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))
             await asyncio.sleep(2)
         await make(cluster, box, "manager")
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
-        down(box, power=False)
-        platter.live, platter.durable, platter.folders = kept
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
+        take_down(box, power=False)
+        platter.live, platter.durable, platter.directories = kept
         platter.pending = []
-        cluster.watch.forget(box)
+        cluster.raft_checker.forget(box)
         box.start()
-        log = cluster.log_of(cluster.stage.boxes["m1"])
+        log = cluster.log_of(cluster.sim.machines["m1"])
         assert log is not None
         await until(
-            cluster, lambda: any(one.id.endswith(seat) and one.voter for one in log.status().members), 60
+            cluster,
+            lambda: any(member.id.endswith(seat) and member.voter for member in log.status().members),
+            60,
         )
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
     play(scene)
 
 
 def test_a_lone_leader_commits_a_member_only_when_its_disk_has_it() -> None:
-    async def scene(cluster: Cluster) -> None:
-        first, *others = (cluster.stage.boxes[name] for name in ("m1", "m2", "m3"))
+    async def scene(cluster: ClusterScenario) -> None:
+        first, *others = (cluster.sim.machines[name] for name in ("m1", "m2", "m3"))
         for box in others:
             await make(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - at once
-        node = cluster.keeper.node_of(others[0])
-        cluster.keeper.begin(cluster.keeper.set_role(node, "manager"))
+        node = cluster.operator.node_of(others[0])
+        cluster.operator.spawn(cluster.operator.set_role(node, "manager"))
         log = cluster.log_of(first)
         assert log is not None
         while len(log.status().members) == 1:
             await asyncio.sleep(0.0001)
-        down(first, power=True)
+        take_down(first, power=True)
         first.start()
 
     play(scene)
@@ -506,20 +512,20 @@ def test_a_second_manager_that_dies_as_it_gets_its_vote_has_it_when_it_is_back(
 ) -> None:
     """The first one waited for that vote, and its log did not say that it has one: neither led any more."""
 
-    async def scene(cluster: Cluster) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
         for name in ("m2", "m3"):
-            box = cluster.stage.boxes[name]
+            box = cluster.sim.machines[name]
             await make(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - at once
-        box = cluster.stage.boxes["w1"]
-        cluster.keeper.begin(cluster.keeper.set_role(cluster.keeper.node_of(box), "manager"))
-        log = cluster.log_of(cluster.stage.boxes["m1"])
+        box = cluster.sim.machines["w1"]
+        cluster.operator.spawn(cluster.operator.set_role(cluster.operator.node_of(box), "manager"))
+        log = cluster.log_of(cluster.sim.machines["m1"])
         assert log is not None
-        while len([one for one in log.status().members if one.voter]) < 2:
+        while len([member for member in log.status().members if member.voter]) < 2:
             await asyncio.sleep(0.0001)
         await asyncio.sleep(seconds)
-        down(box, power=power)
+        take_down(box, power=power)
         box.start()
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
     play(scene)

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.runs import first_violation, quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 
 pytestmark = pytest.mark.slow
 
@@ -15,15 +15,15 @@ FABRIC = sorted(name for name, one in REGISTRY.items() if one.group == "fabric")
 
 @pytest.mark.full
 def test_requests_are_asked_and_answered() -> None:
-    clusters = [Cluster(seed, workers=2, duration=30.0, faults=[]) for seed in (10, 15, 16)]
+    clusters = [ClusterScenario(seed, workers=2, duration=30.0, faults=[]) for seed in (10, 15, 16)]
     for cluster in clusters:
         with quiet_logs():
             outcome = cluster.run()
         assert outcome.violation is None, outcome.violation
-    assert sum(cluster.oracle.asked for cluster in clusters) > 500
-    assert sum(cluster.oracle.asked_six for cluster in clusters) > 10
-    assert sum(cluster.nets.looks for cluster in clusters) > 100
-    assert sum(cluster.nets.late for cluster in clusters) > 3
+    assert sum(cluster.connectivity_checker.request_count for cluster in clusters) > 500
+    assert sum(cluster.connectivity_checker.ipv6_request_count for cluster in clusters) > 10
+    assert sum(cluster.network_checker.check_count for cluster in clusters) > 100
+    assert sum(cluster.network_checker.late_listeners for cluster in clusters) > 3
 
 
 def test_all_that_befalls_networks_together_is_survived() -> None:

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from swarmpy.manager.membership.roles import RoleService
+from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateNode
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
-from swarmpy.ports import LogRole, WireError
-from swarmpy.sim.fakes.environment import Box
+from swarmpy.ports import RaftRole, TransportError
+from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runs import quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.test_membership import make, roles, tasks_of, until
 
 pytestmark = pytest.mark.slow
@@ -30,26 +30,26 @@ pytestmark = pytest.mark.slow
 class Meeting:
     """Machines m1, m2, w1 go on without m3, which begins anew with what it knows; then they meet."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterScenario) -> None:
         self.cluster = cluster
-        self.boxes = cluster.stage.boxes
+        self.boxes = cluster.sim.machines
         self._heal: Callable[[], None] = lambda: None
 
     def cut_off(self) -> None:
         """Nobody hears m3 any more, nor does it hear them."""
         rest = [box.host for box in self.boxes.values() if box.name != "m3"]
-        self._heal = self.cluster.stage.net.wall([self.boxes["m3"].host], rest)
+        self._heal = self.cluster.sim.net.partition([self.boxes["m3"].host], rest)
 
     async def begin_anew(self, name: str = "m3") -> None:
         """`init --force-new-cluster` there."""
         box = self.boxes[name]
 
         async def work() -> str:
-            await box.program_state["node"]._member.recover_alone()
+            await box.program_state["node"]._member.force_new_cluster()
             return ""
 
-        assert await self.cluster.keeper.inside(box, work(), "begins anew")
-        await until(self.cluster, box.leads)
+        assert await self.cluster.operator.run_on(box, work(), "begins anew")
+        await until(self.cluster, box.is_leader)
 
     async def meet(self) -> None:
         """The network heals; the others' daemons restart, so that all of them look for a leader."""
@@ -60,11 +60,11 @@ class Meeting:
                 box.start()
         await asyncio.sleep(30)
 
-    def seat(self, name: str) -> tuple[int, bool, bool]:
+    def member_id(self, name: str) -> tuple[int, bool, bool]:
         """What the machine remembers of its seat, and whether its log is there."""
         kept = self.member(name).record
-        journal = any(path.startswith("raft/journal/") for path in self.boxes[name].platter.live)
-        return kept.seat, kept.logged, journal
+        journal = any(path.startswith("raft/journal/") for path in self.boxes[name].storage.live)
+        return kept.generation, kept.has_log, journal
 
     def member(self, name: str) -> Any:
         return self.boxes[name].program_state["node"]._member
@@ -73,7 +73,7 @@ class Meeting:
         """An operator of the new cluster gives the machine's node a role there."""
         control, node_id = self.cluster.control(self.boxes["m3"]), self.member(name).record.node_id
         assert control is not None
-        node = (await control.world()).nodes[node_id]
+        node = (await control.read_state()).nodes[node_id]
         spec = json.dumps({**json.loads(node.spec), "Role": role})
         command: AnyCommand = UpdateNode(node=node.id, version=node.version, spec=spec)
         await control.submit(command)
@@ -84,28 +84,28 @@ class Meeting:
         assert mine is not None
 
         def seated() -> bool:
-            voters = {one.id for one in mine.status().members if one.voter}
-            return roles(self.cluster, self.boxes[name]) == [LogRole.FOLLOWER] and len(voters) == 2
+            voters = {member.id for member in mine.status().members if member.voter}
+            return roles(self.cluster, self.boxes[name]) == [RaftRole.FOLLOWER] and len(voters) == 2
 
         await until(self.cluster, seated, 60)
 
 
 def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> None:
     """Form a cluster and play the scene; only what no honest program does ends it early."""
-    cluster = Cluster(1, workers=workers, faults=[])
-    violate = cluster.stage.violate
+    cluster = ClusterScenario(1, workers=workers, faults=[])
+    violate = cluster.sim.report_violation
     finished = list[bool]()
 
-    def judge(rule: str, sentence: str) -> None:
+    def judge(rule: str, message: str) -> None:
         if rule == "no-crash":
-            violate(rule, sentence)
+            violate(rule, message)
 
     async def main() -> None:
         await cluster.form()
         await scene(Meeting(cluster))
         finished.append(True)
 
-    cluster.stage.violate = judge  # type: ignore[method-assign]  # see the file's charter
+    cluster.sim.report_violation = judge  # type: ignore[method-assign]  # see the file's charter
     cluster.main = main  # type: ignore[method-assign]  # this scene instead of chance
     with quiet_logs():
         outcome = cluster.run()
@@ -121,27 +121,27 @@ def test_a_manager_promoted_after_the_cut_keeps_its_log(known: bool) -> None:
     async def scene(meeting: Meeting) -> None:
         cluster, box = meeting.cluster, meeting.boxes["w1"]
         if known:
-            meeting.member("w1")._seat._ask = _never
+            meeting.member("w1")._raft_member._request_join = _never
             await make(cluster, box, "manager")
             heard = meeting.member("w1").record.node_id
-            await until(cluster, lambda: _world(meeting, "m3").nodes[heard].role is Role.MANAGER)
+            await until(cluster, lambda: _state(meeting, "m3").nodes[heard].role is Role.MANAGER)
             await asyncio.sleep(1)
         meeting.cut_off()
         if known:
-            meeting.member("w1")._seat._ask = meeting.member("w1")._ask_for_seat
+            meeting.member("w1")._raft_member._request_join = meeting.member("w1")._request_membership
         else:
             await make(cluster, box, "manager")
-        await until(cluster, lambda: roles(cluster, box) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
         await meeting.begin_anew()
         await meeting.meet()
-        assert meeting.seat("w1") == (0, True, True)
+        assert meeting.member_id("w1") == (0, True, True)
         assert "--force-new-cluster" in meeting.member("w1").problem
         voters = meeting.cluster.log_of(meeting.boxes["m3"]).status().members  # type: ignore[union-attr]
         assert len(voters) == 1
 
         if known:
             await meeting.say("w1", "worker")
-            await until(cluster, lambda: meeting.member("w1").record.seat == 1)
+            await until(cluster, lambda: meeting.member("w1").record.generation == 1)
         await meeting.say("w1", "manager")
         await meeting.seated_anew("w1")
         assert not meeting.member("w1").problem
@@ -154,10 +154,10 @@ def test_a_manager_that_lost_its_seat_says_so() -> None:
         meeting.cut_off()
         await meeting.begin_anew()
         await meeting.meet()
-        assert meeting.seat("m1") == (0, True, True)
+        assert meeting.member_id("m1") == (0, True, True)
         assert "--force-new-cluster" in meeting.member("m1").problem
         await meeting.say("m1", "worker")
-        await until(meeting.cluster, lambda: meeting.member("m1").record.seat == 1)
+        await until(meeting.cluster, lambda: meeting.member("m1").record.generation == 1)
         await meeting.say("m1", "manager")
         await meeting.seated_anew("m1")
 
@@ -167,32 +167,34 @@ def test_a_manager_that_lost_its_seat_says_so() -> None:
 def test_an_old_wish_that_is_carried_out_late_is_no_new_word(monkeypatch: pytest.MonkeyPatch) -> None:
     """The promotion was asked for before the cut, and the new cluster came to it after it: it took itself for the
     one that had promoted the node, which forgot what it had learned as a manager of the others."""
-    settle = RoleService._settle
+    settle = RoleManager._reconcile_role
 
     async def scene(meeting: Meeting) -> None:
         cluster = meeting.cluster
-        leader = next(box for box in cluster.stage.up if box.leads())
+        leader = next(box for box in cluster.sim.running if box.is_leader())
         if leader.name == "m3":
-            await cluster.keeper.transfer(leader)
-            await until(cluster, lambda: any(box.leads() and box.name != "m3" for box in cluster.stage.up))
+            await cluster.operator.transfer_leadership(leader)
+            await until(
+                cluster, lambda: any(box.is_leader() and box.name != "m3" for box in cluster.sim.running)
+            )
         held = asyncio.Event()
 
-        async def later(service: RoleService, node: Node) -> bool:
+        async def later(service: RoleManager, node: Node) -> bool:
             await held.wait()
             return await settle(service, node)
 
-        monkeypatch.setattr(RoleService, "_settle", later)
+        monkeypatch.setattr(RoleManager, "_reconcile_role", later)
         node_id = meeting.member("w1").record.node_id
         await make(cluster, meeting.boxes["w1"], "manager")
-        await until(cluster, lambda: _world(meeting, "m3").nodes[node_id].view.role == "manager")
+        await until(cluster, lambda: _state(meeting, "m3").nodes[node_id].view.role == "manager")
         meeting.cut_off()
         monkeypatch.undo()
         held.set()
-        await until(cluster, lambda: roles(cluster, meeting.boxes["w1"]) == [LogRole.FOLLOWER])
+        await until(cluster, lambda: roles(cluster, meeting.boxes["w1"]) == [RaftRole.FOLLOWER])
         await meeting.begin_anew()
-        await until(cluster, lambda: _world(meeting, "m3").nodes[node_id].role is Role.MANAGER)
+        await until(cluster, lambda: _state(meeting, "m3").nodes[node_id].role is Role.MANAGER)
         await meeting.meet()
-        assert meeting.seat("w1") == (0, True, True)
+        assert meeting.member_id("w1") == (0, True, True)
 
     play(scene)
 
@@ -205,14 +207,14 @@ def test_the_others_may_end_a_cluster_that_was_begun_by_mistake() -> None:
         node_id = meeting.member("m3").record.node_id
         meeting.cut_off()
         await meeting.begin_anew()
-        while _world(meeting, "m1").nodes[node_id].role is Role.MANAGER:
-            await cluster.keeper.set_role(node_id, "worker")
+        while _state(meeting, "m1").nodes[node_id].role is Role.MANAGER:
+            await cluster.operator.set_role(node_id, "worker")
             await asyncio.sleep(0.1)
         await meeting.meet()
         box.kill()
         box.start()
-        await until(cluster, lambda: cluster.world_of(box) is None)
-        assert any(meeting.boxes[name].leads() for name in ("m1", "m2"))
+        await until(cluster, lambda: cluster.state_of(box) is None)
+        assert any(meeting.boxes[name].is_leader() for name in ("m1", "m2"))
 
     play(scene)
 
@@ -223,16 +225,16 @@ def test_the_other_side_can_go_on_instead() -> None:
     async def scene(meeting: Meeting) -> None:
         cluster = meeting.cluster
         meeting.cut_off()
-        await until(cluster, lambda: any(meeting.boxes[name].leads() for name in ("m1", "m2")))
+        await until(cluster, lambda: any(meeting.boxes[name].is_leader() for name in ("m1", "m2")))
         spec = json.dumps({"Name": "late", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}})
-        while not await cluster.keeper.submit(lambda _: CreateService(id="late", spec=spec), "create"):
+        while not await cluster.operator.submit(lambda _: CreateService(id="late", spec=spec), "create"):
             await asyncio.sleep(0.1)
-        await until(cluster, lambda: bool(_world(meeting, "m1").services.get("late")))
+        await until(cluster, lambda: bool(_state(meeting, "m1").services.get("late")))
         await meeting.begin_anew("m3")
         await meeting.meet()
         meeting.boxes["m3"].kill()
         await meeting.begin_anew("m1")
-        assert _world(meeting, "m1").services.get("late")
+        assert _state(meeting, "m1").services.get("late")
         await until(cluster, lambda: any(running(meeting.boxes[name]) for name in ("m1", "m2", "w1")), 60)
 
     play(scene)
@@ -248,9 +250,9 @@ def test_a_node_that_joined_after_the_cut_keeps_its_containers() -> None:
             "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}},
             "Mode": {"Global": {}},
         }
-        assert await cluster.keeper.submit(lambda _: CreateService(id="a", spec=json.dumps(spec)), "create")
+        assert await cluster.operator.submit(lambda _: CreateService(id="a", spec=json.dumps(spec)), "create")
         meeting.cut_off()
-        late = cluster.keeper.add("worker")
+        late = cluster.operator.add_machine("worker")
         assert late is not None
         late.start()
         await until(cluster, lambda: bool(running(late)))
@@ -267,10 +269,10 @@ def test_a_removed_node_still_ends_what_it_runs() -> None:
     async def scene(meeting: Meeting) -> None:
         cluster, box = meeting.cluster, meeting.boxes["w1"]
         await tasks_of(cluster, 8)
-        node_id = cluster.keeper.node_of(box)
+        node_id = cluster.operator.node_of(box)
         box.kill()
-        await until(cluster, lambda: cluster.newest.nodes[node_id].status.state is NodeState.DOWN, 60)
-        assert await cluster.keeper.remove(node_id, force=False)
+        await until(cluster, lambda: cluster.latest.nodes[node_id].status.state is NodeState.DOWN, 60)
+        assert await cluster.operator.remove(node_id, force=False)
         box.start()
         assert running(box)
         await until(cluster, lambda: not running(box), 60)
@@ -278,14 +280,14 @@ def test_a_removed_node_still_ends_what_it_runs() -> None:
     play(scene)
 
 
-def running(box: Box) -> set[str]:
+def running(box: SimMachine) -> set[str]:
     """Ids of the containers that run on the machine."""
-    return {one.id for one in box.dockerd.listed if one.state == "running"}
+    return {container.id for container in box.dockerd.all_containers if container.state == "running"}
 
 
 async def _never(_body: object) -> Any:
-    raise WireError("no manager answers")
+    raise TransportError("no manager answers")
 
 
-def _world(meeting: Meeting, name: str) -> Any:
-    return meeting.cluster.world_of(meeting.boxes[name])
+def _state(meeting: Meeting, name: str) -> Any:
+    return meeting.cluster.state_of(meeting.boxes[name])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.sim.runs import quiet_logs
-from swarmpy.sim.scenarios.cluster import Cluster
+from swarmpy.sim.scenarios.cluster import ClusterScenario
 
 pytestmark = pytest.mark.slow
 
@@ -18,11 +18,11 @@ STATES = {
 def test_updates_end_in_every_way_and_are_told_of() -> None:
     seen: set[str] = set()
     for seed in range(3, 13):
-        cluster = Cluster(seed, duration=40.0, faults=[])
+        cluster = ClusterScenario(seed, duration=40.0, faults=[])
         with quiet_logs():
             assert cluster.run().violation is None
-        assert cluster.events.heard > 0
-        seen.update(cluster.slots.updates.ends)
+        assert cluster.event_checker.event_count > 0
+        seen.update(cluster.slot_checker.updates.state_counts)
         if seen == STATES:
             return
     raise AssertionError(f"never seen: {STATES - seen}")

@@ -17,11 +17,18 @@ from functools import partial
 from typing import Any
 
 from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, raft_node
-from swarmpy.adapters.raft.consensus.read_index import Reading
-from swarmpy.adapters.raft.consensus.replication import sign_of_life
-from swarmpy.adapters.raft.consensus.state import CANDIDATE, FOLLOWER, FOREVER, LEADER, NEVER, Send
+from swarmpy.adapters.raft.consensus.read_index import ReadIndexing
+from swarmpy.adapters.raft.consensus.replication import keepalive_message
+from swarmpy.adapters.raft.consensus.state import (
+    CANDIDATE,
+    DISTANT_FUTURE,
+    DISTANT_PAST,
+    FOLLOWER,
+    LEADER,
+    Send,
+)
 from swarmpy.adapters.raft.entries import NO_OP, REGULAR, Membership
-from swarmpy.ports import LogRole, UnreadableError
+from swarmpy.ports import RaftRole, UnreadableEntryError
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +49,7 @@ class Proposal:
     done: Callable[[int, Any, int], None]
 
 
-class Core(Reading):
+class Core(ReadIndexing):
     """One member's Raft core.
 
     `on_unreadable` is called with the reason, after the turn's disk write, when the member stops applying
@@ -52,12 +59,12 @@ class Core(Reading):
     def __init__(self, *args: Any, on_unreadable: Callable[[str], None]) -> None:
         self.proposals: deque[Proposal] = deque()
         self.transfer_to: str | None = None
-        self.transfer_asked = NEVER
+        self.timeout_now_sent_at = DISTANT_PAST
         self.removed = False
-        self.told_removed: set[str] = set()
-        self.declined: dict[str, float] = {}
+        self.notified_removed: set[str] = set()
+        self.transfer_failed_at: dict[str, float] = {}
         """When members last did not take over the leadership that they were offered."""
-        self.last_word: dict[str, float] = {}
+        self.last_contact: dict[str, float] = {}
         self._on_unreadable = on_unreadable
         super().__init__(*args)
 
@@ -73,7 +80,7 @@ class Core(Reading):
         if sender in self.committed_membership.removed:
             self.send(node, "removed", term=self.term)
             return
-        self.last_word[sender] = self.now
+        self.last_contact[sender] = self.now
         kind = message["type"]
         if kind == "removed":
             # Ids are never used again, so this stays true whatever the terms are.
@@ -85,9 +92,9 @@ class Core(Reading):
         """SyncObj's own handler is never used: see `receive`."""
         raise AssertionError("messages go through Core.receive")
 
-    def hear_of(self, peer: str) -> None:
+    def record_contact(self, peer: str) -> None:
         """Its machine answers, though its log does not run: a full disk must not make it look dead."""
-        self.last_word[peer] = self.now
+        self.last_contact[peer] = self.now
 
     def connection_up(self, peer: str) -> None:
         """A connection to this peer works: what was on its way before is lost."""
@@ -95,7 +102,7 @@ class Core(Reading):
         self._SyncObj__onNodeConnected(node)
         if self.raft_state == LEADER and peer in self.progress:
             self.rewind(node, self.match_index[node] + 1)
-            self.heartbeat(node)
+            self.send_heartbeat(node)
 
     def connection_down(self, peer: str) -> None:
         """The last connection to this peer broke. A snapshot that was on its way begins anew with the
@@ -112,46 +119,46 @@ class Core(Reading):
     def tick(self) -> None:
         """One turn of SyncObj: campaign, commit, check the quorum, apply, append; then reads."""
         if self.removed:
-            self._turn_away()  # who waits here would wait for ever, and the loop would turn for them
+            self._reject_proposals()  # who waits here would wait for ever, and the loop would turn for them
             return
-        before = self.commit_index
+        old_commit = self.commit_index
         self.doTick(0.0)
         if self.raft_state == LEADER:
-            if self.commit_index > max(before, self.fed_commit):
-                self.notice_at = min(self.notice_at, self.now + self.settings.notice)
-            if self.now >= self.notice_at:
-                self.tell_commit()
-            self._hand_over()
-            self._say_removed()
+            if self.commit_index > max(old_commit, self.announced_commit):
+                self.announce_at = min(self.announce_at, self.now + self.settings.commit_announce_delay)
+            if self.now >= self.announce_at:
+                self.announce_commit()
+            self._advance_transfer()
+            self._notify_removed()
         else:
             self.transfer_to = None
-        self.forget_snapshots()
-        self.answer_reads()
+        self.release_snapshots()
+        self.resolve_reads()
 
-    def pulse(self) -> list[Send]:
+    def stall_heartbeats(self) -> list[Send]:
         """Heartbeats that need not wait for the disk: they promise nothing that is not durable. They keep
         a leader in office whose disk is slow, or whose followers' disks are; the node sends them while a
         write takes long."""
         if self.raft_state != LEADER:
             if self.leader is None or self.removed:
                 return []
-            return [Send(str(self.leader.id), sign_of_life(self.term))]
-        waiting, self.outbox = self.outbox, []
-        for node in self.everyone():
+            return [Send(str(self.leader.id), keepalive_message(self.term))]
+        queued, self.outbox = self.outbox, []
+        for node in self.peers():
             if node in self.connected:
-                self._append(node, max(self.match_index[node], self.base_index), [])
-        pulses = [item for item in self.outbox if isinstance(item, Send)]
-        self.outbox = waiting
-        return pulses
+                self._send_append(node, max(self.match_index[node], self.base_index), [])
+        heartbeats = [item for item in self.outbox if isinstance(item, Send)]
+        self.outbox = queued
+        return heartbeats
 
     def next_deadline(self) -> float:
         """When the next tick has something to do by itself, on the injected clock."""
         if self.removed:
-            return FOREVER
+            return DISTANT_FUTURE
         if self.raft_state == LEADER:
-            deadline: float = min(self._SyncObj__newAppendEntriesTime, self.notice_at)
-            if self.unspoken():
-                return min(deadline, self.asked_at + self.settings.hedge)
+            deadline: float = min(self._SyncObj__newAppendEntriesTime, self.announce_at)
+            if self.reads_await_broadcast():
+                return min(deadline, self.read_sent_at + self.settings.read_hedge_delay)
             return deadline
         return self.election_deadline
 
@@ -167,44 +174,44 @@ class Core(Reading):
         leads. During a transfer nothing is appended: it waits, or learns that we do not lead any more.
         """
         if self.raft_state != LEADER:
-            self._turn_away()
+            self._reject_proposals()
             return
         size = 0
-        while self.proposals and self.transfer_to is None and size < self.settings.turn_bytes:
+        while self.proposals and self.transfer_to is None and size < self.settings.step_bytes:
             proposal = self.proposals.popleft()
             index = self.last_index + 1
             self.log.add(proposal.entry, index, self.term)
-            self.waiting[index].append((self.term, partial(self._proposed, proposal, index)))
+            self.commit_waiters[index].append((self.term, partial(self._on_proposal_done, proposal, index)))
             size += len(proposal.entry)
         if size:
             self._SyncObj__sendAppendEntries()
 
-    def _turn_away(self) -> None:
+    def _reject_proposals(self) -> None:
         """Tell all proposers that this member does not lead."""
         while self.proposals:
             proposal = self.proposals.popleft()
-            self.tell(partial(proposal.done, 0, None, FAIL_REASON.NOT_LEADER))
+            self.defer(partial(proposal.done, 0, None, FAIL_REASON.NOT_LEADER))
 
-    def _proposed(self, proposal: Proposal, index: int, result: Any, reason: int) -> None:
-        self.tell(partial(proposal.done, index, result, reason))
+    def _on_proposal_done(self, proposal: Proposal, index: int, result: Any, reason: int) -> None:
+        self.defer(partial(proposal.done, index, result, reason))
 
     def change_membership(self, membership: Membership, done: Callable[[int, Any, int], None]) -> bool:
         """Append a membership; False while another change, or the no-op of our term, is not committed.
 
         Defect fixed: SyncObj's guard of one change at a time was never set.
         """
-        if self.raft_state != LEADER or self.transfer_to is not None or not self.may_change():
+        if self.raft_state != LEADER or self.transfer_to is not None or not self.can_change_membership():
             return False
         index = self.last_index + 1
         self.log.add(membership.to_entry(), index, self.term)
         self.memberships.append((index, membership))
-        self.use_membership()
+        self.apply_membership()
         proposal = Proposal(b"", done)
-        self.waiting[index].append((self.term, partial(self._proposed, proposal, index)))
+        self.commit_waiters[index].append((self.term, partial(self._on_proposal_done, proposal, index)))
         self._SyncObj__sendAppendEntries()
         return True
 
-    def may_change(self) -> bool:
+    def can_change_membership(self) -> bool:
         """Whether the last change and our no-op are committed."""
         return self.commit_index >= max(self.membership_index, self.noop_index or 0)
 
@@ -216,29 +223,31 @@ class Core(Reading):
         Defect fixed: SyncObj applies all of them at once. After a restart these may be thousands, and
         meanwhile nothing else runs and no heart beats.
         """
-        until = self.now + self.settings.apply_seconds
+        deadline = self.now + self.settings.apply_seconds
         last = min(self.commit_index, self.applied_index + self.settings.apply_entries)
-        while self.applied_index < last and self.now <= until and not self.unread:
+        while self.applied_index < last and self.now <= deadline and not self.apply_halted:
             command, index, term = self.log[self.applied_index + 1 - self.base_index]
-            waiting = self.waiting.pop(index, ())
+            waiting = self.commit_waiters.pop(index, ())
             try:
                 result = self._SyncObj__doApplyCommand(command)
-            except UnreadableError as error:
-                self._cannot_read(str(error))
+            except UnreadableEntryError as error:
+                self._halt_on_unreadable(str(error))
                 break
-            for proposed_in, told in waiting:
-                mine = proposed_in == term
-                told(result if mine else None, FAIL_REASON.SUCCESS if mine else FAIL_REASON.DISCARDED)
+            for proposal_term, callback in waiting:
+                same_term = proposal_term == term
+                callback(
+                    result if same_term else None, FAIL_REASON.SUCCESS if same_term else FAIL_REASON.DISCARDED
+                )
             self.applied_index = index
         return False
 
-    def _cannot_read(self, why: str) -> None:
+    def _halt_on_unreadable(self, reason: str) -> None:
         """Apply nothing more, and let another one lead."""
-        self.unread = True
+        self.apply_halted = True
         if self.raft_state == LEADER:
             self._SyncObj__setState(FOLLOWER)
             self.leader = None
-        self.tell(partial(self._on_unreadable, f"the log stopped: {why}"))
+        self.defer(partial(self._on_unreadable, f"the log stopped: {reason}"))
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> Any:  # noqa: N802  the overridden name is pysyncobj's
         """Apply one committed entry. Defects fixed: no pickle; an exception is a result, so no entry is
@@ -247,8 +256,8 @@ class Core(Reading):
         kind = command[:1]
         if kind == REGULAR:
             try:
-                return self.machine.apply(index, command[1:])
-            except (MemoryError, UnreadableError):  # only here: the others have applied the entry
+                return self.state_machine.apply(index, command[1:])
+            except (MemoryError, UnreadableEntryError):  # only here: the others have applied the entry
                 raise
             except Exception as error:
                 logger.exception("the machine raised on entry %d", index)
@@ -259,66 +268,70 @@ class Core(Reading):
                 self.removed = True
         return None
 
-    def unapplied(self) -> bool:
+    def has_unapplied(self) -> bool:
         """Whether the next turn goes on applying what this one did not come to."""
-        return not self.removed and not self.unread and self.applied_index < self.commit_index
+        return not self.removed and not self.apply_halted and self.applied_index < self.commit_index
 
-    def _say_removed(self) -> None:
+    def _notify_removed(self) -> None:
         """Tell those that a committed entry removed; they may still be connected."""
-        for peer in sorted(self.committed_membership.removed - self.told_removed):
-            self.told_removed.add(peer)
+        for peer in sorted(self.committed_membership.removed - self.notified_removed):
+            self.notified_removed.add(peer)
             if raft_node(peer) in self.connected:
                 self.outbox.append(Send(peer, {"type": "removed", "term": self.term}))
 
     # -------------------------------------------------- what this member is, and knows of the others
 
-    def role(self) -> LogRole:
+    def role(self) -> RaftRole:
         """What this member is at the moment."""
         if self.removed:
-            return LogRole.REMOVED
+            return RaftRole.REMOVED
         if self.raft_state == LEADER:
-            return LogRole.LEADER
+            return RaftRole.LEADER
         if not self.is_voter():
-            return LogRole.LEARNER
-        return LogRole.CANDIDATE if self.raft_state == CANDIDATE or self.prevotes else LogRole.FOLLOWER
+            return RaftRole.LEARNER
+        return RaftRole.CANDIDATE if self.raft_state == CANDIDATE or self.prevotes else RaftRole.FOLLOWER
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
         """Followers hear nobody but the leader, so the silence of all others begins now. That of the leader
         before goes on, but counts for no more than an election takes: after a pause of all machines it would
         be lost for being the last to go on."""
-        longest = self.now - 2 * self.settings.election_max
-        for one, at in self.last_word.items():
-            self.last_word[one] = max(at, longest) if one == self.followed else self.now
-        self.followed = None
+        earliest = self.now - 2 * self.settings.election_max
+        for one, at in self.last_contact.items():
+            self.last_contact[one] = max(at, earliest) if one == self.last_leader else self.now
+        self.last_leader = None
         super()._SyncObj__onBecomeLeader()
 
-    def silence(self) -> dict[str, float]:
+    def seconds_since_contact(self) -> dict[str, float]:
         """For how many seconds nothing came from the machine of each other member that was ever heard. For
         the leader before this one it does not begin anew with the term, as SyncObj's time of the last answer
         does."""
-        others = (one.id for one in self.membership.members if one.id in self.last_word)
-        return {member_id: self.now - self.last_word[member_id] for member_id in others}
+        others = (member.id for member in self.membership.members if member.id in self.last_contact)
+        return {member_id: self.now - self.last_contact[member_id] for member_id in others}
 
-    def caught_up(self, member_id: str) -> bool:
+    def is_caught_up(self, member_id: str) -> bool:
         """Whether this member is reachable and its log is nearly as long as ours. The entry that names it has
         to be there: a voter that dies without it would not know whom it votes with when it is back."""
         match = self.match_index.get(raft_node(member_id), 0)
-        near = match >= max(self.membership_index, self.last_index - self.settings.promote_lag)
-        return match > 0 and near and member_id in self.reachable()
+        within_lag = match >= max(self.membership_index, self.last_index - self.settings.promote_lag)
+        return match > 0 and within_lag and member_id in self.reachable()
 
-    def best_successor(self) -> str | None:
+    def best_transfer_target(self) -> str | None:
         """The reachable voter with the longest log, of those that never declined, or did so longest ago: one
         that cannot read the log stores it as well as any, and never takes over."""
-        known = self.reachable().intersection(str(node.id) for node in self.voters)
+        candidates = self.reachable().intersection(str(node.id) for node in self.voters)
         return max(
-            known,
-            key=lambda one: (-self.declined.get(one, NEVER), self.match_index[raft_node(one)], one),
+            candidates,
+            key=lambda item: (
+                -self.transfer_failed_at.get(item, DISTANT_PAST),
+                self.match_index[raft_node(item)],
+                item,
+            ),
             default=None,
         )
 
     # -------------------------------------------------- handing over
 
-    def _hand_over(self) -> None:
+    def _advance_transfer(self) -> None:
         """Ask the chosen member to campaign, as soon as it has everything."""
         if self.transfer_to is None:
             return
@@ -327,9 +340,9 @@ class Core(Reading):
             self.transfer_to = None
         elif (
             self.match_index[node] == self.last_index
-            and self.now - self.transfer_asked > self.settings.election_min / 2
+            and self.now - self.timeout_now_sent_at > self.settings.election_min / 2
         ):
-            self.transfer_asked = self.now
+            self.timeout_now_sent_at = self.now
             self.send(node, "timeout_now", term=self.term)
 
 

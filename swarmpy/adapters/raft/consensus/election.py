@@ -15,7 +15,14 @@ from typing import Any
 from pysyncobj.node import Node
 
 from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON
-from swarmpy.adapters.raft.consensus.state import CANDIDATE, FOLLOWER, LEADER, NEVER, CoreState, SafetyError
+from swarmpy.adapters.raft.consensus.state import (
+    CANDIDATE,
+    DISTANT_PAST,
+    FOLLOWER,
+    LEADER,
+    CoreState,
+    SafetyError,
+)
 
 
 class Election(CoreState):
@@ -25,26 +32,26 @@ class Election(CoreState):
         self.votes: set[str] = set()
         self.prevotes: set[str] = set()
         self.prevote_won = False
-        self.heard_leader = self.voted_at = NEVER
-        self.followed: str | None = None
+        self.leader_contact_at = self.voted_at = DISTANT_PAST
+        self.last_leader: str | None = None
         """The leader that was heard last, since this member led itself."""
-        self.unread = False
+        self.apply_halted = False
         """Whether a committed entry means nothing to the machine: such a member votes and keeps the log, so
         that the others can go on, and never leads."""
         super().__init__(*args)
         if self.membership.voters() == (self.me.id,):
-            self.election_deadline = NEVER
+            self.election_deadline = DISTANT_PAST
 
     # -------------------------------------------------- leading and not leading
 
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Whether a leader was heard within the least election time-out (stickiness)."""
         if self.raft_state == LEADER:
             return True
-        fresh = self.now - self.heard_leader < self.settings.election_min
+        fresh = self.now - self.leader_contact_at < self.settings.election_min
         return self.leader is not None and fresh
 
-    def follow(self, node: Node, term: int) -> None:
+    def become_follower(self, node: Node, term: int) -> None:
         """A message of the leader of `term` (which is not older than ours) arrived."""
         if self.raft_state == LEADER and term == self.term:
             raise SafetyError(f"{node.id} and {self.me.id} both lead term {term}")
@@ -53,12 +60,12 @@ class Election(CoreState):
             self.transfer_pending = False
         self._SyncObj__setState(FOLLOWER)
         self.leader = node
-        self.followed = node.id
-        self.heard_leader = self.now
+        self.last_leader = node.id
+        self.leader_contact_at = self.now
         self.prevotes = set()
         if not self.transfer_pending:
             self.prevote_won = False
-            self.postpone_election()
+            self.reset_election_timer()
 
     def step_down(self, term: int) -> None:
         """A later term exists. Defect fixed: replies carry terms, so a stale leader learns of it."""
@@ -68,27 +75,27 @@ class Election(CoreState):
         self.prevotes = set()
         self.prevote_won = False
 
-    def postpone_election(self) -> None:
+    def reset_election_timer(self) -> None:
         """Draw a new election deadline."""
         self.election_deadline = self.now + self._SyncObj__generateRaftTimeout()
 
     def leader_connection_lost(self) -> None:
         """The leader's process may be gone: stop protecting it and ask for pre-votes soon."""
-        self.heard_leader = self.voted_at = NEVER
-        hint = self.settings.hint_max - self.settings.hint_min
-        wait = self.settings.hint_min + hint * self.surroundings.chance()
+        self.leader_contact_at = self.voted_at = DISTANT_PAST
+        spread = self.settings.fast_election_max - self.settings.fast_election_min
+        wait = self.settings.fast_election_min + spread * self.env.random()
         self.election_deadline = min(self.election_deadline, self.now + wait)
 
     def _SyncObj__setState(self, new_state: int) -> None:  # noqa: N802  the overridden name is pysyncobj's
         """Defect fixed: waiters of a leader that steps down hang for ever; here all fail, as ambiguous."""
         if self.raft_state == LEADER and new_state != LEADER:
             self.fail_waiters()
-            self.postpone_election()
+            self.reset_election_timer()
         super()._SyncObj__setState(new_state)
 
     def fail_waiters(self) -> None:
         """Tell every waiting proposer that the outcome of its entry is unknown."""
-        waiting, self.waiting = self.waiting, defaultdict(list)
+        waiting, self.commit_waiters = self.commit_waiters, defaultdict(list)
         for index in sorted(waiting):
             for _, callback in waiting[index]:
                 callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
@@ -107,16 +114,16 @@ class Election(CoreState):
         first answer is no, and pre-votes are asked for; when a majority would vote, it is yes. Learners
         and removed members never campaign.
         """
-        if self.unread or not self.is_voter():
-            self.postpone_election()
+        if self.apply_halted or not self.is_voter():
+            self.reset_election_timer()
             return False
         if self.prevote_won or not self.voters:
             self.prevote_won = False
             self.prevotes = set()
             return True
-        self.forced = False
+        self.force_election = False
         self.transfer_pending = False
-        self.postpone_election()
+        self.reset_election_timer()
         self.leader = None
         self.prevotes = {self.me.id}
         for node in sorted(self.voters, key=lambda n: str(n.id)):
@@ -135,12 +142,12 @@ class Election(CoreState):
         """Let the next tick begin a real election."""
         self.prevotes = set()
         self.prevote_won = True
-        self.election_deadline = NEVER
+        self.election_deadline = DISTANT_PAST
 
     def on_timeout_now(self, node: Node, message: dict[str, Any]) -> None:
         """The leader hands over to us."""
         if message["term"] == self.term and node == self.leader and self.is_voter():
-            self.forced = True
+            self.force_election = True
             self.transfer_pending = True
             self.campaign_now()
 
@@ -154,35 +161,35 @@ class Election(CoreState):
         twice gets the same vote twice.
         """
         term, pre = message["term"], message["pre"]
-        if self.hears_leader() and not message["force"]:
-            self._answer(node, self.term, pre=pre, granted=False)
+        if self.has_live_leader() and not message["force"]:
+            self._send_vote_response(node, self.term, pre=pre, granted=False)
             return
         if term > self.term and not pre:
             self.step_down(term)
-        theirs = (message["last_log_term"], message["last_log_index"])
-        granted = theirs >= (self.last_term, self.last_index)
+        candidate_last = (message["last_log_term"], message["last_log_index"])
+        granted = candidate_last >= (self.last_term, self.last_index)
         if pre:
-            granted = granted and term > self.term and not self._may_have_elected()
+            granted = granted and term > self.term and not self._voted_recently()
         else:
             granted = granted and term == self.term and self.raft_state == FOLLOWER
             granted = granted and self.voted_for in (None, node.id)
         if granted and not pre:
             self._SyncObj__setCurrentTerm(term, node.id)
             self.prevote_won = False
-            self.postpone_election()
-            self.outbox.append(self._voted)
-        self._answer(node, term if granted else self.term, pre=pre, granted=granted)
+            self.reset_election_timer()
+            self.outbox.append(self._on_vote_sent)
+        self._send_vote_response(node, term if granted else self.term, pre=pre, granted=granted)
 
-    def _voted(self) -> None:
+    def _on_vote_sent(self) -> None:
         """Called when our vote is durable and on its way."""
         self.voted_at = self.now
 
-    def _may_have_elected(self) -> bool:
+    def _voted_recently(self) -> bool:
         """Whether our vote left just now: who got it may lead, and needs a moment to say so. Where disks are
         slow, those who lost have asked for the next term meanwhile, and would end each reign at once."""
         return self.now - self.voted_at < self.settings.election_min / 2
 
-    def _answer(self, node: Node, term: int, *, pre: bool, granted: bool) -> None:
+    def _send_vote_response(self, node: Node, term: int, *, pre: bool, granted: bool) -> None:
         self.send(node, "response_vote", term=term, pre=pre, granted=granted)
 
     def on_response_vote(self, node: Node, message: dict[str, Any]) -> None:

@@ -13,112 +13,112 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-LIMIT = 2**62
+MAX_INT = 2**62
 MAX_ENTRIES = 100_000
 
-Check = Callable[[Any], bool]
+Validator = Callable[[Any], bool]
 
 
-def _natural(value: Any) -> bool:
-    return type(value) is int and 0 <= value < LIMIT
+def _is_uint(value: Any) -> bool:
+    return type(value) is int and 0 <= value < MAX_INT
 
 
-def _truth(value: Any) -> bool:
+def _is_bool(value: Any) -> bool:
     return type(value) is bool
 
 
-def _bytes(value: Any) -> bool:
+def _is_bytes(value: Any) -> bool:
     return type(value) is bytes
 
 
-def _entry(value: Any) -> bool:
+def _is_entry(value: Any) -> bool:
     return (
         type(value) is list
         and len(value) == 2
         and type(value[0]) is bytes
         and len(value[0]) > 0
         and value[0][0] <= 2
-        and _natural(value[1])
+        and _is_uint(value[1])
     )
 
 
-def _entries(value: Any) -> bool:
-    return type(value) is list and len(value) <= MAX_ENTRIES and all(map(_entry, value))
+def _is_entry_list(value: Any) -> bool:
+    return type(value) is list and len(value) <= MAX_ENTRIES and all(map(_is_entry, value))
 
 
-def _names(value: Any) -> bool:
+def _is_str_list(value: Any) -> bool:
     return type(value) is list and all(type(name) is str for name in value)
 
 
-FIELDS: Mapping[str, Mapping[str, Check]] = {
+SCHEMAS: Mapping[str, Mapping[str, Validator]] = {
     # A candidate asks for a vote. `pre`: would you vote for me in this term? Nothing is promised by it.
     # `force`: the old leader asked for this election, so its followers need not protect it.
     "request_vote": {
-        "term": _natural,
-        "last_log_index": _natural,
-        "last_log_term": _natural,
-        "pre": _truth,
-        "force": _truth,
+        "term": _is_uint,
+        "last_log_index": _is_uint,
+        "last_log_term": _is_uint,
+        "pre": _is_bool,
+        "force": _is_bool,
     },
     # The answer. `term` is the term asked for when granted, the answerer's own when refused.
-    "response_vote": {"term": _natural, "pre": _truth, "granted": _truth},
+    "response_vote": {"term": _is_uint, "pre": _is_bool, "granted": _is_bool},
     # Entries after (prevLogIdx, prevLogTerm), each [bytes, term]. `seq` counts the leader's messages; one
     # with 0 is answered only by who disagrees.
     "append_entries": {
-        "term": _natural,
-        "commit_index": _natural,
-        "prevLogIdx": _natural,
-        "prevLogTerm": _natural,
-        "entries": _entries,
-        "seq": _natural,
+        "term": _is_uint,
+        "commit_index": _is_uint,
+        "prevLogIdx": _is_uint,
+        "prevLogTerm": _is_uint,
+        "entries": _is_entry_list,
+        "seq": _is_uint,
     },
     # The answer. With `success`, everything below `next_node_idx` is proved equal to the leader's log by
     # the very message that is answered; without, the leader should go on from there.
     "next_node_idx": {
-        "term": _natural,
-        "next_node_idx": _natural,
-        "success": _truth,
-        "seq": _natural,
+        "term": _is_uint,
+        "next_node_idx": _is_uint,
+        "success": _is_bool,
+        "seq": _is_uint,
     },
     # A piece of a snapshot: `data` at `offset` of `total` bytes whose CRC32C is `crc`.
     "install": {
-        "term": _natural,
-        "index": _natural,
-        "total": _natural,
-        "crc": _natural,
-        "offset": _natural,
-        "data": _bytes,
-        "seq": _natural,
+        "term": _is_uint,
+        "index": _is_uint,
+        "total": _is_uint,
+        "crc": _is_uint,
+        "offset": _is_uint,
+        "data": _is_bytes,
+        "seq": _is_uint,
     },
     # The answer: how much of that snapshot has arrived in order.
-    "installed": {"term": _natural, "index": _natural, "offset": _natural, "seq": _natural},
+    "installed": {"term": _is_uint, "index": _is_uint, "offset": _is_uint, "seq": _is_uint},
     # A member has readers. It names its term after they came, so that asking proves as much as an answer to
     # the leader would. `number` counts its questions.
-    "ask_index": {"term": _natural, "number": _natural},
+    "ask_index": {"term": _is_uint, "number": _is_uint},
     # The answer: how far they must read, and whom the leader reaches.
-    "index": {"number": _natural, "index": _natural, "reachable": _names},
+    "index": {"number": _is_uint, "index": _is_uint, "reachable": _is_str_list},
     # The leader hands over: campaign at once.
-    "timeout_now": {"term": _natural},
+    "timeout_now": {"term": _is_uint},
     # You are no longer a member, as a committed entry says.
-    "removed": {"term": _natural},
+    "removed": {"term": _is_uint},
 }
 
 
-def check(body: Mapping[str, Any]) -> dict[str, Any] | None:
+def validate(body: Mapping[str, Any]) -> dict[str, Any] | None:
     """The message when it is well-formed, without what only a later version knows; else None."""
     kind = body.get("type")
-    fields = FIELDS.get(kind) if isinstance(kind, str) else None
+    fields = SCHEMAS.get(kind) if isinstance(kind, str) else None
     if fields is None:
         return None
-    for name, good in fields.items():
-        if name not in body or not good(body[name]):
+    for name, is_valid in fields.items():
+        if name not in body or not is_valid(body[name]):
             return None
     if len(body) == len(fields) + 1:
         return dict(body)
     return {"type": kind} | {name: body[name] for name in fields}
 
 
-def is_new(body: Mapping[str, Any]) -> bool:
+def is_unknown_type(body: Mapping[str, Any]) -> bool:
     """Whether only a later version knows this type of message."""
     kind = body.get("type")
-    return isinstance(kind, str) and kind not in FIELDS
+    return isinstance(kind, str) and kind not in SCHEMAS

@@ -26,39 +26,39 @@ CORE_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
 """SHA-256 of pysyncobj 0.3.17's syncobj module, the file that was audited."""
 
 
-class WrongCoreError(ImportError):
+class CoreVersionError(ImportError):
     """The installed pysyncobj is not the audited one: its private methods cannot be overridden safely."""
 
 
-class Surroundings:
+class CoreEnvironment:
     """What a core sees of the world: its clock (seconds), its chance ([0, 1)), its journal. Calls into a core
     happen inside `with surroundings:`, so that many cores can live in one process."""
 
-    def __init__(self, now: Callable[[], float], chance: Callable[[], float], journal: Any) -> None:
+    def __init__(self, now: Callable[[], float], random: Callable[[], float], journal: Any) -> None:
         self.now = now
-        self.chance = chance
+        self.random = random
         self.journal = journal
 
     def __enter__(self) -> None:
-        _current.append(self)
+        _env_stack.append(self)
 
     def __exit__(self, *_: object) -> None:
-        _current.pop()
+        _env_stack.pop()
 
 
-_current: list[Surroundings] = []
+_env_stack: list[CoreEnvironment] = []
 
 
 def _now() -> float:
-    return _current[-1].now()
+    return _env_stack[-1].now()
 
 
-class _Chance:
+class _InjectedRandom:
     """Stands where the core imports `random`."""
 
     @staticmethod
     def random() -> float:
-        return _current[-1].chance()
+        return _env_stack[-1].random()
 
 
 class _NoPickle:
@@ -85,10 +85,10 @@ def load_core(source_hash: str = CORE_SHA256) -> ModuleType:
     path = pysyncobj.__path__[0] + "/syncobj.py"
     with open(path, "rb") as file:
         source = file.read()
-    found = hashlib.sha256(source).hexdigest()
-    if found != source_hash:
-        raise WrongCoreError(
-            f"pysyncobj's core file is not the audited version 0.3.17 (sha256 {found[:12]}…, expected "
+    actual_hash = hashlib.sha256(source).hexdigest()
+    if actual_hash != source_hash:
+        raise CoreVersionError(
+            f"pysyncobj's core file is not the audited version 0.3.17 (sha256 {actual_hash[:12]}…, expected "
             f"{source_hash[:12]}…); install pysyncobj==0.3.17"
         )
     name = "pysyncobj.syncobj_driven_by_swarmpy"
@@ -101,10 +101,10 @@ def load_core(source_hash: str = CORE_SHA256) -> ModuleType:
     exec(compile(source, path, "exec"), module.__dict__)  # noqa: S102 - the very bytes just checked
     module.__dict__.update(
         monotonicTime=_now,
-        random=_Chance,
+        random=_InjectedRandom,
         pickle=_NoPickle,
         createPoller=lambda _: _NoPoller(),
-        createJournal=lambda _: _current[-1].journal,
+        createJournal=lambda _: _env_stack[-1].journal,
     )
     return module
 

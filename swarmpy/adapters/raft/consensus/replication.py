@@ -15,14 +15,14 @@ from typing import Any
 from pysyncobj.node import Node
 
 from swarmpy.adapters.raft.consensus.election import Election
-from swarmpy.adapters.raft.consensus.state import FOREVER, LEADER, SafetyError
+from swarmpy.adapters.raft.consensus.state import DISTANT_FUTURE, LEADER, SafetyError
 
 logger = logging.getLogger(__name__)
 
-_BATCH_ENTRIES = 4096
+_MAX_BATCH_ENTRIES = 4096
 
 
-def sign_of_life(term: int) -> dict[str, Any]:
+def keepalive_message(term: int) -> dict[str, Any]:
     """What a follower says while its disk writes: an answer to no message (their numbers begin at 1), which
     proves nothing but that the leader is heard."""
     return {"type": "next_node_idx", "term": term, "next_node_idx": 1, "success": True, "seq": 0}
@@ -33,11 +33,11 @@ class Replication(Election):
 
     def __init__(self, *args: Any) -> None:
         self.seq = 0
-        self.spoken = 0
+        self.broadcast_seq = 0
         """The number of the last message before those that went to everyone."""
-        self.fed_commit = 0
+        self.announced_commit = 0
         """The commit index that everyone was told last."""
-        self.notice_at = FOREVER
+        self.announce_at = DISTANT_FUTURE
         """When the others are told of a commit, unless there is something else to say before."""
         super().__init__(*args)
 
@@ -45,11 +45,11 @@ class Replication(Election):
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
         """A new leader knows nothing of its followers' logs; then SyncObj appends the no-op."""
-        for node in self.everyone():
-            self.progress[node.id].restart(self.seq + 1)
+        for node in self.peers():
+            self.progress[node.id].reset(self.seq + 1)
         super()._SyncObj__onBecomeLeader()
 
-    def everyone(self) -> list[Node]:
+    def peers(self) -> list[Node]:
         """The other voters and the learners, in order of id."""
         return sorted(self.voters | self.learners, key=lambda n: str(n.id))
 
@@ -65,32 +65,32 @@ class Replication(Election):
         fast as it can.
         """
         self._SyncObj__newAppendEntriesTime = self.now + self.settings.heartbeat
-        self.fed_commit = self.commit_index
-        self.spoken, self.notice_at = self.seq, FOREVER
-        for node in self.everyone():
+        self.announced_commit = self.commit_index
+        self.broadcast_seq, self.announce_at = self.seq, DISTANT_FUTURE
+        for node in self.peers():
             if node in self.connected:
                 self.resend_if_lost(node)
-                if not self.feed(node):
-                    self.heartbeat(node)
+                if not self.replicate_to(node):
+                    self.send_heartbeat(node)
 
-    def tell_commit(self) -> None:
+    def announce_commit(self) -> None:
         """Tell everyone how far the log is committed. Nobody answers that: each answer would cost the leader
         a turn, and prove nothing that is not known."""
-        self.fed_commit, self.notice_at = self.commit_index, FOREVER
-        for node in self.everyone():
+        self.announced_commit, self.announce_at = self.commit_index, DISTANT_FUTURE
+        for node in self.peers():
             if node in self.connected:
-                self.heartbeat(node, answered=False)
+                self.send_heartbeat(node, expect_reply=False)
 
-    def feed(self, node: Node) -> bool:
+    def replicate_to(self, node: Node) -> bool:
         """Send what the window allows; whether anything was sent."""
         progress = self.progress[node.id]
         if self.needs_snapshot(node):
-            return self.feed_snapshot(node)
+            return self.send_snapshot(node)
         sent = False
-        while self.next_index[node] <= self.last_index and self._window_open(node):
+        while self.next_index[node] <= self.last_index and self._is_window_open(node):
             first = self.next_index[node]
-            entries = self.entries_from(first, _BATCH_ENTRIES, self.settings.batch)
-            self._append(node, first - 1, [[entry[0], entry[2]] for entry in entries])
+            entries = self.entries_from(first, _MAX_BATCH_ENTRIES, self.settings.batch_bytes)
+            self._send_append(node, first - 1, [[entry[0], entry[2]] for entry in entries])
             size = sum(len(entry[0]) for entry in entries)
             progress.inflight.append((entries[-1][1], size, self.now, self.seq))
             self.next_index[node] = entries[-1][1] + 1
@@ -101,30 +101,32 @@ class Replication(Election):
         """Whether it is being sent one, or lacks entries that are in the log no more."""
         return self.progress[node.id].snapshot is not None or self.next_index[node] <= self.base_index
 
-    def feed_snapshot(self, node: Node) -> bool:
+    def send_snapshot(self, node: Node) -> bool:
         """See snapshot_transfer.py."""
         raise NotImplementedError
 
-    def _window_open(self, node: Node) -> bool:
+    def _is_window_open(self, node: Node) -> bool:
         progress = self.progress[node.id]
         if progress.probing:
             return not progress.inflight
         if len(progress.inflight) >= self.settings.window_messages:
             return False
-        return sum(one[1] for one in progress.inflight) < self.settings.window
+        return sum(item[1] for item in progress.inflight) < self.settings.window_bytes
 
-    def heartbeat(self, node: Node, *, answered: bool = True) -> None:
+    def send_heartbeat(self, node: Node, *, expect_reply: bool = True) -> None:
         """An append without entries: at the end of what was sent, so that its answer also proves it."""
         progress = self.progress[node.id]
         prev = self.match_index[node] if progress.snapshot else self.next_index[node] - 1
-        self._append(node, max(prev, self.base_index), [], answered=answered)
+        self._send_append(node, max(prev, self.base_index), [], expect_reply=expect_reply)
 
-    def _append(self, node: Node, prev: int, entries: list[list[Any]], *, answered: bool = True) -> None:
+    def _send_append(
+        self, node: Node, prev: int, entries: list[list[Any]], *, expect_reply: bool = True
+    ) -> None:
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, "the entry before is held"
-        seq, progress = self.next_seq() if answered else 0, self.progress[node.id]
-        if progress.asked is None and answered:
-            progress.asked = (seq, self.now)
+        seq, progress = self.next_seq() if expect_reply else 0, self.progress[node.id]
+        if progress.rtt_probe is None and expect_reply:
+            progress.rtt_probe = (seq, self.now)
         self.send(
             node,
             "append_entries",
@@ -144,13 +146,13 @@ class Replication(Election):
         if not progress.inflight:
             return
         _, _, sent_at, seq = progress.inflight[0]
-        if self.now - sent_at > self.settings.resend and progress.echoed > seq:
+        if self.now - sent_at > self.settings.resend_timeout and progress.acked_seq > seq:
             self.rewind(node, self.match_index[node] + 1)
 
     def rewind(self, node: Node, index: int) -> None:
         """Go on from `index`, carefully; refusals of what was sent before are ignored."""
         self.next_index[node] = index
-        self.progress[node.id].restart(self.seq + 1)
+        self.progress[node.id].reset(self.seq + 1)
 
     def on_next_node_idx(self, node: Node, message: dict[str, Any]) -> None:
         """A follower's answer.
@@ -158,27 +160,27 @@ class Replication(Election):
         Defects fixed: an answer of another term proves nothing; `match` never passes our own log; a
         refusal rewinds once, not once for each message that was on its way.
         """
-        if not self.is_answer(node, message) or message["seq"] == 0:  # see sign_of_life
+        if not self.accept_response(node, message) or message["seq"] == 0:  # see sign_of_life
             return
         progress = self.progress[node.id]
         next_index = message["next_node_idx"]
         if not message["success"]:
             if progress.snapshot is None and message["seq"] >= progress.reset_seq:
-                self._refused(node, next_index)
+                self._on_append_rejected(node, next_index)
             return
-        self.matched(node, next_index - 1)
+        self.advance_match(node, next_index - 1)
         if self.next_index[node] <= self.last_index:
-            self.feed(node)
+            self.replicate_to(node)
 
-    def _refused(self, node: Node, next_index: int) -> None:
+    def _on_append_rejected(self, node: Node, next_index: int) -> None:
         lowest = self.match_index[node] + 1
         self.rewind(node, max(lowest, min(next_index, self.next_index[node])))
         if next_index < lowest:
             logger.error("%s lost entries that it had acknowledged: replace it", node.id)
         else:
-            self.feed(node)
+            self.replicate_to(node)
 
-    def matched(self, node: Node, index: int) -> None:
+    def advance_match(self, node: Node, index: int) -> None:
         """The follower's log equals ours up to `index`, and is on its disk."""
         if index > self.last_index:
             raise SafetyError(f"{node.id} acknowledged entry {index} of {self.last_index}")
@@ -189,7 +191,7 @@ class Replication(Election):
         while progress.inflight and progress.inflight[0][0] <= self.match_index[node]:
             progress.inflight.popleft()
 
-    def is_answer(self, node: Node, message: dict[str, Any]) -> bool:
+    def accept_response(self, node: Node, message: dict[str, Any]) -> bool:
         """Whether this answers us as the leader of this term; then the follower was heard."""
         if message["term"] > self.term:
             self.step_down(message["term"])
@@ -199,8 +201,8 @@ class Replication(Election):
             return False
         if message["seq"] > self.seq:
             raise SafetyError(f"{node.id} answered message {message['seq']} of {self.seq}")
-        progress.answered(message["seq"], self.now)
-        self.last_heard[node] = self.now
+        progress.record_response(message["seq"], self.now)
+        self.last_response_at[node] = self.now
         return True
 
     # -------------------------------------------------- the follower's side
@@ -218,57 +220,59 @@ class Replication(Election):
         if prev < self.base_index:
             # What is below our base was committed before: it matches. Go on behind it.
             entries = entries[self.base_index - prev :]
-            proved = prev + len(message["entries"])
-            prev = min(proved, self.base_index)
-        elif (refused := self._disagrees(prev, message["prevLogTerm"])) is not None:
-            self._answer_append(node, message, refused, success=False)
+            verified = prev + len(message["entries"])
+            prev = min(verified, self.base_index)
+        elif (retry_index := self._find_conflict(prev, message["prevLogTerm"])) is not None:
+            self._send_append_response(node, message, retry_index, success=False)
             return
-        self._keep(prev, entries)
-        proved = prev + len(entries)
-        self.commit_index = max(self.commit_index, min(message["commit_index"], proved))
+        self._append_entries(prev, entries)
+        verified = prev + len(entries)
+        self.commit_index = max(self.commit_index, min(message["commit_index"], verified))
         if message["seq"]:
-            self._answer_append(node, message, proved + 1, success=True)
+            self._send_append_response(node, message, verified + 1, success=True)
 
     def accept_leader(self, node: Node, message: dict[str, Any]) -> bool:
         """Whether the sender leads our term or a later one; if not, it is told our term."""
         if message["term"] < self.term:
-            self._answer_append(node, message, self.last_index + 1, success=False)
+            self._send_append_response(node, message, self.last_index + 1, success=False)
             return False
-        self.follow(node, message["term"])
+        self.become_follower(node, message["term"])
         return True
 
-    def _disagrees(self, prev: int, prev_term: int) -> int | None:
+    def _find_conflict(self, prev: int, prev_term: int) -> int | None:
         """Where the leader should go on, when our log does not have its entry `prev`; None when it has."""
-        ours = self.log.term_at(prev)
-        if ours == prev_term:
+        local_term = self.log.term_at(prev)
+        if local_term == prev_term:
             return None
-        if ours is None:
+        if local_term is None:
             return self.last_index + 1
         first = prev
-        while first - 1 > self.commit_index and self.log.term_at(first - 1) == ours:
+        while first - 1 > self.commit_index and self.log.term_at(first - 1) == local_term:
             first -= 1
         return first
 
-    def _keep(self, prev: int, entries: list[list[Any]]) -> None:
+    def _append_entries(self, prev: int, entries: list[list[Any]]) -> None:
         first_new: int | None = None
         for offset, (command, term) in enumerate(entries):
             index = prev + 1 + offset
             if index <= self.last_index:
                 if self.log.term_at(index) == term:
                     continue
-                self._cut(index)
+                self._truncate_from(index)
             if first_new is None:
                 first_new = index
             self.log.add(command, index, term)
         if first_new is not None:
-            self.read_memberships(first_new)
+            self.scan_memberships(first_new)
 
-    def _cut(self, index: int) -> None:
+    def _truncate_from(self, index: int) -> None:
         if index <= self.commit_index:
             raise SafetyError(f"the leader {self.leader} contradicts entry {index}, which was committed here")
         self._SyncObj__deleteEntriesFrom(index)
 
-    def _answer_append(self, node: Node, message: dict[str, Any], next_index: int, *, success: bool) -> None:
+    def _send_append_response(
+        self, node: Node, message: dict[str, Any], next_index: int, *, success: bool
+    ) -> None:
         self.send(
             node,
             "next_node_idx",

@@ -14,27 +14,27 @@ from typing import Any
 from pysyncobj.node import Node
 
 from swarmpy.adapters.raft.consensus.replication import Replication
-from swarmpy.adapters.raft.consensus.state import LEADER, Drop, SnapshotSend
+from swarmpy.adapters.raft.consensus.state import LEADER, Disconnect, OutgoingSnapshot
 from swarmpy.adapters.raft.storage.snapshots import Snapshot, checksum
-from swarmpy.ports import Image
+from swarmpy.ports import SnapshotData
 
 logger = logging.getLogger(__name__)
 
 
-Key = tuple[int, int, int]
+SnapshotKey = tuple[int, int, int]
 """Which snapshot it is: its index, size and checksum."""
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
+class ReceivedSnapshot:
     """A snapshot that arrived whole, with the message that brought the last piece."""
 
     node: Node
     message: dict[str, Any]
-    key: Key
-    blob: Image
+    key: SnapshotKey
+    blob: SnapshotData
 
-    def opened(self) -> Snapshot:
+    def decode(self) -> Snapshot:
         """Checked and taken apart. Raises ValueError."""
         if checksum(self.blob) != self.message["crc"]:
             raise ValueError("its checksum does not match")
@@ -44,59 +44,59 @@ class Arrived:
         return snapshot
 
 
-class Installing(Replication):
+class SnapshotTransfer(Replication):
     """Defects fixed: SyncObj's pieces have no offset and no checksum; a snapshot that failed to load was
     acknowledged; and while one arrived, the follower's own, different entries were taken as committed."""
 
     def __init__(self, *args: Any) -> None:
-        self.blob: tuple[int, Image, int] | None = None
+        self.snapshot_blob: tuple[int, SnapshotData, int] | None = None
         """The newest snapshot that is durable here: its index, itself, its checksum."""
         self.blob_wanted = False
-        self._incoming: Key | None = None
-        self._received = bytearray()
-        self.arrived: list[Arrived] = []
+        self._incoming_key: SnapshotKey | None = None
+        self._receive_buffer = bytearray()
+        self.received_snapshots: list[ReceivedSnapshot] = []
         """To be made ready for `install` by the driver."""
-        self._preparing: Key | None = None
+        self._preparing_key: SnapshotKey | None = None
         super().__init__(*args)
 
-    def forget_snapshots(self) -> None:
+    def release_snapshots(self) -> None:
         """Keep none in memory that is on its way no more: it may have a hundred megabytes."""
         if self.raft_state != LEADER:
-            self.blob = None
+            self.snapshot_blob = None
             for progress in self.progress.values():
                 progress.snapshot = None
-        elif self.blob is not None:
+        elif self.snapshot_blob is not None:
             peers = self.connected & self.next_index.keys()
             if not any(map(self.needs_snapshot, peers)):
-                self.blob = None
-        if self._incoming is not None and self._incoming[0] <= self.commit_index:
-            self._incoming, self._received = None, bytearray()
+                self.snapshot_blob = None
+        if self._incoming_key is not None and self._incoming_key[0] <= self.commit_index:
+            self._incoming_key, self._receive_buffer = None, bytearray()
 
     # -------------------------------------------------- the leader's side
 
-    def oldest_transfer(self) -> int | None:
+    def oldest_transfer_index(self) -> int | None:
         """The least index of the snapshots that are on their way to a member."""
         indexes = [p.snapshot.index for p in self.progress.values() if p.snapshot is not None]
         return min(indexes, default=None)
 
-    def give_blob(self, index: int, blob: Image, crc: int) -> None:
+    def set_snapshot_blob(self, index: int, blob: SnapshotData, crc: int) -> None:
         """The node read the newest snapshot from disk, because `blob_wanted`."""
-        self.blob = (index, blob, crc)
+        self.snapshot_blob = (index, blob, crc)
         self.blob_wanted = False
 
-    def feed_snapshot(self, node: Node) -> bool:
+    def send_snapshot(self, node: Node) -> bool:
         """Send the pieces that the window allows; whether any was sent."""
         progress = self.progress[node.id]
-        if progress.snapshot is None and not self._begin(node):
+        if progress.snapshot is None and not self._start_transfer(node):
             return False
         transfer = progress.snapshot
         assert transfer is not None
-        if self.now - transfer.moved > 3 * self.settings.resend:
-            transfer.sent, transfer.moved = transfer.acked, self.now
-        window = self.settings.chunk * self.settings.chunks_in_flight
+        if self.now - transfer.progress_at > 3 * self.settings.resend_timeout:
+            transfer.sent, transfer.progress_at = transfer.acked, self.now
+        window = self.settings.chunk_bytes * self.settings.chunks_in_flight
         sent = False
         while transfer.sent < len(transfer.blob) and transfer.sent - transfer.acked < window:
-            data = bytes(transfer.blob[transfer.sent : transfer.sent + self.settings.chunk])
+            data = bytes(transfer.blob[transfer.sent : transfer.sent + self.settings.chunk_bytes])
             self.send(
                 node,
                 "install",
@@ -112,18 +112,18 @@ class Installing(Replication):
             sent = True
         return sent
 
-    def _begin(self, node: Node) -> bool:
-        if self.blob is None or self.blob[0] < self.base_index:
+    def _start_transfer(self, node: Node) -> bool:
+        if self.snapshot_blob is None or self.snapshot_blob[0] < self.base_index:
             self.blob_wanted = True
             return False
-        index, blob, crc = self.blob
+        index, blob, crc = self.snapshot_blob
         self.rewind(node, self.next_index[node])
-        self.progress[node.id].snapshot = SnapshotSend(index, blob, crc, moved=self.now)
+        self.progress[node.id].snapshot = OutgoingSnapshot(index, blob, crc, progress_at=self.now)
         return True
 
     def on_installed(self, node: Node, message: dict[str, Any]) -> None:
         """The follower has this much of the snapshot; all of it means installed and on its disk."""
-        if not self.is_answer(node, message):
+        if not self.accept_response(node, message):
             return
         progress = self.progress[node.id]
         transfer = progress.snapshot
@@ -134,16 +134,16 @@ class Installing(Replication):
             return
         if offset == len(transfer.blob):
             progress.snapshot = None
-            self.matched(node, transfer.index)
+            self.advance_match(node, transfer.index)
             self.rewind(node, max(transfer.index, self.match_index[node]) + 1)
         elif offset > transfer.acked:
-            transfer.acked, transfer.moved = offset, self.now
+            transfer.acked, transfer.progress_at = offset, self.now
             # A member that had a part from before a broken connection says so: go on from there.
             transfer.sent = max(transfer.sent, offset)
         elif offset < transfer.acked:  # it began anew, and no connection was seen to break: so do we
             transfer.acked = transfer.sent = offset
-            transfer.moved = self.now
-        self.feed(node)
+            transfer.progress_at = self.now
+        self.replicate_to(node)
 
     # -------------------------------------------------- the follower's side
 
@@ -153,58 +153,58 @@ class Installing(Replication):
             return
         total = message["total"]
         if message["index"] <= self.commit_index:
-            self._answer_install(node, message, total)
+            self._send_install_response(node, message, total)
             return
         key = (message["index"], total, message["crc"])
-        if self._preparing == key:
+        if self._preparing_key == key:
             return  # answered when that is done
-        if self._incoming != key:
-            self._incoming = key
-            self._received = bytearray()
+        if self._incoming_key != key:
+            self._incoming_key = key
+            self._receive_buffer = bytearray()
         fits = len(message["data"]) <= total - message["offset"]
         if total > self.settings.max_snapshot or not fits:
-            self._refuse(node, "its size is out of bounds")
+            self._reject_snapshot(node, "its size is out of bounds")
             return
-        if message["offset"] == len(self._received):
-            self._received += message["data"]
-        if len(self._received) < total:
-            self._answer_install(node, message, len(self._received))
+        if message["offset"] == len(self._receive_buffer):
+            self._receive_buffer += message["data"]
+        if len(self._receive_buffer) < total:
+            self._send_install_response(node, message, len(self._receive_buffer))
             return
-        self.arrived.append(Arrived(node, message, key, self._received))
-        self._incoming, self._received, self._preparing = None, bytearray(), key
+        self.received_snapshots.append(ReceivedSnapshot(node, message, key, self._receive_buffer))
+        self._incoming_key, self._receive_buffer, self._preparing_key = None, bytearray(), key
 
-    def awaits(self, arrived: Arrived) -> bool:
+    def is_still_needed(self, received: ReceivedSnapshot) -> bool:
         """Whether what arrived is still of use: no later snapshot did, nor the entries."""
-        return self._preparing == arrived.key and arrived.key[0] > self.commit_index
+        return self._preparing_key == received.key and received.key[0] > self.commit_index
 
-    def install(self, arrived: Arrived, snapshot: Snapshot, take: Callable[[], None]) -> None:
+    def install(self, received: ReceivedSnapshot, snapshot: Snapshot, restore: Callable[[], None]) -> None:
         """Take over what arrived, now that it is checked, decoded and durable. The log may have come as far
         without it; and who leads by now has all that was ever committed."""
-        if self._preparing == arrived.key:
-            self._preparing = None
+        if self._preparing_key == received.key:
+            self._preparing_key = None
         if self.raft_state == LEADER:
             return
         if snapshot.index > self.commit_index:
-            take()
+            restore()
             self.log.reset_to_snapshot(snapshot.index, snapshot.term)
             self.commit_index = self.applied_index = snapshot.index
             self.memberships = [(snapshot.index, snapshot.membership)]
-            self.read_memberships(snapshot.index + 1)
-        if arrived.message["term"] == self.term:  # a later leader asks anew: it has not sent this message
-            self._answer_install(arrived.node, arrived.message, len(arrived.blob))
+            self.scan_memberships(snapshot.index + 1)
+        if received.message["term"] == self.term:  # a later leader asks anew: it has not sent this message
+            self._send_install_response(received.node, received.message, len(received.blob))
 
-    def refuse_install(self, arrived: Arrived, why: str) -> None:
+    def reject_install(self, received: ReceivedSnapshot, reason: str) -> None:
         """What arrived is no snapshot: nothing of it is kept."""
-        if self._preparing == arrived.key:
-            self._preparing = None
-        self._refuse(arrived.node, why)
+        if self._preparing_key == received.key:
+            self._preparing_key = None
+        self._reject_snapshot(received.node, reason)
 
-    def _refuse(self, node: Node, why: str) -> None:
-        logger.error("a snapshot from %s was not installed: %s", node.id, why)
-        self._incoming, self._received = None, bytearray()
-        self.outbox.append(Drop(node.id))
+    def _reject_snapshot(self, node: Node, reason: str) -> None:
+        logger.error("a snapshot from %s was not installed: %s", node.id, reason)
+        self._incoming_key, self._receive_buffer = None, bytearray()
+        self.outbox.append(Disconnect(node.id))
 
-    def _answer_install(self, node: Node, message: dict[str, Any], offset: int) -> None:
+    def _send_install_response(self, node: Node, message: dict[str, Any], offset: int) -> None:
         self.send(
             node,
             "installed",

@@ -18,18 +18,24 @@ from typing import Any
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from swarmpy.adapters.raft.consensus.pinned import RAFT_STATE, Surroundings, SyncObj, SyncObjConf, raft_node
+from swarmpy.adapters.raft.consensus.pinned import (
+    RAFT_STATE,
+    CoreEnvironment,
+    SyncObj,
+    SyncObjConf,
+    raft_node,
+)
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.settings import RaftSettings
 from swarmpy.adapters.raft.storage.journal import Journal
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
-from swarmpy.ports import Image, Machine
+from swarmpy.ports import SnapshotData, StateMachine
 
 FOLLOWER: int = RAFT_STATE.FOLLOWER
 CANDIDATE: int = RAFT_STATE.CANDIDATE
 LEADER: int = RAFT_STATE.LEADER
 
-NEVER, FOREVER = float("-inf"), float("inf")
+DISTANT_PAST, DISTANT_FUTURE = float("-inf"), float("inf")
 
 
 class SafetyError(RuntimeError):
@@ -45,26 +51,26 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class Drop:
+class Disconnect:
     """The connection to this member has to be broken."""
 
     to: str
 
 
-Outgoing = Send | Drop | Callable[[], None]
+Outgoing = Send | Disconnect | Callable[[], None]
 """What waits for the barrier: messages, broken connections and callbacks, in order."""
 
 
 @dataclass(slots=True)
-class SnapshotSend:
+class OutgoingSnapshot:
     """A snapshot on its way to one member."""
 
     index: int
-    blob: Image
+    blob: SnapshotData
     crc: int
     sent: int = 0
     acked: int = 0
-    moved: float = NEVER
+    progress_at: float = DISTANT_PAST
 
 
 @dataclass(slots=True)
@@ -77,33 +83,33 @@ class Progress:
     """Unanswered entries: (last index, bytes, when sent, number of the message)."""
     reset_seq: int = 0
     """Refusals of messages before this one are old news."""
-    echoed: int = 0
+    acked_seq: int = 0
     """The newest of our messages that was answered."""
-    snapshot: SnapshotSend | None = None
-    delay: float = 0.0
+    snapshot: OutgoingSnapshot | None = None
+    rtt: float = 0.0
     """About how many seconds it takes to answer."""
-    asked: tuple[int, float] | None = None
+    rtt_probe: tuple[int, float] | None = None
     """The message (its number, and when it was sent) whose answer is timed."""
 
-    def restart(self, seq: int) -> None:
+    def reset(self, seq: int) -> None:
         """Forget what is on its way."""
         self.probing = True
         self.inflight.clear()
         self.snapshot = None
-        self.asked = None
+        self.rtt_probe = None
         self.reset_seq = seq
 
-    def answered(self, seq: int, now: float) -> None:
+    def record_response(self, seq: int, now: float) -> None:
         """It answered the message with this number."""
-        self.echoed = max(self.echoed, seq)
-        if self.asked is not None and seq >= self.asked[0]:
-            self.delay += (now - self.asked[1] - self.delay) / 4
-            self.asked = None
+        self.acked_seq = max(self.acked_seq, seq)
+        if self.rtt_probe is not None and seq >= self.rtt_probe[0]:
+            self.rtt += (now - self.rtt_probe[1] - self.rtt) / 4
+            self.rtt_probe = None
 
-    def patience(self, now: float) -> float:
+    def expected_rtt(self, now: float) -> float:
         """After how many seconds it can be expected to answer: as usual, or no sooner than it keeps us
         waiting by now."""
-        return self.delay if self.asked is None else max(self.delay, now - self.asked[1])
+        return self.rtt if self.rtt_probe is None else max(self.rtt, now - self.rtt_probe[1])
 
 
 class _OutboxTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
@@ -118,66 +124,68 @@ class _OutboxTransport(Transport):  # type: ignore[misc]  # pysyncobj has no typ
     def send(self, node: Node, message: dict[str, Any]) -> None:
         """Queue. pysyncobj's own request_vote gets the fields it does not know."""
         if message["type"] == "request_vote" and "pre" not in message:
-            message = {**message, "pre": False, "force": self._core.forced}
+            message = {**message, "pre": False, "force": self._core.force_election}
         self._core.outbox.append(Send(node.id, message))
 
     def destroy(self) -> None:
         """Nothing is open."""
 
 
-def _field(name: str) -> Any:
+def _syncobj_field(name: str) -> Any:
     """A readable name for a private field of SyncObj."""
     mangled = f"_SyncObj__{name}"
 
-    def put(self: Any, value: Any) -> None:
+    def setter(self: Any, value: Any) -> None:
         setattr(self, mangled, value)
 
-    return property(attrgetter(mangled), put)
+    return property(attrgetter(mangled), setter)
 
 
 class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     """SyncObj with its fields named, an outbox for a transport, and the membership from the log."""
 
-    conf: SyncObjConf = _field("conf")
-    term: int = _field("raftCurrentTerm")
-    voted_for: str | None = _field("votedForNodeId")
-    votes_count: int = _field("votesCount")
-    log: Journal = _field("raftLog")
-    raft_state: int = _field("raftState")
-    leader: Node | None = _field("raftLeader")
-    commit_index: int = _field("raftCommitIndex")
-    applied_index: int = _field("raftLastApplied")
-    next_index: dict[Node, int] = _field("raftNextIndex")
-    match_index: dict[Node, int] = _field("raftMatchIndex")
-    last_heard: dict[Node, float] = _field("lastResponseTime")
-    voters: set[Node] = _field("otherNodes")
-    learners: set[Node] = _field("readonlyNodes")
-    connected: set[Node] = _field("connectedNodes")
-    election_deadline: float = _field("raftElectionDeadline")
-    transfer_pending: bool = _field("transferInProgress")
-    noop_index: int | None = _field("noopIDx")
-    waiting: dict[int, list[tuple[int, Callable[[Any, int], None]]]] = _field("commandsWaitingCommit")
+    conf: SyncObjConf = _syncobj_field("conf")
+    term: int = _syncobj_field("raftCurrentTerm")
+    voted_for: str | None = _syncobj_field("votedForNodeId")
+    votes_count: int = _syncobj_field("votesCount")
+    log: Journal = _syncobj_field("raftLog")
+    raft_state: int = _syncobj_field("raftState")
+    leader: Node | None = _syncobj_field("raftLeader")
+    commit_index: int = _syncobj_field("raftCommitIndex")
+    applied_index: int = _syncobj_field("raftLastApplied")
+    next_index: dict[Node, int] = _syncobj_field("raftNextIndex")
+    match_index: dict[Node, int] = _syncobj_field("raftMatchIndex")
+    last_response_at: dict[Node, float] = _syncobj_field("lastResponseTime")
+    voters: set[Node] = _syncobj_field("otherNodes")
+    learners: set[Node] = _syncobj_field("readonlyNodes")
+    connected: set[Node] = _syncobj_field("connectedNodes")
+    election_deadline: float = _syncobj_field("raftElectionDeadline")
+    transfer_pending: bool = _syncobj_field("transferInProgress")
+    noop_index: int | None = _syncobj_field("noopIDx")
+    commit_waiters: dict[int, list[tuple[int, Callable[[Any, int], None]]]] = _syncobj_field(
+        "commandsWaitingCommit"
+    )
 
     def __init__(
         self,
         node_id: str,
-        surroundings: Surroundings,
-        machine: Machine,
+        env: CoreEnvironment,
+        state_machine: StateMachine,
         settings: RaftSettings,
         snapshot: Snapshot | None,
     ) -> None:
         self.me = raft_node(node_id)
         self.settings = settings
-        self.machine = machine
-        self.surroundings = surroundings
+        self.state_machine = state_machine
+        self.env = env
         self.outbox: list[Outgoing] = []
-        self.forced = False
+        self.force_election = False
         self.progress: dict[str, Progress] = {}
         start = (0, Membership())
         if snapshot is not None:
             start = (snapshot.index, snapshot.membership)
         self.memberships: list[tuple[int, Membership]] = [start]
-        self.waiting = {}  # SyncObj looks at every attribute before it makes its own of this
+        self.commit_waiters = {}  # SyncObj looks at every attribute before it makes its own of this
         conf = SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=True,
@@ -192,14 +200,14 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         super().__init__(self.me, [], conf=conf, transport=_OutboxTransport(self))
         if snapshot is not None:
             self.commit_index = self.applied_index = snapshot.index
-        self.read_memberships(start[0] + 1)
+        self.scan_memberships(start[0] + 1)
 
     # -------------------------------------------------- short words
 
     @property
     def now(self) -> float:
         """Seconds on the injected clock."""
-        return self.surroundings.now()
+        return self.env.now()
 
     @property
     def last_index(self) -> int:
@@ -250,12 +258,12 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         return self.memberships[0][1]
 
     @property
-    def lineage(self) -> int | None:
+    def epoch(self) -> int | None:
         """See ports.Log."""
-        now = (
+        membership = (
             self.membership
         )  # a newcomer reads old history first, and knows whose it is when it finds itself
-        return now.lineage if now.find(self.me.id) or self.me.id in now.removed else None
+        return membership.epoch if membership.find(self.me.id) or self.me.id in membership.removed else None
 
     def is_voter(self) -> bool:
         """Whether this member votes."""
@@ -267,33 +275,33 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         voters = self.membership.voters()
         return len(ids.intersection(voters)) * 2 > len(voters)
 
-    def read_memberships(self, index: int) -> None:
+    def scan_memberships(self, index: int) -> None:
         """Find memberships in the log from `index` on, and let the last one take effect."""
         self.memberships = [self.memberships[0], *(m for m in self.memberships[1:] if m[0] < index)]
         for command, at, _ in self.log[max(0, index - self.base_index) :]:
             found = Membership.from_entry(command)
             if found is not None:
                 self.memberships.append((at, found))
-        self.use_membership()
+        self.apply_membership()
 
-    def forget_memberships(self, index: int) -> None:
+    def compact_memberships(self, index: int) -> None:
         """A snapshot at `index` carries the membership then: older ones are not needed."""
-        kept = [m for m in self.memberships if m[0] > index]
-        self.memberships = [(index, self.membership_at(index)), *kept]
+        newer = [m for m in self.memberships if m[0] > index]
+        self.memberships = [(index, self.membership_at(index)), *newer]
 
-    def use_membership(self) -> None:
+    def apply_membership(self) -> None:
         """Let the membership in force take effect on voters, learners and progress."""
         others = [m for m in self.membership.members if m.id != self.me.id]
         self.voters = {raft_node(m.id) for m in others if m.voter}
         self.learners = {raft_node(m.id) for m in others if not m.voter}
-        everyone = self.voters | self.learners
-        for node in sorted(everyone, key=lambda n: str(n.id)):
+        peers = self.voters | self.learners
+        for node in sorted(peers, key=lambda n: str(n.id)):
             if node.id not in self.progress:
                 self.progress[node.id] = Progress()
                 self.next_index[node] = self.last_index + 1
                 self.match_index[node] = 0
-                self.last_heard[node] = self.now
-        for node in [n for n in self.next_index if n not in everyone]:
+                self.last_response_at[node] = self.now
+        for node in [n for n in self.next_index if n not in peers]:
             del self.next_index[node], self.match_index[node]
-            self.last_heard.pop(node, None)
+            self.last_response_at.pop(node, None)
             self.progress.pop(node.id, None)

@@ -14,10 +14,10 @@ from typing import Any, overload
 Entry = tuple[bytes, int, int]
 """(command with its kind byte, index, term)."""
 
-BASE: Entry = (b"\x01", 1, 0)
+BASE_ENTRY: Entry = (b"\x01", 1, 0)
 """The first entry of every log: a no-op that all members agree on without talking."""
 
-ENTRY, CUT, TERM = 1, 2, 3
+ENTRY, TRUNCATE, TERM = 1, 2, 3
 """Kinds of records: [ENTRY, index, term, command], [CUT, first removed index], [TERM, term, vote]."""
 
 Record = list[Any]
@@ -35,7 +35,7 @@ class LogImage:
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class WriteBatch:
     """What one turn has to make durable: records to append, or a whole new generation."""
 
     records: list[Record] = field(default_factory=list)
@@ -46,14 +46,14 @@ class Journal:
     """pysyncobj's journal over a list. Durable only after the batches taken from it are written."""
 
     def __init__(self, image: LogImage) -> None:
-        self._entries: list[Entry] = list(image.entries) or [BASE]
+        self._entries: list[Entry] = list(image.entries) or [BASE_ENTRY]
         self._term = image.term
         self._vote = image.vote
         self.snapshot_index = image.snapshot_index
         self.size = sum(len(entry[0]) for entry in self._entries)
         """Bytes of commands held."""
         self._records: list[Record] = []
-        self._rewrite = False
+        self._needs_rewrite = False
 
     # -------------------------------------------------- what pysyncobj calls
 
@@ -69,7 +69,7 @@ class Journal:
         if position >= len(self._entries):
             return
         assert position > 0, "the first entry is never removed"
-        self._records.append([CUT, self._entries[position][1]])
+        self._records.append([TRUNCATE, self._entries[position][1]])
         self.size -= sum(len(entry[0]) for entry in self._entries[position:])
         del self._entries[position:]
 
@@ -79,7 +79,7 @@ class Journal:
             return
         self.size -= sum(len(entry[0]) for entry in self._entries[:position])
         del self._entries[:position]
-        self._rewrite = True
+        self._needs_rewrite = True
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802  the overridden name is pysyncobj's
         """Remember term and vote."""
@@ -136,12 +136,12 @@ class Journal:
         if self.term_at(index) == term:
             del self._entries[:position]
         else:
-            self._entries = [(BASE[0], index, term)]
+            self._entries = [(BASE_ENTRY[0], index, term)]
         self.size = sum(len(entry[0]) for entry in self._entries)
         self.snapshot_index = index
-        self._rewrite = True
+        self._needs_rewrite = True
 
-    def snapshot_stored(self, index: int, keep: int, keep_bytes: int) -> None:
+    def compact(self, index: int, keep: int, keep_bytes: int) -> None:
         """A snapshot up to `index` is durable: trim, keeping a few entries before it."""
         self.snapshot_index = index
         position = index - self._entries[0][1]
@@ -150,15 +150,15 @@ class Journal:
             keep -= 1
             keep_bytes -= len(self._entries[position][0])
         self.deleteEntriesTo(position)
-        self._rewrite = True
+        self._needs_rewrite = True
 
-    def take(self) -> Batch | None:
+    def take_batch(self) -> WriteBatch | None:
         """What has to become durable now, and nothing is pending any more."""
-        if self._rewrite:
+        if self._needs_rewrite:
             image = LogImage(self._term, self._vote, tuple(self._entries), self.snapshot_index)
-            self._records, self._rewrite = [], False
-            return Batch(image=image)
+            self._records, self._needs_rewrite = [], False
+            return WriteBatch(image=image)
         if not self._records:
             return None
         records, self._records = self._records, []
-        return Batch(records=records)
+        return WriteBatch(records=records)

@@ -9,50 +9,50 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.format.output import out
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 
-def doctor(parsed: Parsed) -> int:
+def doctor(parsed: ParsedArgs) -> int:
     """Print the daemon's findings."""
-    if parsed.text("format") not in ("", "text", "json"):
-        raise CommandError(f'invalid --format "{parsed.text("format")}": text and json are supported')
+    if parsed.get_str("format") not in ("", "text", "json"):
+        raise CommandError(f'invalid --format "{parsed.get_str("format")}": text and json are supported')
     query = {"network": parsed.args[0]} if parsed.args else {}
-    answer = Client(parsed.host).get("/swarmpy/v1/net/doctor", **query)
-    if parsed.text("format") == "json":
+    response = Client(parsed.host).get("/swarmpy/v1/net/doctor", **query)
+    if parsed.get_str("format") == "json":
         from swarmpy.gotemplate.values import go_json
 
-        out(go_json(answer))
+        echo(go_json(response))
     else:
-        for line in text(answer):
-            out(line)
-    return 0 if answer.get("healthy") else 1
+        for line in format_report(response):
+            echo(line)
+    return 0 if response.get("healthy") else 1
 
 
-def text(answer: dict[str, Any]) -> list[str]:
+def format_report(response: dict[str, Any]) -> list[str]:
     """The findings as lines: problems, notes, then what was mended."""
-    networks = ", ".join(str(one["name"]) for one in answer.get("networks") or []) or "none"
-    reported, silent = answer.get("reported") or [], answer.get("silent") or []
+    networks = ", ".join(str(item["name"]) for item in response.get("networks") or []) or "none"
+    reported, unresponsive = response.get("reported") or [], response.get("silent") or []
     lines = [
         f"Networks: {networks}",
-        f"Nodes: {len(reported)} reported, {len(silent)} did not; "
-        f"{answer.get('tried', 0)} ways between nodes were tried",
+        f"Nodes: {len(reported)} reported, {len(unresponsive)} did not; "
+        f"{response.get('tried', 0)} ways between nodes were tried",
     ]
-    for finding in answer.get("findings") or []:
-        where = " ".join(
+    for finding in response.get("findings") or []:
+        location = " ".join(
             part
             for part in (finding["node"], f"({finding['network']})" if finding["network"] else "")
             if part
         )
-        lines += ["", f"{str(finding['kind']).upper()} {where}: {finding['what']}"]
+        lines += ["", f"{str(finding['kind']).upper()} {location}: {finding['what']}"]
         if finding.get("help"):
             lines.append(f"  What would help: {finding['help']}")
-    return [*lines, "", _verdict(answer)]
+    return [*lines, "", _summary_line(response)]
 
 
-def _verdict(answer: dict[str, Any]) -> str:
-    if not answer.get("healthy"):
+def _summary_line(response: dict[str, Any]) -> str:
+    if not response.get("healthy"):
         return "Something is wrong."
-    if any(finding["kind"] == "note" for finding in answer.get("findings") or []):
+    if any(finding["kind"] == "note" for finding in response.get("findings") or []):
         return "No problem was found, but see the notes."
     return "Everything is as it should be."

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import choice
 
-NOUN = Noun(
+GROUP = CommandGroup(
     "net",
     "Look after the cluster's network",
     (
-        Verb(
+        Command(
             "doctor",
             "Have all nodes look at their networks and say what is wrong",
             "swarmpy.cli.commands.network.doctor:doctor",

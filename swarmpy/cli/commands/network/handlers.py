@@ -11,12 +11,12 @@ import re
 import sys
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, filters, segment
-from swarmpy.cli.format.human import moment, natural, short_id
+from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
+from swarmpy.cli.format.human import format_timestamp, natural_sort_key, short_id
+from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.output import inspect as print_inspect
-from swarmpy.cli.format.output import listing, out, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.cli.parser.values import pairs
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.values import parse_key_values
 
 _HEADERS = {
     "ID": "NETWORK ID",
@@ -30,29 +30,29 @@ _HEADERS = {
     "Labels": "LABELS",
     "CreatedAt": "CREATED AT",
 }
-_SHOWN = ("ID", "Name", "Driver", "Scope")
-_CONFIRM = "Are you sure you want to continue? [y/N] "
+_DEFAULT_COLUMNS = ("ID", "Name", "Driver", "Scope")
+_CONFIRM_PROMPT = "Are you sure you want to continue? [y/N] "
 _INGRESS_WARNING = (
     "WARNING! Before removing the routing-mesh network, make sure all the nodes in your swarm run the same "
     "swarmpy version. Otherwise, removal may not be effective and functionality of newly create ingress "
     "networks will be impaired.\n"
 )
 _PRUNE_WARNING = "WARNING! This will remove all custom networks not used by at least one container.\n"
-_OFFSET = re.compile(r"([+-]\d\d):(\d\d)\Z")
+_UTC_OFFSET = re.compile(r"([+-]\d\d):(\d\d)\Z")
 
 
-def _sure(question: str) -> bool:
+def _confirm(prompt: str) -> bool:
     """Whether the user answers with y; no answer is no."""
-    sys.stdout.write(question + _CONFIRM)
+    sys.stdout.write(prompt + _CONFIRM_PROMPT)
     sys.stdout.flush()
     return sys.stdin.readline().strip().lower() == "y"
 
 
-def _created(text: str) -> str:
+def _format_created(text: str) -> str:
     """A time as Go prints it, in the zone that the daemon wrote it in."""
-    offset = _OFFSET.search(text)
+    offset = _UTC_OFFSET.search(text)
     zone = "{0}{1} {0}{1}".format(*offset.groups()) if offset else "+0000 UTC"
-    return moment(text).replace("+0000 utc", zone)
+    return format_timestamp(text).replace("+0000 utc", zone)
 
 
 def _row(network: dict[str, Any], trunc: bool) -> dict[str, Any]:
@@ -63,48 +63,50 @@ def _row(network: dict[str, Any], trunc: bool) -> dict[str, Any]:
         "Driver": network.get("Driver", ""),
         "Scope": network.get("Scope", ""),
         **{
-            word: "true" if network.get(field) else "false"
-            for word, field in (("IPv4", "EnableIPv4"), ("IPv6", "EnableIPv6"), ("Internal", "Internal"))
+            column: "true" if network.get(field) else "false"
+            for column, field in (("IPv4", "EnableIPv4"), ("IPv6", "EnableIPv6"), ("Internal", "Internal"))
         },
         "Label": lambda label: labels.get(label, ""),
         "Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)),
-        "CreatedAt": _created(network.get("Created", "")),
+        "CreatedAt": _format_created(network.get("Created", "")),
     }
 
 
-def ls(parsed: Parsed) -> int:
+def ls(parsed: ParsedArgs) -> int:
     """List networks, by name."""
-    networks = Client(parsed.host).get("/networks", **filters(parsed.list("filter")))
-    rows = [_row(one, trunc=not parsed.on("no-trunc")) for one in networks]
-    rows.sort(key=lambda row: natural(row["Name"]))
-    listing(rows, _HEADERS, _SHOWN, format_=parsed.text("format"), quiet=parsed.on("quiet"))
+    networks = Client(parsed.host).get("/networks", **filter_query(parsed.get_list("filter")))
+    rows = [_row(network, trunc=not parsed.get_bool("no-trunc")) for network in networks]
+    rows.sort(key=lambda row: natural_sort_key(row["Name"]))
+    print_list(
+        rows, _HEADERS, _DEFAULT_COLUMNS, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet")
+    )
     return 0
 
 
-def inspect(parsed: Parsed) -> int:
+def inspect(parsed: ParsedArgs) -> int:
     """Print networks; verbosely with the services, virtual addresses and tasks on them."""
     client = Client(parsed.host)
-    query = {"verbose": "true"} if parsed.on("verbose") else {}
+    query = {"verbose": "true"} if parsed.get_bool("verbose") else {}
     return print_inspect(
         parsed.args,
-        lambda reference: client.get(f"/networks/{segment(reference)}", **query),
-        parsed.text("format"),
+        lambda reference: client.get(f"/networks/{path_segment(reference)}", **query),
+        parsed.get_str("format"),
     )
 
 
-def create(parsed: Parsed) -> int:
+def create(parsed: ParsedArgs) -> int:
     """Create a network and print its id."""
     body: dict[str, Any] = {
         "Name": parsed.args[0],
-        "Driver": parsed.text("driver", "bridge"),
-        "Scope": parsed.text("scope"),
+        "Driver": parsed.get_str("driver", "bridge"),
+        "Scope": parsed.get_str("scope"),
         "IPAM": {
-            "Driver": parsed.text("ipam-driver", "default"),
-            "Options": pairs(parsed.list("ipam-opt")),
-            "Config": subnets(parsed),
+            "Driver": parsed.get_str("ipam-driver", "default"),
+            "Options": parse_key_values(parsed.get_list("ipam-opt")),
+            "Config": build_ipam_config(parsed),
         },
         **{
-            field: parsed.on(flag)
+            field: parsed.get_bool(flag)
             for flag, field in (
                 ("internal", "Internal"),
                 ("attachable", "Attachable"),
@@ -112,68 +114,68 @@ def create(parsed: Parsed) -> int:
                 ("config-only", "ConfigOnly"),
             )
         },
-        "ConfigFrom": {"Network": parsed.text("config-from")} if parsed.text("config-from") else None,
-        "Options": pairs(parsed.list("opt")),
-        "Labels": pairs(parsed.list("label")),
+        "ConfigFrom": {"Network": parsed.get_str("config-from")} if parsed.get_str("config-from") else None,
+        "Options": parse_key_values(parsed.get_list("opt")),
+        "Labels": parse_key_values(parsed.get_list("label")),
     }
     for flag, field in (("ipv4", "EnableIPv4"), ("ipv6", "EnableIPv6")):
         if parsed.has(flag):
-            body[field] = parsed.on(flag)
-    answer = Client(parsed.host).call("POST", "/networks/create", body)
-    if answer.get("Warning"):
-        warn(f"WARNING: {answer['Warning']}")
-    out(answer["Id"])
+            body[field] = parsed.get_bool(flag)
+    response = Client(parsed.host).call("POST", "/networks/create", body)
+    if response.get("Warning"):
+        warn(f"WARNING: {response['Warning']}")
+    echo(response["Id"])
     return 0
 
 
-def subnets(parsed: Parsed) -> list[dict[str, Any]]:
+def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
     """The subnets of a new network, each with the range, gateway and reserved addresses that lie in it.
     Raises CommandError for what lies in none."""
     from ipaddress import ip_network
 
-    asked = parsed.list("subnet")
-    ranges, gateways = parsed.list("ip-range"), parsed.list("gateway")
-    if len(asked) < len(ranges) or len(asked) < len(gateways):
+    requested = parsed.get_list("subnet")
+    ranges, gateways = parsed.get_list("ip-range"), parsed.get_list("gateway")
+    if len(requested) < len(ranges) or len(requested) < len(gateways):
         raise CommandError("every ip-range or gateway must have a corresponding subnet")
-    found: dict[str, dict[str, Any]] = {}
-    for subnet in asked:
-        if any(_holds(subnet, other) or _holds(other, subnet) for other in found):
+    configs: dict[str, dict[str, Any]] = {}
+    for subnet in requested:
+        if any(_subnet_contains(subnet, other) or _subnet_contains(other, subnet) for other in configs):
             raise CommandError("multiple overlapping subnet configuration is not supported")
-        found[subnet] = {"Subnet": subnet}
+        configs[subnet] = {"Subnet": subnet}
     for text in ranges:
         try:
             ip_network(text, strict=False)
         except ValueError:
             raise CommandError(f"invalid CIDR address: {text}") from None
-        _home(found, text, "range", "ranges", "on", "IPRange")
+        _assign_to_subnet(configs, text, "range", "ranges", "on", "IPRange")
     for text in gateways:
-        _home(found, text, "gateway", "gateways", "for", "Gateway")
-    for key, address in pairs(parsed.list("aux-address")).items():
+        _assign_to_subnet(configs, text, "gateway", "gateways", "for", "Gateway")
+    for key, address in parse_key_values(parsed.get_list("aux-address")).items():
         if not key or not address:
             raise CommandError(
                 f'invalid aux-address "{key}{"=" if not key else ""}{address}": it is NAME=ADDRESS'
             )
-        home = next((one for one in found if _holds(one, address)), None)
-        if home is None:
+        matching_subnet = next((config for config in configs if _subnet_contains(config, address)), None)
+        if matching_subnet is None:
             raise CommandError(f"no matching subnet for aux-address {address}")
-        found[home].setdefault("AuxiliaryAddresses", {})[key] = address
-    return list(found.values())
+        configs[matching_subnet].setdefault("AuxiliaryAddresses", {})[key] = address
+    return list(configs.values())
 
 
-def _home(
-    found: dict[str, dict[str, Any]], text: str, what: str, several: str, near: str, field: str
+def _assign_to_subnet(
+    configs: dict[str, dict[str, Any]], text: str, singular: str, plural: str, preposition: str, field: str
 ) -> None:
     """Put a range or a gateway to its subnet; the words are those of Docker's refusals."""
-    home = next((one for one in found if _holds(one, text)), None)
-    if home is None:
-        raise CommandError(f"no matching subnet for {what} {text}")
-    if field in found[home]:
-        raise CommandError(f"cannot configure multiple {several} ({text}, {found[home][field]}) "
-                           f"{near} the same subnet ({home})")  # fmt: skip
-    found[home][field] = text
+    matching_subnet = next((config for config in configs if _subnet_contains(config, text)), None)
+    if matching_subnet is None:
+        raise CommandError(f"no matching subnet for {singular} {text}")
+    if field in configs[matching_subnet]:
+        raise CommandError(f"cannot configure multiple {plural} ({text}, {configs[matching_subnet][field]}) "
+                           f"{preposition} the same subnet ({matching_subnet})")  # fmt: skip
+    configs[matching_subnet][field] = text
 
 
-def _holds(subnet: str, other: str) -> bool:
+def _subnet_contains(subnet: str, other: str) -> bool:
     """Whether the address or network begins in the subnet; what cannot be read lies in none (the daemon
     judges it)."""
     from ipaddress import ip_interface, ip_network
@@ -184,67 +186,67 @@ def _holds(subnet: str, other: str) -> bool:
         return False
 
 
-def remove(parsed: Parsed) -> int:
+def remove(parsed: ParsedArgs) -> int:
     """Remove networks, going on past failures; asks before it removes the routing mesh's."""
     client = Client(parsed.host)
     failures = 0
     for reference in parsed.args:
-        path = f"/networks/{segment(reference)}"
+        path = f"/networks/{path_segment(reference)}"
         try:
             ingress = bool(client.get(path).get("Ingress"))
         except ApiError:
             ingress = False  # the removal says what is wrong
-        if ingress and not _sure(_INGRESS_WARNING):
+        if ingress and not _confirm(_INGRESS_WARNING):
             continue
         try:
             client.call("DELETE", path)
-            out(reference)
+            echo(reference)
         except ApiError as error:
-            if not (parsed.on("force") and error.status == 404):
+            if not (parsed.get_bool("force") and error.status == 404):
                 warn(error.message)
                 failures += 1
     return 1 if failures else 0
 
 
-def prune(parsed: Parsed) -> int:
+def prune(parsed: ParsedArgs) -> int:
     """Remove what nothing uses."""
-    if not parsed.on("force") and not _sure(_PRUNE_WARNING):
+    if not parsed.get_bool("force") and not _confirm(_PRUNE_WARNING):
         return 0
-    query = filters(parsed.list("filter"))
-    answer = Client(parsed.host).call("POST", "/networks/prune", query=query)
-    gone = answer.get("NetworksDeleted") or []
-    if gone:
-        out("Deleted Networks:")
-        for name in gone:
-            out(name)
-        out("")
+    query = filter_query(parsed.get_list("filter"))
+    response = Client(parsed.host).call("POST", "/networks/prune", query=query)
+    deleted = response.get("NetworksDeleted") or []
+    if deleted:
+        echo("Deleted Networks:")
+        for name in deleted:
+            echo(name)
+        echo("")
     return 0
 
 
-def connect(parsed: Parsed) -> int:
+def connect(parsed: ParsedArgs) -> int:
     """Connect a container of this node to one of this node's networks."""
-    options = parsed.list("driver-opt")
-    if any("=" not in one for one in options):
+    options = parsed.get_list("driver-opt")
+    if any("=" not in option for option in options):
         raise CommandError("invalid key/value pair format in driver options")
     addresses = {
-        "IPv4Address": parsed.text("ip"),
-        "IPv6Address": parsed.text("ip6"),
-        "LinkLocalIPs": parsed.list("link-local-ip"),
+        "IPv4Address": parsed.get_str("ip"),
+        "IPv6Address": parsed.get_str("ip6"),
+        "LinkLocalIPs": parsed.get_list("link-local-ip"),
     }
     endpoint = {
         "IPAMConfig": {key: value for key, value in addresses.items() if value},
-        "Links": parsed.list("link") or None,
-        "Aliases": parsed.list("alias"),
-        "DriverOpts": pairs(options),
+        "Links": parsed.get_list("link") or None,
+        "Aliases": parsed.get_list("alias"),
+        "DriverOpts": parse_key_values(options),
         "GwPriority": parsed.values.get("gw-priority", 0),
     }
     body = {"Container": parsed.args[1], "EndpointConfig": endpoint}
-    Client(parsed.host).call("POST", f"/networks/{segment(parsed.args[0])}/connect", body)
+    Client(parsed.host).call("POST", f"/networks/{path_segment(parsed.args[0])}/connect", body)
     return 0
 
 
-def disconnect(parsed: Parsed) -> int:
+def disconnect(parsed: ParsedArgs) -> int:
     """Disconnect a container of this node from a network."""
-    body = {"Container": parsed.args[1], "Force": parsed.on("force")}
-    Client(parsed.host).call("POST", f"/networks/{segment(parsed.args[0])}/disconnect", body)
+    body = {"Container": parsed.args[1], "Force": parsed.get_bool("force")}
+    Client(parsed.host).call("POST", f"/networks/{path_segment(parsed.args[0])}/disconnect", body)
     return 0

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client, filters, segment
-from swarmpy.cli.format.human import natural, printable, title
+from swarmpy.cli.client import Client, filter_query, path_segment
+from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
+from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.format.output import inspect as print_inspect
-from swarmpy.cli.format.output import listing, out, remove_each, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.cli.parser.values import pairs
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.values import parse_key_values
 
 _HEADERS = {
     "ID": "ID",
@@ -26,63 +26,63 @@ _HEADERS = {
     "TLSStatus": "TLS STATUS",
     "SwarmpyVersion": "SWARMPY VERSION",
 }
-_SHOWN = ("_SHOWN", "Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion")
-_OWN = "SwarmpyVersion"
+_DEFAULT_COLUMNS = ("_SHOWN", "Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion")
+_VERSION_COLUMN = "SwarmpyVersion"
 """What Docker's managers do not tell: a list of theirs looks as it does there."""
 
 
 def _tls_status(node: dict[str, Any], cluster: dict[str, Any]) -> str:
-    mine, theirs = (node.get("Description") or {}).get("TLSInfo"), cluster.get("TLSInfo")
-    if not mine or not theirs:
+    node_tls, cluster_tls = (node.get("Description") or {}).get("TLSInfo"), cluster.get("TLSInfo")
+    if not node_tls or not cluster_tls:
         return "Unknown"
-    return "Ready" if mine == theirs else "Needs Rotation"
+    return "Ready" if node_tls == cluster_tls else "Needs Rotation"
 
 
 def _manager_status(manager: dict[str, Any]) -> str:
     if manager.get("Leader"):
         return "Leader"
-    return "Stalled" if manager.get("Stalled") else title(manager.get("Reachability", ""))
+    return "Stalled" if manager.get("Stalled") else capitalize(manager.get("Reachability", ""))
 
 
 def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
     description = node.get("Description") or {}
     manager = node.get("ManagerStatus") or {}
-    mine = node["ID"] == swarm.get("NodeID")
+    is_self = node["ID"] == swarm.get("NodeID")
     return {
         "ID": node["ID"],
-        "_SHOWN": f"{node['ID']} {'*' if mine else ' '}",
-        "Self": mine,
+        "_SHOWN": f"{node['ID']} {'*' if is_self else ' '}",
+        "Self": is_self,
         "Hostname": description.get("Hostname", ""),
-        "Status": title((node.get("Status") or {}).get("State", "")),
-        "Availability": title((node.get("Spec") or {}).get("Availability", "")),
+        "Status": capitalize((node.get("Status") or {}).get("State", "")),
+        "Availability": capitalize((node.get("Spec") or {}).get("Availability", "")),
         "ManagerStatus": _manager_status(manager),
         "EngineVersion": (description.get("Engine") or {}).get("EngineVersion", ""),
         "TLSStatus": _tls_status(node, swarm.get("Cluster") or {}),
-        _OWN: description.get(_OWN, ""),
+        _VERSION_COLUMN: description.get(_VERSION_COLUMN, ""),
     }
 
 
-def ls(parsed: Parsed) -> int:
+def ls(parsed: ParsedArgs) -> int:
     """List nodes, by hostname."""
     client = Client(parsed.host)
-    nodes = client.get("/nodes", **filters(parsed.list("filter")))
-    quiet = parsed.on("quiet")
+    nodes = client.get("/nodes", **filter_query(parsed.get_list("filter")))
+    quiet = parsed.get_bool("quiet")
     swarm = {} if quiet or not nodes else client.get("/info")["Swarm"]
     rows = [_row(node, swarm) for node in nodes]
-    rows.sort(key=lambda row: natural(row["Hostname"]))
-    shown: tuple[str, ...] = _SHOWN
-    if any(row[_OWN] for row in rows):
-        shown = (*_SHOWN, _OWN)
+    rows.sort(key=lambda row: natural_sort_key(row["Hostname"]))
+    columns: tuple[str, ...] = _DEFAULT_COLUMNS
+    if any(row[_VERSION_COLUMN] for row in rows):
+        columns = (*_DEFAULT_COLUMNS, _VERSION_COLUMN)
     else:
-        rows = [{name: value for name, value in row.items() if name != _OWN} for row in rows]
-    listing(rows, _HEADERS, shown, format_=parsed.text("format"), quiet=quiet)
+        rows = [{name: value for name, value in row.items() if name != _VERSION_COLUMN} for row in rows]
+    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=quiet)
     for node in nodes if not quiet else ():
-        if why := (node.get("ManagerStatus") or {}).get("Stalled"):
-            warn(printable(f"Warning: manager {node['Description']['Hostname']} is stalled: {why}"))
+        if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
+            warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))
     return 0
 
 
-def self_id(client: Client) -> str:
+def local_node_id(client: Client) -> str:
     """The id of the node that the daemon runs on. Raises CommandError outside a cluster."""
     node = client.get("/info").get("Swarm", {}).get("NodeID", "")
     if not node:
@@ -92,27 +92,27 @@ def self_id(client: Client) -> str:
     return str(node)
 
 
-def fetch(client: Client, reference: str) -> Any:
+def fetch_node(client: Client, reference: str) -> Any:
     """The node that a user means; `self` is this one."""
-    return client.get(f"/nodes/{segment(self_id(client) if reference == 'self' else reference)}")
+    return client.get(f"/nodes/{path_segment(local_node_id(client) if reference == 'self' else reference)}")
 
 
-def inspect(parsed: Parsed) -> int:
+def inspect(parsed: ParsedArgs) -> int:
     """Print nodes."""
-    if parsed.on("pretty") and parsed.text("format"):
+    if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     client = Client(parsed.host)
     pretty = None
-    if parsed.on("pretty"):
-        from swarmpy.cli.format.pretty import node_text
+    if parsed.get_bool("pretty"):
+        from swarmpy.cli.format.pretty import format_node
 
-        pretty = node_text
+        pretty = format_node
     return print_inspect(
-        parsed.args, lambda reference: fetch(client, reference), parsed.text("format"), pretty
+        parsed.args, lambda reference: fetch_node(client, reference), parsed.get_str("format"), pretty
     )
 
 
-def ps(parsed: Parsed) -> int:
+def ps(parsed: ParsedArgs) -> int:
     """List the tasks of nodes; of this node where none is named."""
     from swarmpy.cli.format.tasks import print_tasks
 
@@ -121,9 +121,9 @@ def ps(parsed: Parsed) -> int:
     tasks: list[dict[str, Any]] = []
     for reference in parsed.args or ["self"]:
         try:
-            node = fetch(client, reference)
-            chosen = [*parsed.list("filter"), ("node", node["ID"])]
-            tasks += client.get("/tasks", **filters(chosen))
+            node = fetch_node(client, reference)
+            task_filters = [*parsed.get_list("filter"), ("node", node["ID"])]
+            tasks += client.get("/tasks", **filter_query(task_filters))
         except CommandError as error:
             failures.append(error.message)
     if tasks or not failures:
@@ -133,66 +133,68 @@ def ps(parsed: Parsed) -> int:
     return 1 if failures else 0
 
 
-def _write(client: Client, node: dict[str, Any]) -> None:
+def _update_node(client: Client, node: dict[str, Any]) -> None:
     """Write a node's spec back at the version that was read."""
     query = {"version": str(node["Version"]["Index"])}
     client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
 
 
-def update(parsed: Parsed) -> int:
+def update(parsed: ParsedArgs) -> int:
     """Change a node's availability, role or labels."""
     client = Client(parsed.host)
-    node = client.get(f"/nodes/{segment(parsed.args[0])}")
+    node = client.get(f"/nodes/{path_segment(parsed.args[0])}")
     spec = node["Spec"]
-    for flag, field, words in (
+    for flag, field, choices in (
         ("role", "Role", ("worker", "manager")),
         ("availability", "Availability", ("active", "pause", "drain")),
     ):
         if parsed.has(flag):
-            word = parsed.text(flag).lower()
-            if word not in words:
+            value = parsed.get_str(flag).lower()
+            if value not in choices:
                 raise CommandError(
-                    f'invalid {flag} "{parsed.text(flag)}", only {", ".join(words[:-1])} and {words[-1]} '
+                    f'invalid {flag} "{parsed.get_str(flag)}", only {", ".join(choices[:-1])} and {choices[-1]} '
                     "are supported"
                 )
-            spec[field] = word
+            spec[field] = value
     labels = spec.get("Labels") or {}
-    labels.update(pairs(parsed.list("label-add")))
-    for key in parsed.list("label-rm"):
+    labels.update(parse_key_values(parsed.get_list("label-add")))
+    for key in parsed.get_list("label-rm"):
         if key not in labels:
             raise CommandError(f"key {key} doesn't exist in node's labels")
         del labels[key]
     spec["Labels"] = labels
-    _write(client, node)
-    out(parsed.args[0])
+    _update_node(client, node)
+    echo(parsed.args[0])
     return 0
 
 
-def _give_role(parsed: Parsed, role: str, done: str) -> int:
+def _set_role(parsed: ParsedArgs, role: str, success_message: str) -> int:
     client = Client(parsed.host)
     for reference in parsed.args:
-        node = client.get(f"/nodes/{segment(reference)}")
+        node = client.get(f"/nodes/{path_segment(reference)}")
         if node["Spec"].get("Role") == role:
-            out(f"Node {node['ID']} is already a {role}.")
+            echo(f"Node {node['ID']} is already a {role}.")
             continue
         node["Spec"]["Role"] = role
-        _write(client, node)
-        out(done.format(reference))
+        _update_node(client, node)
+        echo(success_message.format(reference))
     return 0
 
 
-def promote(parsed: Parsed) -> int:
+def promote(parsed: ParsedArgs) -> int:
     """Make nodes managers; stops at the first failure."""
-    return _give_role(parsed, "manager", "Node {} promoted to a manager in the swarm.")
+    return _set_role(parsed, "manager", "Node {} promoted to a manager in the swarm.")
 
 
-def demote(parsed: Parsed) -> int:
+def demote(parsed: ParsedArgs) -> int:
     """Make nodes workers; stops at the first failure."""
-    return _give_role(parsed, "worker", "Manager {} demoted in the swarm.")
+    return _set_role(parsed, "worker", "Manager {} demoted in the swarm.")
 
 
-def remove(parsed: Parsed) -> int:
+def remove(parsed: ParsedArgs) -> int:
     """Remove nodes, going on past failures."""
     client = Client(parsed.host)
-    query = {"force": "1"} if parsed.on("force") else None
-    return remove_each(parsed.args, lambda one: client.call("DELETE", f"/nodes/{segment(one)}", query=query))
+    query = {"force": "1"} if parsed.get_bool("force") else None
+    return remove_each(
+        parsed.args, lambda item: client.call("DELETE", f"/nodes/{path_segment(item)}", query=query)
+    )

@@ -2,60 +2,60 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
-from swarmpy.cli.parser.values import FILTER, LABELS, LIST, STRING, SWITCH, choice
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, FILTER, LABELS, LIST, STRING, choice
 
 FILTERS = Flag("filter", FILTER, "Filter output based on conditions provided (KEY=VALUE)", short="f")
-QUIET_IDS = Flag("quiet", SWITCH, "Only display IDs", short="q")
+QUIET_IDS = Flag("quiet", BOOL, "Only display IDs", short="q")
 FORMAT = Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template")
-INSPECT = (
+INSPECT_FLAGS = (
     Flag("format", STRING, "Format output: 'json', or a Go template", short="f"),
-    Flag("pretty", SWITCH, "Print the information in a human friendly format"),
+    Flag("pretty", BOOL, "Print the information in a human friendly format"),
 )
-PS = (
+PS_FLAGS = (
     FILTERS,
     Flag("format", STRING, "Pretty-print tasks: 'table', 'table TEMPLATE', 'json', or a Go template"),
-    Flag("no-resolve", SWITCH, "Do not map IDs to Names"),
-    Flag("no-trunc", SWITCH, "Do not truncate output"),
-    Flag("quiet", SWITCH, "Only display task IDs", short="q"),
+    Flag("no-resolve", BOOL, "Do not map IDs to Names"),
+    Flag("no-trunc", BOOL, "Do not truncate output"),
+    Flag("quiet", BOOL, "Only display task IDs", short="q"),
 )
 
-NOUN = Noun(
+GROUP = CommandGroup(
     "node",
     "Manage the cluster's nodes",
     (
-        Verb(
+        Command(
             "ls",
             "List nodes in the swarm",
             "swarmpy.cli.commands.node.handlers:ls",
             aliases=("list",),
             flags=(FILTERS, FORMAT, QUIET_IDS),
         ),
-        Verb(
+        Command(
             "inspect",
             "Display detailed information on one or more nodes",
             "swarmpy.cli.commands.node.handlers:inspect",
             args="self|NODE [NODE...]",
             count=(1, -1),
-            flags=INSPECT,
-            subject="node",
+            flags=INSPECT_FLAGS,
+            completes="node",
         ),
-        Verb(
+        Command(
             "ps",
             "List tasks running on one or more nodes, defaults to current node",
             "swarmpy.cli.commands.node.handlers:ps",
             args="[NODE...]",
             count=(0, -1),
-            flags=PS,
-            subject="node",
+            flags=PS_FLAGS,
+            completes="node",
         ),
-        Verb(
+        Command(
             "update",
             "Update a node",
             "swarmpy.cli.commands.node.handlers:update",
             args="NODE",
             count=(1, 1),
-            subject="node",
+            completes="node",
             flags=(
                 Flag(
                     "availability",
@@ -67,31 +67,31 @@ NOUN = Noun(
                 Flag("label-rm", LIST, "Remove a node label if exists"),
             ),
         ),
-        Verb(
+        Command(
             "promote",
             "Promote one or more nodes to manager in the swarm",
             "swarmpy.cli.commands.node.handlers:promote",
             args="NODE [NODE...]",
             count=(1, -1),
-            subject="node",
+            completes="node",
         ),
-        Verb(
+        Command(
             "demote",
             "Demote one or more nodes from manager in the swarm",
             "swarmpy.cli.commands.node.handlers:demote",
             args="NODE [NODE...]",
             count=(1, -1),
-            subject="node",
+            completes="node",
         ),
-        Verb(
+        Command(
             "rm",
             "Remove one or more nodes from the swarm",
             "swarmpy.cli.commands.node.handlers:remove",
             aliases=("remove",),
             args="NODE [NODE...]",
             count=(1, -1),
-            subject="node",
-            flags=(Flag("force", SWITCH, "Force remove a node from the swarm", short="f"),),
+            completes="node",
+            flags=(Flag("force", BOOL, "Force remove a node from the swarm", short="f"),),
         ),
     ),
 )

@@ -7,13 +7,13 @@ import sys
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.client import Client, filters, segment
-from swarmpy.cli.format.human import ago, moment, natural, printable
+from swarmpy.cli.client import Client, filter_query, path_segment
+from swarmpy.cli.format.human import escape_control, format_timestamp, natural_sort_key, time_ago
+from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.format.output import inspect as print_inspect
-from swarmpy.cli.format.output import listing, out, remove_each, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.cli.parser.values import pairs
-from swarmpy.model.limits import MAX_FILE
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.model.limits import MAX_FILE_BYTES
 
 _HEADERS = {
     "ID": "ID",
@@ -26,13 +26,13 @@ _HEADERS = {
 }
 
 
-def _kind(parsed: Parsed) -> str:
+def _kind(parsed: ParsedArgs) -> str:
     return parsed.path.split()[1]
 
 
-def _data(kind: str, path: str) -> str:
+def _read_base64(kind: str, path: str) -> str:
     """The file's content in base64."""
-    limit, source = MAX_FILE[kind], "standard input" if path == "-" else path
+    limit, source = MAX_FILE_BYTES[kind], "standard input" if path == "-" else path
     try:
         if path == "-":
             data = sys.stdin.buffer.read(limit + 1)
@@ -46,30 +46,36 @@ def _data(kind: str, path: str) -> str:
     return base64.b64encode(data).decode()
 
 
-def create(parsed: Parsed) -> int:
+def create(parsed: ParsedArgs) -> int:
     """Create one and print its ID."""
     kind, (name, path) = _kind(parsed), parsed.args
-    spec: dict[str, Any] = {"Name": name, "Labels": pairs(parsed.list("label")), "Data": _data(kind, path)}
-    if parsed.text("template-driver"):
-        spec["Templating"] = {"Name": parsed.text("template-driver")}
-    out(Client(parsed.host).call("POST", f"/{kind}s/create", spec)["ID"])
+    spec: dict[str, Any] = {
+        "Name": name,
+        "Labels": parse_key_values(parsed.get_list("label")),
+        "Data": _read_base64(kind, path),
+    }
+    if parsed.get_str("template-driver"):
+        spec["Templating"] = {"Name": parsed.get_str("template-driver")}
+    echo(Client(parsed.host).call("POST", f"/{kind}s/create", spec)["ID"])
     return 0
 
 
-def update(parsed: Parsed) -> int:
+def update(parsed: ParsedArgs) -> int:
     """Store new content, and wait for the services that use it. Fails if one of them does."""
     from swarmpy.cli.commands.stack.progress import wait_for_services
 
     kind, (name, path) = _kind(parsed), parsed.args
     client = Client(parsed.host)
-    answer = client.call(
-        "POST", f"/swarmpy/v1/{kind}s/{segment(name)}/revisions", {"Data": _data(kind, path)}
+    response = client.call(
+        "POST", f"/swarmpy/v1/{kind}s/{path_segment(name)}/revisions", {"Data": _read_base64(kind, path)}
     )
-    out(name)
-    for service in answer["Services"] if not parsed.on("quiet") else ():
+    echo(name)
+    for service in response["Services"] if not parsed.get_bool("quiet") else ():
         warn(f"Updating service {service['Name']}")
-    if not parsed.on("detach"):
-        wait_for_services(client, [one["ID"] for one in answer["Services"]], quiet=parsed.on("quiet"))
+    if not parsed.get_bool("detach"):
+        wait_for_services(
+            client, [item["ID"] for item in response["Services"]], quiet=parsed.get_bool("quiet")
+        )
     return 0
 
 
@@ -79,52 +85,54 @@ def _row(kind: str, item: dict[str, Any]) -> dict[str, Any]:
         "ID": item["ID"],
         "Name": item["Spec"]["Name"],
         **({"Driver": ""} if kind == "secret" else {}),
-        "CreatedAt": ago(item["CreatedAt"]),
-        "UpdatedAt": ago(item["UpdatedAt"]),
+        "CreatedAt": time_ago(item["CreatedAt"]),
+        "UpdatedAt": time_ago(item["UpdatedAt"]),
         "Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)),
         "Label": lambda label: labels.get(label, ""),
     }
 
 
-def ls(parsed: Parsed) -> int:
+def ls(parsed: ParsedArgs) -> int:
     """List them by name."""
     kind = _kind(parsed)
-    found = Client(parsed.host).get(f"/{kind}s", **filters(parsed.list("filter")))
-    rows = sorted((_row(kind, one) for one in found), key=lambda row: natural(row["Name"]))
-    shown = ("ID", "Name", *(("Driver",) if kind == "secret" else ()), "CreatedAt", "UpdatedAt")
-    listing(rows, _HEADERS, shown, format_=parsed.text("format"), quiet=parsed.on("quiet"))
+    items = Client(parsed.host).get(f"/{kind}s", **filter_query(parsed.get_list("filter")))
+    rows = sorted((_row(kind, item) for item in items), key=lambda row: natural_sort_key(row["Name"]))
+    columns = ("ID", "Name", *(("Driver",) if kind == "secret" else ()), "CreatedAt", "UpdatedAt")
+    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet"))
     return 0
 
 
-def _pretty(kind: str, item: dict[str, Any]) -> str:
+def _format_pretty(kind: str, item: dict[str, Any]) -> str:
     spec = item["Spec"]
     lines = [f"ID:              {item['ID']}", f"Name:            {spec['Name']}"]
     if labels := spec.get("Labels"):
-        lines += ["Labels:", *(printable(f" - {key}={labels[key]}") for key in sorted(labels))]
+        lines += ["Labels:", *(escape_control(f" - {key}={labels[key]}") for key in sorted(labels))]
     lines += [
-        f"Created at:      {moment(item['CreatedAt'])}",
-        f"Updated at:      {moment(item['UpdatedAt'])}",
+        f"Created at:      {format_timestamp(item['CreatedAt'])}",
+        f"Updated at:      {format_timestamp(item['UpdatedAt'])}",
     ]
     if kind == "config":
         text = base64.b64decode(spec.get("Data", "")).decode(errors="backslashreplace")
-        lines += ["Data:", *map(printable, text.splitlines())]
+        lines += ["Data:", *map(escape_control, text.splitlines())]
     return "\n".join(lines) + "\n"
 
 
-def inspect(parsed: Parsed) -> int:
+def inspect(parsed: ParsedArgs) -> int:
     """Print them; a secret never with its data."""
-    if parsed.on("pretty") and parsed.text("format"):
+    if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     kind, client = _kind(parsed), Client(parsed.host)
     return print_inspect(
         parsed.args,
-        lambda reference: client.get(f"/{kind}s/{segment(reference)}"),
-        parsed.text("format"),
-        partial(_pretty, kind) if parsed.on("pretty") else None,
+        lambda reference: client.get(f"/{kind}s/{path_segment(reference)}"),
+        parsed.get_str("format"),
+        partial(_format_pretty, kind) if parsed.get_bool("pretty") else None,
     )
 
 
-def remove(parsed: Parsed) -> int:
+def remove(parsed: ParsedArgs) -> int:
     """Remove them, going on past failures."""
     kind, client = _kind(parsed), Client(parsed.host)
-    return remove_each(parsed.args, lambda reference: client.call("DELETE", f"/{kind}s/{segment(reference)}"))
+    return remove_each(
+        parsed.args, lambda reference: client.call("DELETE", f"/{kind}s/{path_segment(reference)}")
+    )

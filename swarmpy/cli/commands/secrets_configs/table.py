@@ -2,43 +2,43 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FILTERS, FORMAT, INSPECT, QUIET_IDS
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
-from swarmpy.cli.parser.values import LABELS, STRING, SWITCH, choice
+from swarmpy.cli.commands.node.table import FILTERS, FORMAT, INSPECT_FLAGS, QUIET_IDS
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, LABELS, STRING, choice
 
 _DRIVER = Flag(
     "driver",
     STRING,
     "Secret driver",
     short="d",
-    refused="secret drivers are Engine plugins; give a file instead",
+    unsupported="secret drivers are Engine plugins; give a file instead",
 )
-_CREATE = (
+_CREATE_FLAGS = (
     Flag("label", LABELS, "Labels", short="l"),
     Flag("template-driver", choice("golang"), 'Expand the content as a template for each task ("golang")'),
 )
-_UPDATE = (
-    Flag("detach", SWITCH, "Exit immediately instead of waiting for the services to converge", short="d"),
-    Flag("quiet", SWITCH, "Suppress progress output", short="q"),
+_UPDATE_FLAGS = (
+    Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
+    Flag("quiet", BOOL, "Suppress progress output", short="q"),
 )
 
 
-def _table(kind: str, *create_flags: Flag) -> Noun:
-    word, run = kind.upper(), "swarmpy.cli.commands.secrets_configs.handlers:"
-    one, several = f"{word} FILE|-", f"{word} [{word}...]"
-    verbs = (
-        Verb("create", f"Create a {kind} from a file or standard input", run + "create", args=one,
-             count=(2, 2), flags=(*create_flags, *_CREATE)),
-        Verb("inspect", f"Display detailed information on one or more {kind}s", run + "inspect", args=several,
-             count=(1, -1), flags=INSPECT, subject=kind),
-        Verb("ls", f"List {kind}s", run + "ls", aliases=("list",), flags=(FILTERS, FORMAT, QUIET_IDS)),
-        Verb("rm", f"Remove one or more {kind}s", run + "remove", aliases=("remove",), args=several,
-             count=(1, -1), subject=kind),
-        Verb("update", f"Replace the content of a {kind} and update the services that use it", run + "update",
-             args=one, count=(2, 2), flags=_UPDATE, subject=kind),
+def _build_group(kind: str, *create_flags: Flag) -> CommandGroup:
+    metavar, module = kind.upper(), "swarmpy.cli.commands.secrets_configs.handlers:"
+    single, multiple = f"{metavar} FILE|-", f"{metavar} [{metavar}...]"
+    commands = (
+        Command("create", f"Create a {kind} from a file or standard input", module + "create", args=single,
+             count=(2, 2), flags=(*create_flags, *_CREATE_FLAGS)),
+        Command("inspect", f"Display detailed information on one or more {kind}s", module + "inspect", args=multiple,
+             count=(1, -1), flags=INSPECT_FLAGS, completes=kind),
+        Command("ls", f"List {kind}s", module + "ls", aliases=("list",), flags=(FILTERS, FORMAT, QUIET_IDS)),
+        Command("rm", f"Remove one or more {kind}s", module + "remove", aliases=("remove",), args=multiple,
+             count=(1, -1), completes=kind),
+        Command("update", f"Replace the content of a {kind} and update the services that use it", module + "update",
+             args=single, count=(2, 2), flags=_UPDATE_FLAGS, completes=kind),
     )  # fmt: skip
-    return Noun(kind, f"Manage {kind}s", verbs)
+    return CommandGroup(kind, f"Manage {kind}s", commands)
 
 
-SECRET = _table("secret", _DRIVER)
-CONFIG = _table("config")
+SECRET = _build_group("secret", _DRIVER)
+CONFIG = _build_group("config")

@@ -12,65 +12,64 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.flags import create_flags
-from swarmpy.cli.commands.service.secrets_configs import apply_file_flags
-from swarmpy.cli.commands.service.spec import Spec, apply_fields, put
-from swarmpy.cli.format.output import out, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.cli.parser.structured_values import notes
-from swarmpy.cli.parser.values import pairs
-from swarmpy.model.grammar import capabilities
-from swarmpy.model.grammar import capability as capability  # noqa: PLC0414 - re-exported for service_update
+from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
+from swarmpy.cli.commands.service.spec import Spec, apply_fields, set_field
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.structured_values import mount_notes
+from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.model.grammar import merge_capabilities
 
-HEALTH = ("health-cmd", "health-interval", "health-timeout", "health-start-period", "health-start-interval",
+HEALTH_FLAGS = ("health-cmd", "health-interval", "health-timeout", "health-start-period", "health-start-interval",
           "health-retries")  # fmt: skip
-_ROLLOUT = ("delay", "failure-action", "max-failure-ratio", "monitor", "order", "parallelism")
+_UPDATE_CONFIG_FLAGS = ("delay", "failure-action", "max-failure-ratio", "monitor", "order", "parallelism")
 _CONTAINER = "TaskTemplate.ContainerSpec"
 
 
-def create(parsed: Parsed) -> int:
+def create(parsed: ParsedArgs) -> int:
     """Create a service, print its id, and wait until it has converged."""
-    spec = build(parsed)
-    for note in notes(parsed.list("mount")):
+    spec = build_spec(parsed)
+    for note in mount_notes(parsed.get_list("mount")):
         warn(note)
     client = Client(parsed.host)
-    if parsed.list("network"):
-        from swarmpy.cli.commands.service.networks import resolved
+    if parsed.get_list("network"):
+        from swarmpy.cli.commands.service.networks import resolve_attachments
 
-        spec["TaskTemplate"]["Networks"] = resolved(client, parsed.list("network"))
-    apply_file_flags(client, spec, parsed)
+        spec["TaskTemplate"]["Networks"] = resolve_attachments(client, parsed.get_list("network"))
+    apply_secret_config_flags(client, spec, parsed)
     auth = ""
-    if parsed.on("with-registry-auth"):
+    if parsed.get_bool("with-registry-auth"):
         from swarmpy.cli.credentials import auth_header
 
         auth = auth_header(parsed.args[0])
-    from swarmpy.cli.image_registry import resolve
+    from swarmpy.cli.image_registry import resolve_image
 
-    resolve(client, spec, auth, ask=not parsed.on("no-resolve-image"))
+    resolve_image(client, spec, auth, query_registry=not parsed.get_bool("no-resolve-image"))
     headers = {"X-Registry-Auth": auth} if auth else None
-    answer = client.call("POST", "/services/create", spec, headers=headers)
-    for warning in answer.get("Warnings") or []:
+    response = client.call("POST", "/services/create", spec, headers=headers)
+    for warning in response.get("Warnings") or []:
         warn(warning)
-    out(answer["ID"])
-    if not parsed.on("detach"):
-        from swarmpy.cli.commands.service.progress import wait
+    echo(response["ID"])
+    if not parsed.get_bool("detach"):
+        from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait(client, answer["ID"], quiet=parsed.on("quiet"))
+        wait_for_service(client, response["ID"], quiet=parsed.get_bool("quiet"))
     return 0
 
 
-def build(parsed: Parsed) -> Spec:
+def build_spec(parsed: ParsedArgs) -> Spec:
     """The spec for these flags. Raises CommandError for flags that contradict each other."""
     container: Spec = {"Image": parsed.args[0], "Init": False, "DNSConfig": {}}
     spec: Spec = {
-        "Name": parsed.text("name"),
-        "Labels": pairs(parsed.list("label")),
+        "Name": parsed.get_str("name"),
+        "Labels": parse_key_values(parsed.get_list("label")),
         "TaskTemplate": {
             "ContainerSpec": container,
             "Resources": {"Limits": {}, "Reservations": {}},
             "Placement": {},
             "ForceUpdate": 0,
         },
-        "Mode": service_mode(parsed),
+        "Mode": build_mode(parsed),
         "EndpointSpec": {"Mode": "vip"},
     }
     apply_fields(spec, create_flags(), parsed)
@@ -87,69 +86,71 @@ def build(parsed: Parsed) -> Spec:
         ("placement-pref", "TaskTemplate.Placement.Preferences"),
         ("publish", "EndpointSpec.Ports"),
     ):
-        put(spec, path, parsed.list(flag))
-    put(spec, f"{_CONTAINER}.Labels", pairs(parsed.list("container-label")))
-    put(spec, f"{_CONTAINER}.Sysctls", pairs(parsed.list("sysctl")))
-    put(spec, f"{_CONTAINER}.Ulimits", ulimits(parsed.list("ulimit")))
-    put(spec, f"{_CONTAINER}.Env", environment(parsed))
-    put(spec, f"{_CONTAINER}.Healthcheck", healthcheck(parsed))
-    put(
+        set_field(spec, path, parsed.get_list(flag))
+    set_field(spec, f"{_CONTAINER}.Labels", parse_key_values(parsed.get_list("container-label")))
+    set_field(spec, f"{_CONTAINER}.Sysctls", parse_key_values(parsed.get_list("sysctl")))
+    set_field(spec, f"{_CONTAINER}.Ulimits", merge_ulimits(parsed.get_list("ulimit")))
+    set_field(spec, f"{_CONTAINER}.Env", build_env(parsed))
+    set_field(spec, f"{_CONTAINER}.Healthcheck", build_healthcheck(parsed))
+    set_field(
         spec,
         "TaskTemplate.Resources.Reservations.GenericResources",
-        resources(parsed.list("generic-resource")),
+        check_generic_resources(parsed.get_list("generic-resource")),
     )
-    put(spec, "TaskTemplate.LogDriver", log_driver(parsed))
-    add, drop = capabilities(parsed.list("cap-add"), parsed.list("cap-drop"))
-    put(spec, f"{_CONTAINER}.CapabilityAdd", add)
-    put(spec, f"{_CONTAINER}.CapabilityDrop", drop)
+    set_field(spec, "TaskTemplate.LogDriver", build_log_driver(parsed))
+    add, drop = merge_capabilities(parsed.get_list("cap-add"), parsed.get_list("cap-drop"))
+    set_field(spec, f"{_CONTAINER}.CapabilityAdd", add)
+    set_field(spec, f"{_CONTAINER}.CapabilityDrop", drop)
     return spec
 
 
-def service_mode(parsed: Parsed) -> Spec:
+def build_mode(parsed: ParsedArgs) -> Spec:
     """The mode object. Raises CommandError for flags that the mode does not have."""
-    word = parsed.text("mode") or "replicated"
+    mode = parsed.get_str("mode") or "replicated"
     replicas = parsed.values.get("replicas")
     concurrent = parsed.values.get("max-concurrent")
-    if word not in ("replicated", "global", "replicated-job", "global-job"):
-        raise CommandError(f"unknown mode: {word}, only replicated and global supported")
-    if word.startswith("global"):
+    if mode not in ("replicated", "global", "replicated-job", "global-job"):
+        raise CommandError(f"unknown mode: {mode}, only replicated and global supported")
+    if mode.startswith("global"):
         if replicas is not None:
             raise CommandError("replicas can only be used with replicated or replicated-job mode")
         if parsed.values.get("replicas-max-per-node"):
             raise CommandError(
                 "replicas-max-per-node can only be used with replicated or replicated-job mode"
             )
-    if word != "replicated-job" and concurrent is not None:
+    if mode != "replicated-job" and concurrent is not None:
         raise CommandError("max-concurrent can only be used with replicated-job mode")
-    if word.endswith("-job") and parsed.has(
-        *(f"{kind}-{name}" for kind in ("update", "rollback") for name in _ROLLOUT)
+    if mode.endswith("-job") and parsed.has(
+        *(f"{kind}-{name}" for kind in ("update", "rollback") for name in _UPDATE_CONFIG_FLAGS)
     ):
         raise CommandError("update and rollback configuration is not supported for jobs")
-    if word == "replicated":
+    if mode == "replicated":
         return {"Replicated": {} if replicas is None else {"Replicas": replicas}}
-    if word == "replicated-job":
+    if mode == "replicated-job":
         counts = {
             "MaxConcurrent": replicas if concurrent is None else concurrent,
             "TotalCompletions": replicas,
         }
         return {"ReplicatedJob": {key: value for key, value in counts.items() if value is not None}}
-    return {"Global": {}} if word == "global" else {"GlobalJob": {}}
+    return {"Global": {}} if mode == "global" else {"GlobalJob": {}}
 
 
-def environment(parsed: Parsed) -> list[str]:
+def build_env(parsed: ParsedArgs) -> list[str]:
     """Variables of --env-file, then of --env; the last of a name wins."""
-    texts = [line for path in parsed.list("env-file") for line in _env_file(path)] + parsed.list("env")
+    variables = [
+        line for path in parsed.get_list("env-file") for line in _read_env_file(path)
+    ] + parsed.get_list("env")
     result: list[str] = []
-    for text in texts:
+    for text in variables:
         if text in result:
             continue
         key = text.partition("=")[0]
-        result = [one for one in result if not one.startswith(key + "=")]
+        result = [item for item in result if not item.startswith(key + "=")]
         result.append(text)
     return result
 
 
-def _env_file(path: str) -> Iterable[str]:
+def _read_env_file(path: str) -> Iterable[str]:
     """The variables of a file: `KEY=VALUE` lines, `KEY` for this process's own value, `#` comments."""
     try:
         with open(path, encoding="utf-8-sig") as file:
@@ -175,27 +176,31 @@ def _env_file(path: str) -> Iterable[str]:
     return result
 
 
-def healthcheck(parsed: Parsed) -> Spec:
+def build_healthcheck(parsed: ParsedArgs) -> Spec:
     """The health check, empty where the image's own is to be used."""
-    if parsed.on("no-healthcheck"):
-        if parsed.has(*HEALTH):
+    if parsed.get_bool("no-healthcheck"):
+        if parsed.has(*HEALTH_FLAGS):
             raise CommandError("--no-healthcheck conflicts with --health-* options")
         return {"Test": ["NONE"]}
     result: Spec = {}
-    if not (parsed.text("health-cmd") or parsed.values.get("health-retries") or parsed.has(*HEALTH[1:-1])):
+    if not (
+        parsed.get_str("health-cmd") or parsed.values.get("health-retries") or parsed.has(*HEALTH_FLAGS[1:-1])
+    ):
         return result
-    put(result, "Test", ["CMD-SHELL", parsed.text("health-cmd")] if parsed.text("health-cmd") else [])
+    set_field(
+        result, "Test", ["CMD-SHELL", parsed.get_str("health-cmd")] if parsed.get_str("health-cmd") else []
+    )
     for flag, field in (("health-interval", "Interval"), ("health-timeout", "Timeout"),
                         ("health-start-period", "StartPeriod"), ("health-start-interval", "StartInterval"),
                         ("health-retries", "Retries")):  # fmt: skip
-        put(result, field, parsed.values.get(flag, 0))
+        set_field(result, field, parsed.values.get(flag, 0))
     return result
 
 
-def log_driver(parsed: Parsed) -> Spec:
+def build_log_driver(parsed: ParsedArgs) -> Spec:
     """The log driver with its options; options without a driver are refused rather than dropped."""
-    name = parsed.text("log-driver")
-    options = pairs(parsed.list("log-opt"))
+    name = parsed.get_str("log-driver")
+    options = parse_key_values(parsed.get_list("log-opt"))
     if not name:
         if options:
             raise CommandError("--log-opt needs --log-driver: options belong to a driver")
@@ -203,16 +208,16 @@ def log_driver(parsed: Parsed) -> Spec:
     return {"Name": name, "Options": options} if options else {"Name": name}
 
 
-def ulimits(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def merge_ulimits(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Ulimits by name; the last of a name wins."""
-    by_name = {one["Name"]: one for one in found}
+    by_name = {entry["Name"]: entry for entry in entries}
     return [by_name[name] for name in sorted(by_name)]
 
 
-def resources(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def check_generic_resources(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Generic resources. Raises CommandError where one is asked for twice."""
-    kinds = [one["DiscreteResourceSpec"]["Kind"] for one in found]
+    kinds = [entry["DiscreteResourceSpec"]["Kind"] for entry in entries]
     for kind in kinds:
         if kinds.count(kind) > 1:
             raise CommandError(f"generic-resource `{kind}` is given more than once")
-    return found
+    return entries

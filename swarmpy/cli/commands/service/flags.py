@@ -6,9 +6,10 @@ A flag with a `field` sets that field of the spec in both commands. Flags that a
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.service.list_flags import LISTS
-from swarmpy.cli.parser.definitions import Flag, Kind
+from swarmpy.cli.commands.service.list_flags import LIST_FLAGS
+from swarmpy.cli.parser.definitions import Flag, FlagType
 from swarmpy.cli.parser.values import (
+    BOOL,
     BYTES,
     COMMAND,
     DECIMAL,
@@ -20,59 +21,66 @@ from swarmpy.cli.parser.values import (
     POSITIVE_DURATION,
     STRING,
     SWAP,
-    SWITCH,
     UINT,
     choice,
 )
 
-DETACH = Flag("detach", SWITCH, "Exit immediately instead of waiting for the service to converge", short="d")
-QUIET = Flag("quiet", SWITCH, "Suppress progress output", short="q")
+DETACH = Flag("detach", BOOL, "Exit immediately instead of waiting for the service to converge", short="d")
+QUIET = Flag("quiet", BOOL, "Suppress progress output", short="q")
 
-_C = "TaskTemplate.ContainerSpec."
-_T = "TaskTemplate."
+_CONTAINER = "TaskTemplate.ContainerSpec."
+_TASK = "TaskTemplate."
 _UNITS = "(ns|us|ms|s|m|h)"
 _SHORT_UNITS = "(ms|s|m|h)"
-NO_CREDENTIALS = "credential specs are for Windows nodes, and nodes run Linux"
+CREDENTIAL_SPEC_UNSUPPORTED = "credential specs are for Windows nodes, and nodes run Linux"
 
 
-def _rollout(word: str, prefix: str, actions: tuple[str, ...], texts: dict[str, str]) -> tuple[Flag, ...]:
+def _update_config_flags(
+    operation: str, prefix: str, actions: tuple[str, ...], help_texts: dict[str, str]
+) -> tuple[Flag, ...]:
     """The six flags of an update or a rollback configuration."""
-    shown = ", ".join(f'"{action}"' for action in actions)
+    choices = ", ".join(f'"{action}"' for action in actions)
     return (
-        Flag(f"{word}-delay", DURATION, f"{texts['delay']} {_UNITS}", default="0s", field=f"{prefix}.Delay"),
         Flag(
-            f"{word}-failure-action",
+            f"{operation}-delay",
+            DURATION,
+            f"{help_texts['delay']} {_UNITS}",
+            default="0s",
+            field=f"{prefix}.Delay",
+        ),
+        Flag(
+            f"{operation}-failure-action",
             choice(*actions),
-            f"Action on {word} failure ({shown})",
+            f"Action on {operation} failure ({choices})",
             default="pause",
             field=f"{prefix}.FailureAction",
         ),
         Flag(
-            f"{word}-max-failure-ratio",
+            f"{operation}-max-failure-ratio",
             FLOAT,
-            f"Failure rate to tolerate during {texts['during']}",
+            f"Failure rate to tolerate during {help_texts['during']}",
             default="0",
             field=f"{prefix}.MaxFailureRatio",
             pointer=True,
         ),
         Flag(
-            f"{word}-monitor",
+            f"{operation}-monitor",
             DURATION,
-            f"Duration after each task {word} to monitor for failure {_UNITS}",
+            f"Duration after each task {operation} to monitor for failure {_UNITS}",
             default="5s",
             field=f"{prefix}.Monitor",
         ),
         Flag(
-            f"{word}-order",
+            f"{operation}-order",
             choice("start-first", "stop-first"),
-            f'{word.capitalize()} order ("start-first", "stop-first")',
+            f'{operation.capitalize()} order ("start-first", "stop-first")',
             default="stop-first",
             field=f"{prefix}.Order",
         ),
         Flag(
-            f"{word}-parallelism",
+            f"{operation}-parallelism",
             UINT,
-            texts["parallelism"],
+            help_texts["parallelism"],
             default="1",
             field=f"{prefix}.Parallelism",
             pointer=True,
@@ -80,12 +88,12 @@ def _rollout(word: str, prefix: str, actions: tuple[str, ...], texts: dict[str, 
     )
 
 
-_SCALARS = (
+_SCALAR_FLAGS = (
     Flag(
         "credential-spec",
-        Kind("credential-spec", str),
+        FlagType("credential-spec", str),
         "Credential spec for managed service account (Windows only)",
-        refused=NO_CREDENTIALS,
+        unsupported=CREDENTIAL_SPEC_UNSUPPORTED,
     ),
     DETACH,
     Flag(
@@ -95,7 +103,9 @@ _SCALARS = (
         default="vip",
         field="EndpointSpec.Mode",
     ),
-    Flag("entrypoint", COMMAND, "Overwrite the default ENTRYPOINT of the image", field=_C + "Command"),
+    Flag(
+        "entrypoint", COMMAND, "Overwrite the default ENTRYPOINT of the image", field=_CONTAINER + "Command"
+    ),
     Flag("health-cmd", STRING, "Command to run to check health"),
     Flag("health-interval", POSITIVE_DURATION, f"Time between running the check {_SHORT_UNITS}"),
     Flag("health-retries", INT, "Consecutive failures needed to report unhealthy"),
@@ -111,82 +121,90 @@ _SCALARS = (
         f"retries towards unstable {_SHORT_UNITS}",
     ),
     Flag("health-timeout", POSITIVE_DURATION, f"Maximum time to allow one check to run {_SHORT_UNITS}"),
-    Flag("hostname", STRING, "Container hostname", field=_C + "Hostname"),
+    Flag("hostname", STRING, "Container hostname", field=_CONTAINER + "Hostname"),
     Flag(
         "init",
-        SWITCH,
+        BOOL,
         "Use an init inside each service container to forward signals and reap processes",
-        field=_C + "Init",
+        field=_CONTAINER + "Init",
         pointer=True,
     ),
-    Flag("isolation", STRING, "Service container isolation mode", field=_C + "Isolation"),
-    Flag("limit-cpu", DECIMAL, "Limit CPUs", field=_T + "Resources.Limits.NanoCPUs"),
-    Flag("limit-memory", BYTES, "Limit Memory", field=_T + "Resources.Limits.MemoryBytes"),
+    Flag("isolation", STRING, "Service container isolation mode", field=_CONTAINER + "Isolation"),
+    Flag("limit-cpu", DECIMAL, "Limit CPUs", field=_TASK + "Resources.Limits.NanoCPUs"),
+    Flag("limit-memory", BYTES, "Limit Memory", field=_TASK + "Resources.Limits.MemoryBytes"),
     Flag(
         "limit-pids",
         INT,
         "Limit maximum number of processes (default 0 = unlimited)",
-        field=_T + "Resources.Limits.Pids",
+        field=_TASK + "Resources.Limits.Pids",
     ),
     Flag("log-driver", STRING, "Logging driver for service"),
     Flag("log-opt", LIST, "Logging driver options"),
     Flag("max-concurrent", UINT, "Number of job tasks to run concurrently (default: --replicas)"),
     Flag(
-        "memory-swap", SWAP, "Swap Bytes (-1 for unlimited)", field=_T + "Resources.SwapBytes", pointer=True
+        "memory-swap",
+        SWAP,
+        "Swap Bytes (-1 for unlimited)",
+        field=_TASK + "Resources.SwapBytes",
+        pointer=True,
     ),
     Flag(
         "memory-swappiness",
         INT,
         "Tune memory swappiness (0-100), -1 to reset to default",
         default="-1",
-        field=_T + "Resources.MemorySwappiness",
+        field=_TASK + "Resources.MemorySwappiness",
         pointer=True,
     ),
-    Flag("no-healthcheck", SWITCH, "Disable any container-specified HEALTHCHECK"),
+    Flag("no-healthcheck", BOOL, "Disable any container-specified HEALTHCHECK"),
     Flag(
         "no-resolve-image",
-        SWITCH,
+        BOOL,
         "Do not query the registry to resolve image digest and supported platforms",
     ),
-    Flag("oom-score-adj", INT, "Tune host's OOM preferences (-1000 to 1000)", field=_C + "OomScoreAdj"),
+    Flag(
+        "oom-score-adj", INT, "Tune host's OOM preferences (-1000 to 1000)", field=_CONTAINER + "OomScoreAdj"
+    ),
     QUIET,
-    Flag("read-only", SWITCH, "Mount the container's root filesystem as read only", field=_C + "ReadOnly"),
+    Flag(
+        "read-only", BOOL, "Mount the container's root filesystem as read only", field=_CONTAINER + "ReadOnly"
+    ),
     Flag("replicas", UINT, "Number of tasks"),
     Flag(
         "replicas-max-per-node",
         UINT,
         "Maximum number of tasks per node (default 0 = unlimited)",
-        field=_T + "Placement.MaxReplicas",
+        field=_TASK + "Placement.MaxReplicas",
     ),
-    Flag("reserve-cpu", DECIMAL, "Reserve CPUs", field=_T + "Resources.Reservations.NanoCPUs"),
-    Flag("reserve-memory", BYTES, "Reserve Memory", field=_T + "Resources.Reservations.MemoryBytes"),
+    Flag("reserve-cpu", DECIMAL, "Reserve CPUs", field=_TASK + "Resources.Reservations.NanoCPUs"),
+    Flag("reserve-memory", BYTES, "Reserve Memory", field=_TASK + "Resources.Reservations.MemoryBytes"),
     Flag(
         "restart-condition",
         choice("none", "on-failure", "any"),
         'Restart when condition is met ("none", "on-failure", "any")',
         default="any",
-        field=_T + "RestartPolicy.Condition",
+        field=_TASK + "RestartPolicy.Condition",
     ),
     Flag(
         "restart-delay",
         DURATION,
         f"Delay between restart attempts {_UNITS}",
         default="5s",
-        field=_T + "RestartPolicy.Delay",
+        field=_TASK + "RestartPolicy.Delay",
         pointer=True,
     ),
     Flag(
         "restart-max-attempts",
         UINT,
         "Maximum number of restarts before giving up",
-        field=_T + "RestartPolicy.MaxAttempts",
+        field=_TASK + "RestartPolicy.MaxAttempts",
         pointer=True,
     ),
     Flag(
         "restart-window",
         DURATION,
         f"Window used to evaluate the restart policy {_UNITS}",
-        field=_T + "RestartPolicy.Window",
+        field=_TASK + "RestartPolicy.Window",
         pointer=True,
     ),
     Flag(
@@ -194,17 +212,23 @@ _SCALARS = (
         DURATION,
         f"Time to wait before force killing a container {_UNITS}",
         default="10s",
-        field=_C + "StopGracePeriod",
+        field=_CONTAINER + "StopGracePeriod",
         pointer=True,
     ),
-    Flag("stop-signal", STRING, "Signal to stop the container", field=_C + "StopSignal"),
-    Flag("tty", SWITCH, "Allocate a pseudo-TTY", short="t", field=_C + "TTY"),
-    Flag("user", STRING, "Username or UID (format: <name|uid>[:<group|gid>])", short="u", field=_C + "User"),
-    Flag("with-registry-auth", SWITCH, "Send registry authentication details to swarm agents"),
-    Flag("workdir", STRING, "Working directory inside the container", short="w", field=_C + "Dir"),
+    Flag("stop-signal", STRING, "Signal to stop the container", field=_CONTAINER + "StopSignal"),
+    Flag("tty", BOOL, "Allocate a pseudo-TTY", short="t", field=_CONTAINER + "TTY"),
+    Flag(
+        "user",
+        STRING,
+        "Username or UID (format: <name|uid>[:<group|gid>])",
+        short="u",
+        field=_CONTAINER + "User",
+    ),
+    Flag("with-registry-auth", BOOL, "Send registry authentication details to swarm agents"),
+    Flag("workdir", STRING, "Working directory inside the container", short="w", field=_CONTAINER + "Dir"),
     Flag("cap-add", LIST, "Add Linux capabilities"),
     Flag("cap-drop", LIST, "Drop Linux capabilities"),
-    *_rollout(
+    *_update_config_flags(
         "update",
         "UpdateConfig",
         ("pause", "continue", "rollback"),
@@ -214,7 +238,7 @@ _SCALARS = (
             "parallelism": "Maximum number of tasks updated simultaneously (0 to update all at once)",
         },
     ),
-    *_rollout(
+    *_update_config_flags(
         "rollback",
         "RollbackConfig",
         ("pause", "continue"),
@@ -229,7 +253,7 @@ _SCALARS = (
 
 def create_flags() -> tuple[Flag, ...]:
     """The flags of `service create`."""
-    lists = tuple(Flag(name, kind, text, short=short) for name, kind, short, text, _, _, _ in LISTS)
+    lists = tuple(Flag(name, kind, text, short=short) for name, kind, short, text, _, _, _ in LIST_FLAGS)
     return (
         Flag(
             "mode",
@@ -239,7 +263,7 @@ def create_flags() -> tuple[Flag, ...]:
         ),
         Flag("name", STRING, "Service name"),
         Flag("env-file", LIST, "Read in a file of environment variables"),
-        *_SCALARS,
+        *_SCALAR_FLAGS,
         *lists,
     )
 
@@ -254,23 +278,23 @@ def update_flags() -> tuple[Flag, ...]:
             short=flag.short,
             field=flag.field,
             pointer=flag.pointer,
-            refused=flag.refused,
+            unsupported=flag.unsupported,
         )
-        for flag in _SCALARS
+        for flag in _SCALAR_FLAGS
     )
     lists = tuple(
         flag
-        for name, kind, _, _, add, remove, remove_kind in LISTS
+        for name, kind, _, _, add, remove, remove_kind in LIST_FLAGS
         for flag in (
             Flag(f"{name}-add", kind, add),
             Flag(f"{name}-rm", remove_kind, remove),
         )
     )
     return (
-        Flag("args", COMMAND, "Service command args", field=_C + "Args"),
-        Flag("force", SWITCH, "Force update even if no changes require it"),
-        Flag("image", STRING, "Service image tag", field=_C + "Image"),
-        Flag("rollback", SWITCH, "Rollback to previous specification"),
+        Flag("args", COMMAND, "Service command args", field=_CONTAINER + "Args"),
+        Flag("force", BOOL, "Force update even if no changes require it"),
+        Flag("image", STRING, "Service image tag", field=_CONTAINER + "Image"),
+        Flag("rollback", BOOL, "Rollback to previous specification"),
         *scalars,
         *lists,
     )

@@ -10,11 +10,11 @@ import re
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, filters, segment
-from swarmpy.cli.format.human import natural, short_id, shown_image
+from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
+from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
+from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.format.output import inspect as print_inspect
-from swarmpy.cli.format.output import listing, out, remove_each, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 _HEADERS = {
     "ID": "ID",
@@ -24,26 +24,26 @@ _HEADERS = {
     "Image": "IMAGE",
     "Ports": "PORTS",
 }
-_SHOWN = ("ID", "Name", "Mode", "Replicas", "Image", "Ports")
+_DEFAULT_COLUMNS = ("ID", "Name", "Mode", "Replicas", "Image", "Ports")
 _MODES = {
     "Replicated": "replicated",
     "Global": "global",
     "ReplicatedJob": "replicated job",
     "GlobalJob": "global job",
 }
-MOST_REPLICAS = 2**64 - 1
+MAX_REPLICAS = 2**64 - 1
 
 
-def _mode(spec: dict[str, Any]) -> str:
+def _mode_name(spec: dict[str, Any]) -> str:
     """Docker's word for the mode; a spec without one is replicated."""
     mode = spec.get("Mode") or {}
-    for key, word in _MODES.items():
+    for key, name in _MODES.items():
         if mode.get(key) is not None:
-            return word
+            return name
     return "replicated"
 
 
-def _replicas(service: dict[str, Any], mode: str) -> str:
+def _format_replicas(service: dict[str, Any], mode: str) -> str:
     """Running and wanted tasks, as `service ls` shows them."""
     status = service.get("ServiceStatus") or {}
     spec = service.get("Spec") or {}
@@ -54,21 +54,21 @@ def _replicas(service: dict[str, Any], mode: str) -> str:
     elif mode == "global job":
         total = status.get("DesiredTasks", 0) + status.get("CompletedTasks", 0)
         text += f" ({status.get('CompletedTasks', 0)}/{total} completed)"
-    most = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("MaxReplicas") or 0
-    if most and mode in ("replicated", "replicated job"):
-        text += f" (max {most} per node)"
+    max_per_node = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("MaxReplicas") or 0
+    if max_per_node and mode in ("replicated", "replicated job"):
+        text += f" (max {max_per_node} per node)"
     return text
 
 
-def _bracketed(address: str) -> str:
+def _bracket_ipv6(address: str) -> str:
     return f"[{address}]" if ":" in address else address
 
 
-def _ports(service: dict[str, Any]) -> str:
+def _format_ports(service: dict[str, Any]) -> str:
     """Ports published on every node; consecutive ones as a range. `*` is every address of a node."""
     ports = [
         (
-            _bracketed(str(port.get("HostIP") or "*")),
+            _bracket_ipv6(str(port.get("HostIP") or "*")),
             str(port.get("Protocol", "tcp")),
             int(port.get("TargetPort", 0)),
             int(port.get("PublishedPort", 0)),
@@ -84,81 +84,83 @@ def _ports(service: dict[str, Any]) -> str:
         else:
             groups.append([port])
     return ", ".join(
-        f"{group[0][0]}:{_span(group, 3)}->{_span(group, 2)}/{group[0][1]}"
+        f"{group[0][0]}:{_format_range(group, 3)}->{_format_range(group, 2)}/{group[0][1]}"
         for group in sorted(groups, key=lambda item: item[0][3])
     )
 
 
-def _span(group: list[tuple[str, str, int, int]], place: int) -> str:
-    first, last = group[0][place], group[-1][place]
+def _format_range(group: list[tuple[str, str, int, int]], index: int) -> str:
+    first, last = group[0][index], group[-1][index]
     return str(first) if first == last else f"{first}-{last}"
 
 
 def _row(service: dict[str, Any], trunc: bool) -> dict[str, Any]:
     spec = service.get("Spec") or {}
     container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
-    mode = _mode(spec)
+    mode = _mode_name(spec)
     return {
         "ID": short_id(service["ID"]) if trunc else service["ID"],
         "Name": spec.get("Name", ""),
         "Mode": mode,
-        "Replicas": _replicas(service, mode),
-        "Image": shown_image(container.get("Image", "")),
-        "Ports": _ports(service),
+        "Replicas": _format_replicas(service, mode),
+        "Image": display_image(container.get("Image", "")),
+        "Ports": _format_ports(service),
     }
 
 
-def ls(parsed: Parsed) -> int:
+def ls(parsed: ParsedArgs) -> int:
     """List services, by name."""
     client = Client(parsed.host)
-    print_services(client.get("/services", status="true", **filters(parsed.list("filter"))), parsed)
+    print_services(client.get("/services", status="true", **filter_query(parsed.get_list("filter"))), parsed)
     return 0
 
 
-def print_services(services: list[dict[str, Any]], parsed: Parsed) -> None:
+def print_services(services: list[dict[str, Any]], parsed: ParsedArgs) -> None:
     """Print the table of `service ls`."""
     rows = [_row(service, trunc=True) for service in services]
-    rows.sort(key=lambda row: natural(row["Name"]))
-    listing(rows, _HEADERS, _SHOWN, format_=parsed.text("format"), quiet=parsed.on("quiet"))
+    rows.sort(key=lambda row: natural_sort_key(row["Name"]))
+    print_list(
+        rows, _HEADERS, _DEFAULT_COLUMNS, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet")
+    )
 
 
-def inspect(parsed: Parsed) -> int:
+def inspect(parsed: ParsedArgs) -> int:
     """Print services."""
-    if parsed.on("pretty") and parsed.text("format"):
+    if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     client = Client(parsed.host)
 
     def fetch(reference: str) -> Any:
         try:
-            return client.get(f"/services/{segment(reference)}", insertDefaults="true")
+            return client.get(f"/services/{path_segment(reference)}", insertDefaults="true")
         except ApiError as error:
             if error.status == 404:
                 raise CommandError(f"Error: no such service: {reference}") from None
             raise
 
     pretty = None
-    if parsed.on("pretty"):
-        pretty = partial(_text, client)
-    return print_inspect(parsed.args, fetch, parsed.text("format"), pretty)
+    if parsed.get_bool("pretty"):
+        pretty = partial(_format_pretty, client)
+    return print_inspect(parsed.args, fetch, parsed.get_str("format"), pretty)
 
 
-def _text(client: Client, service: Any) -> str:
-    from swarmpy.cli.commands.service.networks import names
-    from swarmpy.cli.format.pretty import service_text
+def _format_pretty(client: Client, service: Any) -> str:
+    from swarmpy.cli.commands.service.networks import network_names
+    from swarmpy.cli.format.pretty import format_service
 
-    return service_text(service, names(client, service))
+    return format_service(service, network_names(client, service))
 
 
-def _chosen(client: Client, references: list[str]) -> tuple[list[str], list[str]]:
+def _resolve_service_ids(client: Client, references: list[str]) -> tuple[list[str], list[str]]:
     """Ids of the services that the user means, and a sentence for each that does not exist."""
-    by_name = client.get("/services", **filters([("name", reference) for reference in references]))
-    by_id = client.get("/services", **filters([("id", reference) for reference in references]))
+    by_name = client.get("/services", **filter_query([("name", reference) for reference in references]))
+    by_id = client.get("/services", **filter_query([("id", reference) for reference in references]))
     ids: list[str] = []
     missing: list[str] = []
     for reference in references:
-        exact = [one["ID"] for one in by_id if one["ID"] == reference]
-        exact = exact or [one["ID"] for one in by_name if one["Spec"].get("Name") == reference]
-        prefixed = exact or [one["ID"] for one in by_id if one["ID"].startswith(reference)]
+        exact = [item["ID"] for item in by_id if item["ID"] == reference]
+        exact = exact or [item["ID"] for item in by_name if item["Spec"].get("Name") == reference]
+        prefixed = exact or [item["ID"] for item in by_id if item["ID"].startswith(reference)]
         if len(prefixed) > 1:
             raise CommandError(f"multiple services found with provided prefix: {reference}")
         if prefixed:
@@ -168,31 +170,31 @@ def _chosen(client: Client, references: list[str]) -> tuple[list[str], list[str]
     return ids, missing
 
 
-def ps(parsed: Parsed) -> int:
+def ps(parsed: ParsedArgs) -> int:
     """List the tasks of services."""
-    from swarmpy.cli.commands.node.handlers import self_id
+    from swarmpy.cli.commands.node.handlers import local_node_id
     from swarmpy.cli.format.tasks import print_tasks
 
     client = Client(parsed.host)
-    ids, missing = _chosen(client, parsed.args)
+    ids, missing = _resolve_service_ids(client, parsed.args)
     if not ids:
         raise CommandError("\n".join(missing))
-    given = [
-        (key, self_id(client) if (key, value) == ("node", "self") else value)
-        for key, value in parsed.list("filter")
+    task_filters = [
+        (key, local_node_id(client) if (key, value) == ("node", "self") else value)
+        for key, value in parsed.get_list("filter")
     ]
-    tasks = client.get("/tasks", **filters([*given, *(("service", one) for one in ids)]))
+    tasks = client.get("/tasks", **filter_query([*task_filters, *(("service", item) for item in ids)]))
     print_tasks(client, tasks, parsed)
-    for sentence in missing:
-        warn(sentence)
+    for message in missing:
+        warn(message)
     return 1 if missing else 0
 
 
-def remove(parsed: Parsed) -> int:
+def remove(parsed: ParsedArgs) -> int:
     """Remove services, going on past failures."""
     client = Client(parsed.host)
     return remove_each(
-        parsed.args, lambda reference: client.call("DELETE", f"/services/{segment(reference)}")
+        parsed.args, lambda reference: client.call("DELETE", f"/services/{path_segment(reference)}")
     )
 
 
@@ -201,8 +203,8 @@ def send_update(client: Client, service: dict[str, Any], query: dict[str, str],
     """Write a service's spec back at the version that was read; warnings go to stderr."""
     query = {"version": str(service["Version"]["Index"]), **query}
     path = f"/services/{service['ID']}/update"
-    answer = client.call("POST", path, service["Spec"], query=query, headers=headers)
-    for warning in (answer or {}).get("Warnings") or []:
+    response = client.call("POST", path, service["Spec"], query=query, headers=headers)
+    for warning in (response or {}).get("Warnings") or []:
         warn(warning)
 
 
@@ -212,11 +214,11 @@ def _scale_one(client: Client, reference: str, number: str) -> None:
             f'invalid replicas value {number}: strconv.ParseUint: parsing "{number}": invalid syntax'
         )
     replicas = int(number)
-    if replicas > MOST_REPLICAS:
+    if replicas > MAX_REPLICAS:
         raise CommandError(
             f'invalid replicas value {number}: strconv.ParseUint: parsing "{number}": value out of range'
         )
-    service = client.get(f"/services/{segment(reference)}")
+    service = client.get(f"/services/{path_segment(reference)}")
     mode = service["Spec"].setdefault("Mode", {})
     if mode.get("ReplicatedJob") is not None:
         mode["ReplicatedJob"]["TotalCompletions"] = replicas
@@ -227,14 +229,14 @@ def _scale_one(client: Client, reference: str, number: str) -> None:
     send_update(client, service, {})
 
 
-def scale(parsed: Parsed) -> int:
+def scale(parsed: ParsedArgs) -> int:
     """Set the number of tasks of services, then wait for all of them; goes on past failures."""
     targets = []
-    for word in parsed.args:
-        reference, equals, number = word.partition("=")
+    for arg in parsed.args:
+        reference, equals, number = arg.partition("=")
         if not equals or not reference or not number:
             raise CommandError(
-                f"invalid scale specifier '{word}'.\nSee '{parsed.path} --help'.\n\n"
+                f"invalid scale specifier '{arg}'.\nSee '{parsed.path} --help'.\n\n"
                 f"Usage:  {parsed.path} SERVICE=REPLICAS [SERVICE=REPLICAS...]\n\n"
                 "Scale one or multiple replicated services"
             )
@@ -245,16 +247,16 @@ def scale(parsed: Parsed) -> int:
     for reference, number in targets:
         try:
             _scale_one(client, reference, number)
-            out(f"{reference} scaled to {int(number)}")
+            echo(f"{reference} scaled to {int(number)}")
             scaled.append(reference)
         except CommandError as error:
             failures.append(f"{reference}: {error.message}")
-    if not parsed.on("detach"):
-        from swarmpy.cli.commands.service.progress import wait
+    if not parsed.get_bool("detach"):
+        from swarmpy.cli.commands.service.progress import wait_for_service
 
         for reference in scaled:
             try:
-                wait(client, reference, quiet=False)
+                wait_for_service(client, reference, quiet=False)
             except CommandError as error:
                 failures.append(f"{reference}: {error.message}")
     for failure in failures:
@@ -262,15 +264,15 @@ def scale(parsed: Parsed) -> int:
     return 1 if failures else 0
 
 
-def rollback(parsed: Parsed) -> int:
+def rollback(parsed: ParsedArgs) -> int:
     """Bring back the previous spec of a service."""
     client = Client(parsed.host)
     reference = parsed.args[0]
-    service = client.get(f"/services/{segment(reference)}")
+    service = client.get(f"/services/{path_segment(reference)}")
     send_update(client, service, {"rollback": "previous"})
-    out(reference)
-    if not parsed.on("detach"):
-        from swarmpy.cli.commands.service.progress import wait
+    echo(reference)
+    if not parsed.get_bool("detach"):
+        from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait(client, reference, quiet=parsed.on("quiet"))
+        wait_for_service(client, reference, quiet=parsed.get_bool("quiet"))
     return 0

@@ -5,11 +5,11 @@
 from __future__ import annotations
 
 from swarmpy.cli.parser import structured_values
-from swarmpy.cli.parser.definitions import Kind
-from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, HOSTS, LABELS, LIST, VARIABLES
+from swarmpy.cli.parser.definitions import FlagType
+from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
 
 # name, kind, short, help of create, help of --X-add, help of --X-rm, kind of --X-rm
-LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind], ...] = (
+LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
     (
         "config",
         structured_values.CONFIGS,
@@ -66,7 +66,7 @@ LISTS: tuple[tuple[str, Kind, str, str, str, str, Kind], ...] = (
     ),
     (
         "env",
-        VARIABLES,
+        ENV_VARS,
         "e",
         "Set environment variables",
         "Add or update an environment variable",

@@ -15,25 +15,25 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import unquote_plus
 
-from swarmpy.cli.client import ApiError, Client, segment
+from swarmpy.cli.client import ApiError, Client, path_segment
 from swarmpy.cli.format.human import short_id
-from swarmpy.cli.format.tasks import Names
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.model.durations import NANOSECONDS, duration
+from swarmpy.cli.format.tasks import NameResolver
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.model.durations import NANOSECONDS, parse_duration
 
-HEADER = struct.Struct(">BxxxI")
-STDOUT, STDERR, FAILURE = 1, 2, 3
-LONGEST = 64 * 1024 * 1024
+FRAME_HEADER = struct.Struct(">BxxxI")
+STDOUT, STDERR, SYSTEM_ERR = 1, 2, 3
+MAX_FRAME_SIZE = 64 * 1024 * 1024
 """Bytes in one frame; more means that the stream is not framed at all."""
-_IDS = ("com.docker.swarm.node.id", "com.docker.swarm.service.id", "com.docker.swarm.task.id")
+_ID_KEYS = ("com.docker.swarm.node.id", "com.docker.swarm.service.id", "com.docker.swarm.task.id")
 
 
-def since_seconds(text: str) -> str:
+def parse_since(text: str) -> str:
     """--since as whole seconds since the epoch: a number, a duration before now, or a time."""
     if re.fullmatch(r"\d+(\.\d+)?", text):
         return text.partition(".")[0]
     try:
-        return str(int(time.time()) - duration(text) // NANOSECONDS["s"])
+        return str(int(time.time()) - parse_duration(text) // NANOSECONDS["s"])
     except ValueError:
         pass  # not a duration: a time, then
     try:
@@ -44,7 +44,7 @@ def since_seconds(text: str) -> str:
         ) from None
 
 
-def tail_lines(text: str) -> str:
+def parse_tail(text: str) -> str:
     """--tail as the daemon takes it: a number of lines, or all of them, which a negative number means too.
     The daemon, as Docker's, would take anything else for all."""
     if text in ("", "all") or re.fullmatch(r"-[0-9]+", text):
@@ -56,77 +56,77 @@ def tail_lines(text: str) -> str:
     return text
 
 
-def frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """The (stream, message) frames in pieces of a byte stream. Raises CommandError for what is none."""
-    held = bytearray()
-    for piece in pieces:
-        held += piece
-        while len(held) >= HEADER.size:
-            stream, length = HEADER.unpack_from(held)
-            if stream > FAILURE or length > LONGEST:
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= FRAME_HEADER.size:
+            stream, length = FRAME_HEADER.unpack_from(buffer)
+            if stream > SYSTEM_ERR or length > MAX_FRAME_SIZE:
                 raise CommandError(f"Unrecognized input header: {stream}")
-            end = HEADER.size + length
-            if len(held) < end:
+            end = FRAME_HEADER.size + length
+            if len(buffer) < end:
                 break
-            message = bytes(held[HEADER.size : end])
-            del held[:end]
+            message = bytes(buffer[FRAME_HEADER.size : end])
+            del buffer[:end]
             yield stream, message
-    if held:
+    if buffer:
         raise CommandError("the daemon ended the log stream in the middle of a line")
 
 
-def logs(parsed: Parsed) -> int:
+def logs(parsed: ParsedArgs) -> int:
     """Print the logs of a service or a task."""
-    query = _query(parsed)
+    query = _build_query(parsed)
     client = Client(parsed.host)
     reference = parsed.args[0]
-    kind, found = _target(client, reference)
-    spec = found["Spec"] if kind == "tasks" else found["Spec"]["TaskTemplate"]
+    kind, target = _resolve_target(client, reference)
+    spec = target["Spec"] if kind == "tasks" else target["Spec"]["TaskTemplate"]
     tty = bool((spec.get("ContainerSpec") or {}).get("TTY"))
-    if tty and not parsed.on("raw"):
+    if tty and not parsed.get_bool("raw"):
         raise CommandError("tty service logs only supported with --raw")
-    pieces = client.stream(f"/{kind}/{found['ID']}/logs", query)
+    chunks = client.stream(f"/{kind}/{target['ID']}/logs", query)
     if tty:
-        for piece in pieces:
-            _write(STDOUT, piece)
+        for chunk in chunks:
+            _write(STDOUT, chunk)
         return 0
-    printer = _Printer(Client(parsed.host), parsed, _digits(kind, found))
-    for stream, message in frames(pieces):
-        if stream == FAILURE:
+    formatter = _LogFormatter(Client(parsed.host), parsed, _slot_width(kind, target))
+    for stream, message in read_frames(chunks):
+        if stream == SYSTEM_ERR:
             raise CommandError(f"error from daemon in stream: {message.decode(errors='replace').strip()}")
-        _write(stream, message if parsed.on("raw") else printer.line(message))
+        _write(stream, message if parsed.get_bool("raw") else formatter.format_line(message))
     return 0
 
 
-def _target(client: Client, reference: str) -> tuple[str, dict[str, Any]]:
+def _resolve_target(client: Client, reference: str) -> tuple[str, dict[str, Any]]:
     """The service or, failing that, the task that the user means."""
     for kind in ("services", "tasks"):
         try:
-            return kind, client.get(f"/{kind}/{segment(reference)}")
+            return kind, client.get(f"/{kind}/{path_segment(reference)}")
         except ApiError as error:
             if error.status != 404:
                 raise
     raise CommandError(f"no such task or service: {reference}")
 
 
-def _query(parsed: Parsed) -> dict[str, str]:
-    query = {"stdout": "1", "stderr": "1", "tail": tail_lines(parsed.text("tail"))}
-    if parsed.on("details") or not parsed.on("raw"):
+def _build_query(parsed: ParsedArgs) -> dict[str, str]:
+    query = {"stdout": "1", "stderr": "1", "tail": parse_tail(parsed.get_str("tail"))}
+    if parsed.get_bool("details") or not parsed.get_bool("raw"):
         query["details"] = "1"
-    if parsed.on("follow"):
+    if parsed.get_bool("follow"):
         query["follow"] = "1"
-    if parsed.on("timestamps"):
+    if parsed.get_bool("timestamps"):
         query["timestamps"] = "1"
-    if parsed.text("since"):
-        query["since"] = since_seconds(parsed.text("since"))
+    if parsed.get_str("since"):
+        query["since"] = parse_since(parsed.get_str("since"))
     return query
 
 
-def _digits(kind: str, found: dict[str, Any]) -> int:
+def _slot_width(kind: str, target: dict[str, Any]) -> int:
     """Width of the largest slot number."""
     if kind == "tasks":
-        return len(str(found.get("Slot") or 0))
-    replicas = (((found["Spec"].get("Mode") or {}).get("Replicated")) or {}).get("Replicas")
+        return len(str(target.get("Slot") or 0))
+    replicas = (((target["Spec"].get("Mode") or {}).get("Replicated")) or {}).get("Replicas")
     return 1 if replicas is None else len(str(replicas))
 
 
@@ -138,39 +138,39 @@ def _write(stream: int, data: bytes) -> None:
     target.buffer.flush()
 
 
-class _Printer:
+class _LogFormatter:
     """Gives every line the name of its task. Has a connection of its own: the log's is busy."""
 
-    def __init__(self, client: Client, parsed: Parsed, digits: int) -> None:
+    def __init__(self, client: Client, parsed: ParsedArgs, slot_width: int) -> None:
         self._client = client
         self._parsed = parsed
-        self._digits = digits
-        self._names = Names(client, not parsed.on("no-resolve"))
+        self._slot_width = slot_width
+        self._names = NameResolver(client, not parsed.get_bool("no-resolve"))
         self._prefixes: dict[tuple[str, ...], str] = {}
 
-    def line(self, message: bytes) -> bytes:
+    def format_line(self, message: bytes) -> bytes:
         """A message `[TIME ]DETAILS TEXT` as it is shown."""
-        stamped = self._parsed.on("timestamps")
-        parts = message.split(b" ", 2 if stamped else 1)
-        if len(parts) < (3 if stamped else 2):
+        has_timestamp = self._parsed.get_bool("timestamps")
+        parts = message.split(b" ", 2 if has_timestamp else 1)
+        if len(parts) < (3 if has_timestamp else 2):
             raise CommandError(f"invalid context in log message: {message.decode(errors='replace').rstrip()}")
-        stamp = [parts.pop(0).decode()] if stamped else []
-        details = _details(parts[0].decode(errors="replace"))
-        ids = tuple(details.pop(key, "") for key in _IDS)
+        timestamp = [parts.pop(0).decode()] if has_timestamp else []
+        details = _parse_details(parts[0].decode(errors="replace"))
+        ids = tuple(details.pop(key, "") for key in _ID_KEYS)
         if not all(ids):
             raise CommandError(f"invalid context in log message: {message.decode(errors='replace').rstrip()}")
-        words = [*stamp, f"{self._prefix(ids)}    |"]
-        if self._parsed.on("details"):
-            words = [*words, ",".join(f"{key}={details[key]}" for key in sorted(details))]
-        return " ".join([*words, ""]).encode() + parts[1]
+        columns = [*timestamp, f"{self._prefix(ids)}    |"]
+        if self._parsed.get_bool("details"):
+            columns = [*columns, ",".join(f"{key}={details[key]}" for key in sorted(details))]
+        return " ".join([*columns, ""]).encode() + parts[1]
 
     def _prefix(self, ids: tuple[str, ...]) -> str:
-        known = self._prefixes.get(ids)
-        if known is None:
-            known = self._prefixes[ids] = self._named(*ids)
-        return known
+        cached = self._prefixes.get(ids)
+        if cached is None:
+            cached = self._prefixes[ids] = self._build_prefix(*ids)
+        return cached
 
-    def _named(self, node: str, service: str, task: str) -> str:
+    def _build_prefix(self, node: str, service: str, task: str) -> str:
         try:
             slot = self._client.get(f"/tasks/{task}").get("Slot") or 0
         except ApiError as error:
@@ -178,12 +178,12 @@ class _Printer:
                 raise
             slot = 0  # the task was reaped while its log was read
         name = f"{self._names.service(service)}.{slot}"
-        if not self._parsed.on("no-task-ids"):
-            name += f".{task if self._parsed.on('no-trunc') else short_id(task)}"
-        padding = " " * max(0, self._digits - len(str(slot)))
+        if not self._parsed.get_bool("no-task-ids"):
+            name += f".{task if self._parsed.get_bool('no-trunc') else short_id(task)}"
+        padding = " " * max(0, self._slot_width - len(str(slot)))
         return f"{name}@{self._names.node(node)}{padding}"
 
 
-def _details(text: str) -> dict[str, str]:
-    found = (pair.partition("=") for pair in text.split(",") if pair)
-    return {unquote_plus(key): unquote_plus(value) for key, _, value in found}
+def _parse_details(text: str) -> dict[str, str]:
+    pairs = (pair.partition("=") for pair in text.split(",") if pair)
+    return {unquote_plus(key): unquote_plus(value) for key, _, value in pairs}

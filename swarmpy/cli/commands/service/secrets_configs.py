@@ -4,35 +4,39 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client, filters
-from swarmpy.cli.commands.service.spec import Spec, put, section
+from swarmpy.cli.client import Client, filter_query
+from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.format.output import warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 
-def apply_file_flags(client: Client, spec: Spec, parsed: Parsed) -> None:
+def apply_secret_config_flags(client: Client, spec: Spec, parsed: ParsedArgs) -> None:
     """Apply --secret and --config, or their -add and -rm forms, to the spec. Raises CommandError."""
-    container = section(spec, "TaskTemplate.ContainerSpec")
+    container = ensure_section(spec, "TaskTemplate.ContainerSpec")
     for kind in ("secret", "config"):
-        word = kind.title()
-        added, removed = [*parsed.list(kind), *parsed.list(f"{kind}-add")], parsed.list(f"{kind}-rm")
+        prefix = kind.title()
+        added, removed = (
+            [*parsed.get_list(kind), *parsed.get_list(f"{kind}-add")],
+            parsed.get_list(f"{kind}-rm"),
+        )
         if not added and not removed:
             continue
-        present = container.get(f"{word}s") or []
-        for name in set(removed) - {one[f"{word}Name"] for one in present}:
+        current = container.get(f"{prefix}s") or []
+        for name in set(removed) - {item[f"{prefix}Name"] for item in current}:
             warn(f"Warning: --{kind}-rm {name} has no effect: the service does not use that {kind}")
-        kept = [one for one in present if one[f"{word}Name"] not in removed]
-        put(container, f"{word}s", kept + _resolved(client, kind, added))
+        remaining = [item for item in current if item[f"{prefix}Name"] not in removed]
+        set_field(container, f"{prefix}s", remaining + _resolve_references(client, kind, added))
 
 
-def _resolved(client: Client, kind: str, references: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _resolve_references(client: Client, kind: str, references: list[dict[str, Any]]) -> list[dict[str, Any]]:
     if not references:
         return []
-    found = client.get(f"/{kind}s", **filters([("name", one["Name"]) for one in references]))
-    ids, word = {one["Spec"]["Name"]: one["ID"] for one in found}, kind.title()
-    for one in references:
-        if one["Name"] not in ids:
-            raise CommandError(f"{kind} not found: {one['Name']}")
+    items = client.get(f"/{kind}s", **filter_query([("name", item["Name"]) for item in references]))
+    ids, prefix = {item["Spec"]["Name"]: item["ID"] for item in items}, kind.title()
+    for reference in references:
+        if reference["Name"] not in ids:
+            raise CommandError(f"{kind} not found: {reference['Name']}")
     return [
-        {"File": one["File"], f"{word}ID": ids[one["Name"]], f"{word}Name": one["Name"]} for one in references
+        {"File": item["File"], f"{prefix}ID": ids[item["Name"]], f"{prefix}Name": item["Name"]}
+        for item in references
     ]

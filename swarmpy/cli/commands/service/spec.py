@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from swarmpy.cli.parser.definitions import Flag, Parsed
+from swarmpy.cli.parser.definitions import Flag, ParsedArgs
 
 SECOND = 1_000_000_000
 Spec = dict[str, Any]
@@ -34,7 +34,7 @@ DEFAULTS: dict[str, Spec] = {
 }
 
 
-def section(spec: Spec, path: str) -> Spec:
+def ensure_section(spec: Spec, path: str) -> Spec:
     """The object at a dotted path, made where it is missing or null."""
     for name in path.split(".") if path else ():
         inner = spec.get(name)
@@ -44,30 +44,30 @@ def section(spec: Spec, path: str) -> Spec:
     return spec
 
 
-def put(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> None:
+def set_field(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> None:
     """Set the field at a dotted path. A zero value removes the field, unless it is a pointer in the API
     (then zero is something other than absent)."""
-    home, _, name = path.rpartition(".")
-    target = section(spec, home)
+    parent_path, _, name = path.rpartition(".")
+    target = ensure_section(spec, parent_path)
     if value or pointer:
         target[name] = value
     else:
         target.pop(name, None)
 
 
-def apply_fields(spec: Spec, flags: Iterable[Flag], parsed: Parsed) -> None:
+def apply_fields(spec: Spec, flags: Iterable[Flag], parsed: ParsedArgs) -> None:
     """Set every field whose flag was given; whole objects are filled from their defaults first."""
     for flag in flags:
         if not flag.field or flag.name not in parsed.given:
             continue
-        home = flag.field.rpartition(".")[0]
-        if home in DEFAULTS:
-            _fill(spec, home)
-        put(spec, flag.field, parsed.values[flag.name], pointer=flag.pointer)
+        parent_path = flag.field.rpartition(".")[0]
+        if parent_path in DEFAULTS:
+            _fill_defaults(spec, parent_path)
+        set_field(spec, flag.field, parsed.values[flag.name], pointer=flag.pointer)
 
 
-def _fill(spec: Spec, path: str) -> None:
-    home, _, name = path.rpartition(".")
-    target = section(spec, home)
+def _fill_defaults(spec: Spec, path: str) -> None:
+    parent_path, _, name = path.rpartition(".")
+    target = ensure_section(spec, parent_path)
     if target.get(name) is None:
         target[name] = dict(DEFAULTS[path])

@@ -5,32 +5,32 @@ The flags of create and update are in `service_flags`.
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FILTERS, FORMAT, INSPECT, PS, QUIET_IDS
+from swarmpy.cli.commands.node.table import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.flags import DETACH, QUIET, create_flags, update_flags
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
-from swarmpy.cli.parser.values import STRING, SWITCH
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, STRING
 
-LOGS = (
-    Flag("details", SWITCH, "Show extra details provided to logs"),
-    Flag("follow", SWITCH, "Follow log output", short="f"),
-    Flag("no-resolve", SWITCH, "Do not map IDs to Names in output"),
-    Flag("no-task-ids", SWITCH, "Do not include task IDs in output"),
-    Flag("no-trunc", SWITCH, "Do not truncate output"),
-    Flag("raw", SWITCH, "Do not neatly format logs"),
+LOGS_FLAGS = (
+    Flag("details", BOOL, "Show extra details provided to logs"),
+    Flag("follow", BOOL, "Follow log output", short="f"),
+    Flag("no-resolve", BOOL, "Do not map IDs to Names in output"),
+    Flag("no-task-ids", BOOL, "Do not include task IDs in output"),
+    Flag("no-trunc", BOOL, "Do not truncate output"),
+    Flag("raw", BOOL, "Do not neatly format logs"),
     Flag(
         "since",
         STRING,
         'Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)',
     ),
     Flag("tail", STRING, "Number of lines to show from the end of the logs", short="n", default="all"),
-    Flag("timestamps", SWITCH, "Show timestamps", short="t"),
+    Flag("timestamps", BOOL, "Show timestamps", short="t"),
 )
 
-NOUN = Noun(
+GROUP = CommandGroup(
     "service",
     "Manage services",
     (
-        Verb(
+        Command(
             "create",
             "Create a new service",
             "swarmpy.cli.commands.service.create:create",
@@ -39,75 +39,75 @@ NOUN = Noun(
             flags=create_flags(),
             options_first=True,
         ),
-        Verb(
+        Command(
             "inspect",
             "Display detailed information on one or more services",
             "swarmpy.cli.commands.service.handlers:inspect",
             args="SERVICE [SERVICE...]",
             count=(1, -1),
-            flags=INSPECT,
-            subject="service",
+            flags=INSPECT_FLAGS,
+            completes="service",
         ),
-        Verb(
+        Command(
             "logs",
             "Fetch the logs of a service or task",
             "swarmpy.cli.commands.service.logs:logs",
             args="SERVICE|TASK",
             count=(1, 1),
-            flags=LOGS,
-            subject="service",
+            flags=LOGS_FLAGS,
+            completes="service",
         ),
-        Verb(
+        Command(
             "ls",
             "List services",
             "swarmpy.cli.commands.service.handlers:ls",
             aliases=("list",),
             flags=(FILTERS, FORMAT, QUIET_IDS),
         ),
-        Verb(
+        Command(
             "ps",
             "List the tasks of one or more services",
             "swarmpy.cli.commands.service.handlers:ps",
             args="SERVICE [SERVICE...]",
             count=(1, -1),
-            flags=PS,
-            subject="service",
+            flags=PS_FLAGS,
+            completes="service",
         ),
-        Verb(
+        Command(
             "rm",
             "Remove one or more services",
             "swarmpy.cli.commands.service.handlers:remove",
             aliases=("remove",),
             args="SERVICE [SERVICE...]",
             count=(1, -1),
-            subject="service",
+            completes="service",
         ),
-        Verb(
+        Command(
             "rollback",
             "Revert changes to a service's configuration",
             "swarmpy.cli.commands.service.handlers:rollback",
             args="SERVICE",
             count=(1, 1),
             flags=(DETACH, QUIET),
-            subject="service",
+            completes="service",
         ),
-        Verb(
+        Command(
             "scale",
             "Scale one or multiple replicated services",
             "swarmpy.cli.commands.service.handlers:scale",
             args="SERVICE=REPLICAS [SERVICE=REPLICAS...]",
             count=(1, -1),
             flags=(DETACH,),
-            subject="service",
+            completes="service",
         ),
-        Verb(
+        Command(
             "update",
             "Update a service",
             "swarmpy.cli.commands.service.update:update",
             args="SERVICE",
             count=(1, 1),
             flags=update_flags(),
-            subject="service",
+            completes="service",
         ),
     ),
 )

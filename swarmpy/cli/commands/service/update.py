@@ -9,75 +9,78 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.client import Client, segment
-from swarmpy.cli.commands.service.create import HEALTH, capability, resources
+from swarmpy.cli.client import Client, path_segment
+from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_resources
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
-from swarmpy.cli.commands.service.secrets_configs import apply_file_flags
-from swarmpy.cli.commands.service.spec import Spec, apply_fields, put, section
-from swarmpy.cli.format.output import out, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
-from swarmpy.cli.parser.structured_values import notes
-from swarmpy.cli.parser.values import pairs
+from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
+from swarmpy.cli.commands.service.spec import Spec, apply_fields, ensure_section, set_field
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.structured_values import mount_notes
+from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.model.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
-_RESERVED = "TaskTemplate.Resources.Reservations.GenericResources"
-_ALONE = {"rollback", "detach", "quiet"}
+_GENERIC_RESOURCES = "TaskTemplate.Resources.Reservations.GenericResources"
+_ROLLBACK_FLAGS = {"rollback", "detach", "quiet"}
 
 
-def update(parsed: Parsed) -> int:
+def update(parsed: ParsedArgs) -> int:
     """Update a service, print what the user called it, and wait until it has converged."""
     client = Client(parsed.host)
     reference = parsed.args[0]
-    service = client.get(f"/services/{segment(reference)}")
+    service = client.get(f"/services/{path_segment(reference)}")
     query: dict[str, str] = {}
     headers: dict[str, str] = {}
-    if parsed.on("rollback"):
-        if parsed.given - _ALONE:
+    if parsed.get_bool("rollback"):
+        if parsed.given - _ROLLBACK_FLAGS:
             raise CommandError("other flags may not be combined with --rollback")
         query["rollback"] = "previous"
-    change(service["Spec"], parsed)
-    for note in notes(parsed.list("mount-add")):
+    apply_update_flags(service["Spec"], parsed)
+    for note in mount_notes(parsed.get_list("mount-add")):
         warn(note)
     if parsed.has("network-add", "network-rm"):
-        from swarmpy.cli.commands.service.networks import changed
+        from swarmpy.cli.commands.service.networks import update_attachments
 
-        changed(client, service["Spec"], parsed.list("network-add"), parsed.list("network-rm"))
-    apply_file_flags(client, service["Spec"], parsed)
+        update_attachments(
+            client, service["Spec"], parsed.get_list("network-add"), parsed.get_list("network-rm")
+        )
+    apply_secret_config_flags(client, service["Spec"], parsed)
     auth = ""
-    if parsed.on("with-registry-auth"):
+    if parsed.get_bool("with-registry-auth"):
         from swarmpy.cli.credentials import auth_header
 
-        auth = auth_header(str(section(service["Spec"], _CONTAINER).get("Image", "")))
+        auth = auth_header(str(ensure_section(service["Spec"], _CONTAINER).get("Image", "")))
         headers["X-Registry-Auth"] = auth
     else:
         query["registryAuthFrom"] = "spec"
     if parsed.has("image"):
-        from swarmpy.cli.image_registry import resolve
+        from swarmpy.cli.image_registry import resolve_image
 
-        resolve(client, service["Spec"], auth, ask=not parsed.on("no-resolve-image"))
+        resolve_image(client, service["Spec"], auth, query_registry=not parsed.get_bool("no-resolve-image"))
     send_update(client, service, query, headers)
-    out(reference)
-    if not parsed.on("detach"):
-        from swarmpy.cli.commands.service.progress import wait
+    echo(reference)
+    if not parsed.get_bool("detach"):
+        from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait(client, reference, quiet=parsed.on("quiet"))
+        wait_for_service(client, reference, quiet=parsed.get_bool("quiet"))
     return 0
 
 
-def change(spec: Spec, parsed: Parsed) -> None:
+def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
     """Apply the flags to a spec that was read. Raises CommandError for what does not fit it."""
     apply_fields(spec, update_flags(), parsed)
-    _replicas(spec, parsed)
-    for step in (_labels, _lists, _environment, _mounts, _dns, _hosts, _placement, _generic_resources, _ports,
-                 _ulimits, _healthcheck, _log_driver, _capabilities):  # fmt: skip
+    _update_replicas(spec, parsed)
+    for step in (_update_labels, _update_lists, _update_env, _update_mounts, _update_dns, _update_hosts, _update_placement, _update_generic_resources, _update_ports,
+                 _update_ulimits, _update_healthcheck, _update_log_driver, _update_capabilities):  # fmt: skip
         step(spec, parsed)
-    if parsed.on("force"):
-        template = section(spec, "TaskTemplate")
+    if parsed.get_bool("force"):
+        template = ensure_section(spec, "TaskTemplate")
         template["ForceUpdate"] = int(template.get("ForceUpdate") or 0) + 1
 
 
-def _found(spec: Spec, path: str) -> Any:
+def _get_field(spec: Spec, path: str) -> Any:
     """What is at a dotted path, without making it."""
     value: Any = spec
     for name in path.split("."):
@@ -85,7 +88,7 @@ def _found(spec: Spec, path: str) -> Any:
     return value
 
 
-def _replicas(spec: Spec, parsed: Parsed) -> None:
+def _update_replicas(spec: Spec, parsed: ParsedArgs) -> None:
     mode = spec.get("Mode") or {}
     if parsed.has("max-concurrent"):
         if mode.get("ReplicatedJob") is None:
@@ -99,203 +102,231 @@ def _replicas(spec: Spec, parsed: Parsed) -> None:
         or mode.get("ReplicatedJob") is not None
     ):
         raise CommandError("replicas can only be used with replicated mode")
-    section(spec, "Mode.Replicated")["Replicas"] = parsed.values["replicas"]
+    ensure_section(spec, "Mode.Replicated")["Replicas"] = parsed.values["replicas"]
 
 
-def _labels(spec: Spec, parsed: Parsed) -> None:
+def _update_labels(spec: Spec, parsed: ParsedArgs) -> None:
     for flag, path in (
         ("label", "Labels"),
         ("container-label", f"{_CONTAINER}.Labels"),
         ("sysctl", f"{_CONTAINER}.Sysctls"),
     ):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
-            gone = {
-                text.partition("=")[0] if flag == "sysctl" else text for text in parsed.list(f"{flag}-rm")
+            removed = {
+                text.partition("=")[0] if flag == "sysctl" else text for text in parsed.get_list(f"{flag}-rm")
             }
-            kept = {key: value for key, value in (_found(spec, path) or {}).items() if key not in gone}
-            put(spec, path, {**kept, **pairs(parsed.list(f"{flag}-add"))})
+            remaining = {
+                key: value for key, value in (_get_field(spec, path) or {}).items() if key not in removed
+            }
+            set_field(spec, path, {**remaining, **parse_key_values(parsed.get_list(f"{flag}-add"))})
 
 
-def _lists(spec: Spec, parsed: Parsed) -> None:
+def _update_lists(spec: Spec, parsed: ParsedArgs) -> None:
     """Lists of words, kept sorted so that an update that changes nothing is seen as such."""
     for flag, path in (
         ("group", f"{_CONTAINER}.Groups"),
         ("constraint", "TaskTemplate.Placement.Constraints"),
     ):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
-            every = [*(_found(spec, path) or []), *parsed.list(f"{flag}-add")]
-            put(spec, path, sorted(one for one in every if one not in parsed.list(f"{flag}-rm")))
+            merged = [*(_get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            set_field(
+                spec, path, sorted(item for item in merged if item not in parsed.get_list(f"{flag}-rm"))
+            )
 
 
-def _keyed(old: list[Any], new: list[Any], gone: set[str], key: Callable[[Any], str]) -> list[Any]:
+def _merge_by_key(old: list[Any], new: list[Any], removed: set[str], key: Callable[[Any], str]) -> list[Any]:
     """`old` without what is gone, then `new`, one of a key: the last, at the place of the first."""
-    result = {key(one): one for one in old if key(one) not in gone}
-    result.update((key(one), one) for one in new)
+    result = {key(item): item for item in old if key(item) not in removed}
+    result.update((key(item), item) for item in new)
     return list(result.values())
 
 
-def _name(text: str) -> str:
+def _key_of(text: str) -> str:
     return text.partition("=")[0]
 
 
-def _environment(spec: Spec, parsed: Parsed) -> None:
+def _update_env(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.has("env-add", "env-rm"):
         path = f"{_CONTAINER}.Env"
-        put(
+        set_field(
             spec,
             path,
-            _keyed(_found(spec, path) or [], parsed.list("env-add"), set(parsed.list("env-rm")), _name),
+            _merge_by_key(
+                _get_field(spec, path) or [],
+                parsed.get_list("env-add"),
+                set(parsed.get_list("env-rm")),
+                _key_of,
+            ),
         )
 
 
-def _mounts(spec: Spec, parsed: Parsed) -> None:
+def _update_mounts(spec: Spec, parsed: ParsedArgs) -> None:
     if not parsed.has("mount-add", "mount-rm"):
         return
     path = f"{_CONTAINER}.Mounts"
-    added = parsed.list("mount-add")
-    targets = [one["Target"] for one in added]
+    added = parsed.get_list("mount-add")
+    targets = [item["Target"] for item in added]
     if len(set(targets)) < len(targets):
         raise CommandError("duplicate mount target")
-    mounts = _keyed(_found(spec, path) or [], added, set(), lambda one: str(one["Target"]))
-    mounts = [one for one in mounts if one["Target"] not in parsed.list("mount-rm")]
-    put(spec, path, sorted(mounts, key=lambda one: (one.get("Source") or "", one["Target"])))
+    mounts = _merge_by_key(_get_field(spec, path) or [], added, set(), lambda item: str(item["Target"]))
+    mounts = [mount for mount in mounts if mount["Target"] not in parsed.get_list("mount-rm")]
+    set_field(spec, path, sorted(mounts, key=lambda item: (item.get("Source") or "", item["Target"])))
 
 
-def _dns(spec: Spec, parsed: Parsed) -> None:
+def _update_dns(spec: Spec, parsed: ParsedArgs) -> None:
     for flag, name in (("dns", "Nameservers"), ("dns-search", "Search"), ("dns-option", "Options")):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
             path = f"{_CONTAINER}.DNSConfig.{name}"
-            every = [*(_found(spec, path) or []), *parsed.list(f"{flag}-add")]
-            put(spec, path, sorted({one for one in every if one not in parsed.list(f"{flag}-rm")}))
+            merged = [*(_get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            set_field(
+                spec, path, sorted({item for item in merged if item not in parsed.get_list(f"{flag}-rm")})
+            )
 
 
-def _hosts(spec: Spec, parsed: Parsed) -> None:
+def _update_hosts(spec: Spec, parsed: ParsedArgs) -> None:
     """Entries are `IP NAME [ALIAS...]`; `NAME` or `NAME:IP` removes the name; entries left empty go too."""
     if not parsed.has("host-add", "host-rm"):
         return
-    gone = [(name, address) for name, _, address in (text.partition(":") for text in parsed.list("host-rm"))]
+    removed = [
+        (name, address) for name, _, address in (text.partition(":") for text in parsed.get_list("host-rm"))
+    ]
     result: dict[str, None] = {}
-    for entry in _found(spec, f"{_CONTAINER}.Hosts") or []:
+    for entry in _get_field(spec, f"{_CONTAINER}.Hosts") or []:
         address, *names = entry.split()
-        names = [one for one in names if not any(name == one and ip in ("", address) for name, ip in gone)]
+        names = [
+            item for item in names if not any(name == item and ip in ("", address) for name, ip in removed)
+        ]
         if names:
             result[" ".join([address, *names])] = None
-    result.update(dict.fromkeys(parsed.list("host-add")))
-    put(spec, f"{_CONTAINER}.Hosts", list(result))
+    result.update(dict.fromkeys(parsed.get_list("host-add")))
+    set_field(spec, f"{_CONTAINER}.Hosts", list(result))
 
 
-def _placement(spec: Spec, parsed: Parsed) -> None:
+def _update_placement(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.has("placement-pref-add", "placement-pref-rm"):
         path = "TaskTemplate.Placement.Preferences"
-        gone = parsed.list("placement-pref-rm")
-        kept = [one for one in _found(spec, path) or [] if one not in gone]
-        put(spec, path, [*kept, *parsed.list("placement-pref-add")])
+        removed = parsed.get_list("placement-pref-rm")
+        remaining = [item for item in _get_field(spec, path) or [] if item not in removed]
+        set_field(spec, path, [*remaining, *parsed.get_list("placement-pref-add")])
 
 
-def _generic_resources(spec: Spec, parsed: Parsed) -> None:
+def _update_generic_resources(spec: Spec, parsed: ParsedArgs) -> None:
     if not parsed.has("generic-resource-add", "generic-resource-rm"):
         return
 
     def kind(one: Any) -> str:
         return str((one.get("DiscreteResourceSpec") or one.get("NamedResourceSpec"))["Kind"])
 
-    every = _keyed(_found(spec, _RESERVED) or [], resources(parsed.list("generic-resource-add")), set(), kind)
-    for name in parsed.list("generic-resource-rm"):
-        if name not in [kind(one) for one in every]:
+    merged = _merge_by_key(
+        _get_field(spec, _GENERIC_RESOURCES) or [],
+        check_generic_resources(parsed.get_list("generic-resource-add")),
+        set(),
+        kind,
+    )
+    for name in parsed.get_list("generic-resource-rm"):
+        if name not in [kind(item) for item in merged]:
             raise CommandError(f"could not find generic-resource `{name}` to remove it")
-        every = [one for one in every if kind(one) != name]
-    put(spec, _RESERVED, every)
+        merged = [item for item in merged if kind(item) != name]
+    set_field(spec, _GENERIC_RESOURCES, merged)
 
 
-def _full(port: dict[str, Any]) -> tuple[Any, ...]:
+def _port_key(port: dict[str, Any]) -> tuple[Any, ...]:
     return (port.get("PublishedPort") or 0, port.get("TargetPort"), port.get("Protocol") or "tcp",
             port.get("PublishMode") or "ingress")  # fmt: skip
 
 
-def _reach(port: dict[str, Any]) -> tuple[Any, Any]:
+def _port_extensions(port: dict[str, Any]) -> tuple[Any, Any]:
     """What swarmpy offers beyond Docker: naming a published port again with another of these replaces it."""
     return (port.get("HostIP") or "", port.get("Source") or "")
 
 
-def _ports(spec: Spec, parsed: Parsed) -> None:
+def _update_ports(spec: Spec, parsed: ParsedArgs) -> None:
     """Removing matches target port, protocol and mode."""
     if not parsed.has("publish-add", "publish-rm"):
         return
-    gone = {_full(one)[1:] for one in parsed.list("publish-rm")}
-    old = _found(spec, "EndpointSpec.Ports") or []
-    ports = {_full(one): one for one in old if _full(one)[1:] not in gone}
-    special = {_full(one) for one in old if any(_reach(one))}
-    for one in parsed.list("publish-add"):
-        if _full(one) in special:  # what is not sent stays as it was
+    removed = {_port_key(item)[1:] for item in parsed.get_list("publish-rm")}
+    old = _get_field(spec, "EndpointSpec.Ports") or []
+    ports = {_port_key(item): item for item in old if _port_key(item)[1:] not in removed}
+    extended = {_port_key(item) for item in old if any(_port_extensions(item))}
+    for one in parsed.get_list("publish-add"):
+        if _port_key(one) in extended:  # what is not sent stays as it was
             one = {"HostIP": "", "Source": "", **one}  # noqa: PLW2901  the same port, in full
-        if _reach(ports.get(_full(one), {})) != _reach(one) or _full(one) not in ports:
-            ports[_full(one)] = one
-    texts = {f"{key[0]}:{key[1]}/{key[2]}/{key[3]}": one for key, one in ports.items()}
-    put(spec, "EndpointSpec.Ports", [texts[key] for key in sorted(texts)])
+        if (
+            _port_extensions(ports.get(_port_key(one), {})) != _port_extensions(one)
+            or _port_key(one) not in ports
+        ):
+            ports[_port_key(one)] = one
+    by_sort_key = {f"{key[0]}:{key[1]}/{key[2]}/{key[3]}": one for key, one in ports.items()}
+    set_field(spec, "EndpointSpec.Ports", [by_sort_key[key] for key in sorted(by_sort_key)])
 
 
-def _ulimits(spec: Spec, parsed: Parsed) -> None:
+def _update_ulimits(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.has("ulimit-add", "ulimit-rm"):
         path = f"{_CONTAINER}.Ulimits"
-        gone = {_name(text) for text in parsed.list("ulimit-rm")}
-        found = _keyed(
-            _found(spec, path) or [], parsed.list("ulimit-add"), gone, lambda one: str(one["Name"])
+        removed = {_key_of(text) for text in parsed.get_list("ulimit-rm")}
+        merged = _merge_by_key(
+            _get_field(spec, path) or [],
+            parsed.get_list("ulimit-add"),
+            removed,
+            lambda item: str(item["Name"]),
         )
-        put(spec, path, sorted(found, key=lambda one: str(one["Name"])))
+        set_field(spec, path, sorted(merged, key=lambda item: str(item["Name"])))
 
 
-def _healthcheck(spec: Spec, parsed: Parsed) -> None:
-    if not parsed.has("no-healthcheck", *HEALTH):
+def _update_healthcheck(spec: Spec, parsed: ParsedArgs) -> None:
+    if not parsed.has("no-healthcheck", *HEALTH_FLAGS):
         return
-    container = section(spec, _CONTAINER)
-    if parsed.on("no-healthcheck"):
-        if parsed.has(*HEALTH):
+    container = ensure_section(spec, _CONTAINER)
+    if parsed.get_bool("no-healthcheck"):
+        if parsed.has(*HEALTH_FLAGS):
             raise CommandError("--no-healthcheck conflicts with --health-* options")
         container["Healthcheck"] = {"Test": ["NONE"]}
         return
-    check = section(container, "Healthcheck")
+    check = ensure_section(container, "Healthcheck")
     if (check.get("Test") or [""])[0] == "NONE":
         del check["Test"]
     for flag, field in (("health-interval", "Interval"), ("health-timeout", "Timeout"),
                         ("health-start-period", "StartPeriod"), ("health-start-interval", "StartInterval"),
                         ("health-retries", "Retries")):  # fmt: skip
         if parsed.has(flag):
-            put(check, field, parsed.values[flag])
+            set_field(check, field, parsed.values[flag])
     if parsed.has("health-cmd"):
-        put(check, "Test", ["CMD-SHELL", parsed.text("health-cmd")] if parsed.text("health-cmd") else [])
+        set_field(
+            check, "Test", ["CMD-SHELL", parsed.get_str("health-cmd")] if parsed.get_str("health-cmd") else []
+        )
 
 
-def _log_driver(spec: Spec, parsed: Parsed) -> None:
+def _update_log_driver(spec: Spec, parsed: ParsedArgs) -> None:
     """A new driver replaces the old one with all its options."""
-    if not parsed.text("log-driver"):
+    if not parsed.get_str("log-driver"):
         if parsed.has("log-opt"):
             raise CommandError(
                 "--log-opt needs --log-driver: a new driver replaces the old one with its options"
             )
         return
-    options = pairs(parsed.list("log-opt"))
-    name = parsed.text("log-driver")
-    section(spec, "TaskTemplate")["LogDriver"] = (
+    options = parse_key_values(parsed.get_list("log-opt"))
+    name = parsed.get_str("log-driver")
+    ensure_section(spec, "TaskTemplate")["LogDriver"] = (
         {"Name": name, "Options": options} if options else {"Name": name}
     )
 
 
-def _capabilities(spec: Spec, parsed: Parsed) -> None:
+def _update_capabilities(spec: Spec, parsed: ParsedArgs) -> None:
     """Adding what was dropped (or dropping what was added) only takes that back; RESET forgets the list."""
     if not parsed.has("cap-add", "cap-drop"):
         return
-    container = section(spec, _CONTAINER)
-    add = {capability(word) for word in container.get("CapabilityAdd") or []}
-    drop = {capability(word) for word in container.get("CapabilityDrop") or []}
-    adding = {capability(word) for word in parsed.list("cap-add")}
-    dropping = {capability(word) for word in parsed.list("cap-drop")}
-    if "RESET" in adding:
-        adding, add = adding - {"RESET"}, set()
-    if "RESET" in dropping:
-        dropping, drop = dropping - {"RESET"}, set()
-    for word in dropping - adding:
-        (add.discard if word in add else drop.add)(word)
-    for word in adding:
-        (drop.discard if word in drop else add.add)(word)
-    put(container, "CapabilityAdd", ["ALL"] if "ALL" in add else sorted(add))
-    put(container, "CapabilityDrop", ["ALL"] if "ALL" in drop else sorted(drop))
+    container = ensure_section(spec, _CONTAINER)
+    add = {normalize_capability(name) for name in container.get("CapabilityAdd") or []}
+    drop = {normalize_capability(name) for name in container.get("CapabilityDrop") or []}
+    to_add = {normalize_capability(name) for name in parsed.get_list("cap-add")}
+    to_drop = {normalize_capability(name) for name in parsed.get_list("cap-drop")}
+    if "RESET" in to_add:
+        to_add, add = to_add - {"RESET"}, set()
+    if "RESET" in to_drop:
+        to_drop, drop = to_drop - {"RESET"}, set()
+    for cap in to_drop - to_add:
+        (add.discard if cap in add else drop.add)(cap)
+    for cap in to_add:
+        (drop.discard if cap in drop else add.add)(cap)
+    set_field(container, "CapabilityAdd", ["ALL"] if "ALL" in add else sorted(add))
+    set_field(container, "CapabilityDrop", ["ALL"] if "ALL" in drop else sorted(drop))

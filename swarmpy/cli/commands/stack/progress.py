@@ -13,24 +13,24 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.commands.service.progress import INTERVAL, Screen, SilentScreen
-from swarmpy.cli.format.human import printable
+from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
+from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
 
-FAILURES, FAILING_SECONDS = 3, 30.0
+MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
 """A service has failed when one slot has failed so often, over so long. Services often crash a few times
 while their database starts."""
-PENDING_SECONDS = 60.0
+PENDING_TIMEOUT = 60.0
 """For how long a task may fit on no node."""
-MOST_REDRAWN = 20
+MAX_REDRAWN_LINES = 20
 """Lines that are redrawn in place: more may not fit the terminal."""
 
 
 @dataclass
-class Rollout:
+class RolloutProgress:
     """One service's progress. `settled`: it was not changed, so there is no need to watch it stay up."""
 
-    settled: bool = False
+    unchanged: bool = False
     text: str = ""
     done: bool = False
     failed: bool = False
@@ -49,66 +49,70 @@ class Rollout:
         converged = status["converged"] or (
             status["finished"] and up == status["total"] and state != "updating"
         )
-        if state in ("paused", "rollback_paused", "rollback_completed") and not self.settled:
+        if state in ("paused", "rollback_paused", "rollback_completed") and not self.unchanged:
             cause = error or status["update"].get("error")
             self._fail(status["update"]["message"] + (f"; last failure: {cause}" if cause else ""))
         elif state == "rollback_started":
             self.text += f", {status['update']['message']}"
         elif converged:
             self._up_since = now if self._up_since is None else self._up_since
-            stayed_up = self.settled and not self._was_down
-            watched = stayed_up or status["job"] or state == "completed" or not status["running"]
-            self.done = bool(watched) or now - self._up_since >= status["monitor"] / 1e9
+            stayed_up = self.unchanged and not self._was_down
+            verified = stayed_up or status["job"] or state == "completed" or not status["running"]
+            self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
             self.text += "" if self.done else ", verifying"
         else:
             self._up_since, self._was_down = None, True
-            self._not_up(status, error, now)
+            self._observe_unconverged(status, error, now)
 
-    def _not_up(self, status: dict[str, Any], error: str, now: float) -> None:
-        fresh = [one for one in status["failures"] if one["task"] not in self._failures.get(one["slot"], ())]
-        for one in fresh:
-            self._failures.setdefault(one["slot"], {})[one["task"]] = now
+    def _observe_unconverged(self, status: dict[str, Any], error: str, now: float) -> None:
+        new_failures = [
+            item for item in status["failures"] if item["task"] not in self._failures.get(item["slot"], ())
+        ]
+        for failure in new_failures:
+            self._failures.setdefault(failure["slot"], {})[failure["task"]] = now
         self._pending_since = (self._pending_since or now) if status["pending"] else None
-        slots = [list(self._failures[one["slot"]].values()) for one in fresh]
+        slots = [list(self._failures[item["slot"]].values()) for item in new_failures]
         if status["gave_up"]:
             self._fail(f"{error or 'its task was stopped'}; the restart policy allows no further attempt")
-        elif any(len(times) >= FAILURES and now - times[0] >= FAILING_SECONDS for times in slots):
+        elif any(
+            len(times) >= MAX_SLOT_FAILURES and now - times[0] >= MIN_FAILING_SECONDS for times in slots
+        ):
             self._fail(f"its tasks keep failing: {error}")
-        elif self._pending_since is not None and now - self._pending_since >= PENDING_SECONDS:
+        elif self._pending_since is not None and now - self._pending_since >= PENDING_TIMEOUT:
             self._fail(status["pending"])
         elif status["pending"] or error:
             self.text += f", {status['pending'] or 'last failure: ' + error}"
 
-    def _fail(self, why: str) -> None:
-        self.text, self.done, self.failed = f"failed: {why}", True, True
+    def _fail(self, reason: str) -> None:
+        self.text, self.done, self.failed = f"failed: {reason}", True, True
 
 
 def wait_for_services(
     client: Client, ids: Iterable[str], *, quiet: bool, unchanged: Collection[str] = ()
 ) -> None:
     """Return once all have converged. Raises CommandError that names those which failed."""
-    waiting = {key: Rollout(settled=key in unchanged) for key in ids}
-    dumb = not sys.stdout.isatty() or len(waiting) > MOST_REDRAWN
-    screen = SilentScreen() if quiet else Screen(sys.stdout, dumb=dumb)
+    waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
+    plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
+    writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
     failures: list[str] = []
     try:
         while waiting:
-            found = client.call("POST", "/swarmpy/v1/progress", {"Services": list(waiting)})["services"]
-            for status in found:
+            statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(waiting)})["services"]
+            for status in statuses:
                 rollout = waiting[status["id"]]
                 rollout.observe(status, time.monotonic())
-                screen.line(status["name"], printable(rollout.text))
+                writer.update_line(status["name"], escape_control(rollout.text))
                 if rollout.failed:
                     hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
                         status["name"]
                     )
-                    failures.append(f"service {status['name']} {printable(rollout.text)}\n  {hint}")
-            removed = waiting.keys() - {status["id"] for status in found}
+                    failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
+            removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed meanwhile" for key in sorted(removed))
             waiting = {key: one for key, one in waiting.items() if not one.done and key not in removed}
-            time.sleep(INTERVAL if waiting else 0)
+            time.sleep(POLL_INTERVAL if waiting else 0)
     except KeyboardInterrupt:
-        screen.say("Operation continuing in background.")
+        writer.print_line("Operation continuing in background.")
         raise
     if failures:
         raise CommandError("\n".join(failures))

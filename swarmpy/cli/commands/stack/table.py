@@ -2,48 +2,48 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FILTERS, FORMAT, PS, QUIET_IDS
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
-from swarmpy.cli.parser.values import LIST, STRINGS, SWITCH, choice
+from swarmpy.cli.commands.node.table import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, LIST, STRINGS, choice
 
-_FILES = (
+_FILE_FLAGS = (
     Flag("compose-file", STRINGS, 'Path to a Compose file, or "-" for standard input (default: '
          "compose.yaml or docker-compose.yml)", short="c"),
     Flag("env-file", LIST, "Read variables for interpolation from this file instead of .env"),
     Flag("profile", LIST, "Enable the services of a profile"),
 )  # fmt: skip
-_DEPLOY = (
-    *_FILES,
-    Flag("detach", SWITCH, "Exit immediately instead of waiting for the services to converge", short="d"),
-    Flag("plan", SWITCH, "Print what would change and restart, and change nothing"),
-    Flag("prune", SWITCH, "Remove services that are no longer in the file"),
-    Flag("quiet", SWITCH, "Suppress progress output", short="q"),
+_DEPLOY_FLAGS = (
+    *_FILE_FLAGS,
+    Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
+    Flag("plan", BOOL, "Print what would change and restart, and change nothing"),
+    Flag("prune", BOOL, "Remove services that are no longer in the file"),
+    Flag("quiet", BOOL, "Suppress progress output", short="q"),
     Flag(
         "resolve-image",
         choice("always", "changed", "never"),
         'Query the registry to resolve image digest and supported platforms ("always", "changed", "never")',
         default="always",
     ),
-    Flag("with-registry-auth", SWITCH, "Send registry authentication details to the nodes"),
+    Flag("with-registry-auth", BOOL, "Send registry authentication details to the nodes"),
 )
-_SKIP = Flag("skip-interpolation", SWITCH, "Merge the files without substituting variables")
-_DETACH = Flag("detach", SWITCH, "Do not wait until the stack's tasks have stopped", short="d")
+_SKIP_INTERPOLATION = Flag("skip-interpolation", BOOL, "Merge the files without substituting variables")
+_DETACH = Flag("detach", BOOL, "Do not wait until the stack's tasks have stopped", short="d")
 
-NOUN = Noun(
+GROUP = CommandGroup(
     "stack",
     "Manage stacks from Compose files",
     (
-        Verb("config", "Print the Compose files merged and interpolated", "swarmpy.cli.commands.stack.deploy:config",
-             flags=(*_FILES, _SKIP)),
-        Verb("deploy", "Deploy a new stack or update an existing one", "swarmpy.cli.commands.stack.deploy:deploy",
-             aliases=("up",), args="STACK", count=(1, 1), flags=_DEPLOY, subject="stack"),
-        Verb("ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)),
-        Verb("ps", "List the tasks of a stack", "swarmpy.cli.commands.stack.handlers:ps", args="STACK", count=(1, 1), flags=PS,
-             subject="stack"),
-        Verb("rm", "Remove one or more stacks; volumes are kept", "swarmpy.cli.commands.stack.handlers:remove",
+        Command("config", "Print the Compose files merged and interpolated", "swarmpy.cli.commands.stack.deploy:config",
+             flags=(*_FILE_FLAGS, _SKIP_INTERPOLATION)),
+        Command("deploy", "Deploy a new stack or update an existing one", "swarmpy.cli.commands.stack.deploy:deploy",
+             aliases=("up",), args="STACK", count=(1, 1), flags=_DEPLOY_FLAGS, completes="stack"),
+        Command("ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)),
+        Command("ps", "List the tasks of a stack", "swarmpy.cli.commands.stack.handlers:ps", args="STACK", count=(1, 1), flags=PS_FLAGS,
+             completes="stack"),
+        Command("rm", "Remove one or more stacks; volumes are kept", "swarmpy.cli.commands.stack.handlers:remove",
              aliases=("remove", "down"), args="STACK [STACK...]", count=(1, -1), flags=(_DETACH,),
-             subject="stack"),
-        Verb("services", "List the services of a stack", "swarmpy.cli.commands.stack.handlers:services", args="STACK",
-             count=(1, 1), flags=(FILTERS, FORMAT, QUIET_IDS), subject="stack"),
+             completes="stack"),
+        Command("services", "List the services of a stack", "swarmpy.cli.commands.stack.handlers:services", args="STACK",
+             count=(1, 1), flags=(FILTERS, FORMAT, QUIET_IDS), completes="stack"),
     ),
 )  # fmt: skip

@@ -8,97 +8,97 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from swarmpy.cli.client import Client, Unreachable
+from swarmpy.cli.client import Client, DaemonUnreachableError
 from swarmpy.cli.commands.service.spec import apply_fields
-from swarmpy.cli.commands.swarm.table import NOUN, SPEC
-from swarmpy.cli.format.output import out, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host.versions import kernel_problem
 
 DEFAULT_PORT = "2377"
-INTERRUPTED = 130
-LEAVE_SECONDS = 300.0
+EXIT_INTERRUPTED = 130
+LEAVE_TIMEOUT = 300.0
 """A node that leaves first stops its tasks, for which they have a minute, and removes what is left."""
 
 
-def _availability(parsed: Parsed) -> str:
-    word = parsed.text("availability").lower() if parsed.has("availability") else ""
-    if word not in ("", "active", "pause", "drain"):
+def _availability(parsed: ParsedArgs) -> str:
+    value = parsed.get_str("availability").lower() if parsed.has("availability") else ""
+    if value not in ("", "active", "pause", "drain"):
         raise CommandError(
-            f'invalid availability "{parsed.text("availability")}", '
+            f'invalid availability "{parsed.get_str("availability")}", '
             "only active, pause and drain are supported"
         )
-    return word
+    return value
 
 
-def _listen(parsed: Parsed) -> str:
+def _listen_address(parsed: ParsedArgs) -> str:
     """The listen address with its port."""
-    text = parsed.text("listen-addr") or f"0.0.0.0:{DEFAULT_PORT}"
+    text = parsed.get_str("listen-addr") or f"0.0.0.0:{DEFAULT_PORT}"
     bare = text.rpartition("]")[2]
     return text if ":" in bare else f"{text}:{DEFAULT_PORT}"
 
 
-def _reach(parsed: Parsed) -> Client:
+def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     """The daemon, started where none answers."""
     if problem := kernel_problem(os.uname().release):
         warn(f"WARNING: {problem}. Overlay networks and published ports may not work on this node.")
     client = Client(parsed.host)
     try:
         client.ping()
-    except Unreachable:
+    except DaemonUnreachableError:
         from swarmpy.cli.commands.swarm.start_daemon import start_daemon
 
         start_daemon(client.host)
     return client
 
 
-def _interrupted(what: str) -> int:
-    warn(f"\nInterrupted: the daemon may still {what}; `swarmpy info` shows how far it is.")
-    return INTERRUPTED
+def _report_interrupted(action: str) -> int:
+    warn(f"\nInterrupted: the daemon may still {action}; `swarmpy info` shows how far it is.")
+    return EXIT_INTERRUPTED
 
 
-def init(parsed: Parsed) -> int:
+def init(parsed: ParsedArgs) -> int:
     """Make a new cluster."""
     availability = _availability(parsed)
     spec: dict[str, Any] = {}
-    apply_fields(spec, SPEC, parsed)
+    apply_fields(spec, SPEC_FLAGS, parsed)
     if parsed.has("autolock"):
-        spec["EncryptionConfig"] = {"AutoLockManagers": parsed.on("autolock")}
-    pools = [pool for text in parsed.list("default-addr-pool") for pool in text.split(",") if pool]
+        spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
+    pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
     body = {
-        "ListenAddr": _listen(parsed),
-        "AdvertiseAddr": parsed.text("advertise-addr"),
-        "DataPathAddr": parsed.text("data-path-addr"),
+        "ListenAddr": _listen_address(parsed),
+        "AdvertiseAddr": parsed.get_str("advertise-addr"),
+        "DataPathAddr": parsed.get_str("data-path-addr"),
         "DataPathPort": parsed.values.get("data-path-port", 0),
         "DefaultAddrPool": pools,
         "SubnetSize": parsed.values.get("default-addr-pool-mask-length", 24),
-        "ForceNewCluster": parsed.on("force-new-cluster"),
-        "AutoLockManagers": parsed.on("autolock"),
+        "ForceNewCluster": parsed.get_bool("force-new-cluster"),
+        "AutoLockManagers": parsed.get_bool("autolock"),
         "Availability": availability,
         "Spec": spec,
     }
-    client = _reach(parsed)
+    client = _connect_or_start_daemon(parsed)
     try:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
-        return _interrupted("make the cluster")
+        return _report_interrupted("make the cluster")
     except CommandError as error:
         if "could not choose an IP address to advertise" in error.message or (
             "could not find the system's IP address" in error.message
         ):
             raise CommandError(f"{error.message} - specify one with --advertise-addr", error.code) from None
         raise
-    out(f"Swarm initialized: current node ({node}) is now a manager.\n")
-    _print_join(client, node, "worker")
-    out("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
-    if parsed.on("autolock"):
-        _print_unlock(client)
+    echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
+    _print_join_command(client, node, "worker")
+    echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
+    if parsed.get_bool("autolock"):
+        _print_unlock_key(client)
     return 0
 
 
-def _print_unlock(client: Client) -> None:
+def _print_unlock_key(client: Client) -> None:
     key = client.get("/swarm/unlockkey")["UnlockKey"]
-    out(
+    echo(
         "\nTo unlock a swarm manager after it restarts, run the `swarmpy swarm unlock`\n"
         f"command and provide the following key:\n\n    {key}\n\n"
         "Remember to store this key in a password manager, since without it you\n"
@@ -106,58 +106,58 @@ def _print_unlock(client: Client) -> None:
     )
 
 
-def _print_join(client: Client, node: str, role: str) -> None:
+def _print_join_command(client: Client, node: str, role: str) -> None:
     """The command that adds a node of that role; nothing where the node is no manager."""
     address = (client.get(f"/nodes/{node}").get("ManagerStatus") or {}).get("Addr", "")
     tokens = client.get("/swarm")["JoinTokens"]
     if address:
-        out(
+        echo(
             f"To add a {role} to this swarm, run the following command:\n\n"
             f"    swarmpy join --token {tokens[role.capitalize()]} {address}\n"
         )
 
 
-def join(parsed: Parsed) -> int:
+def join(parsed: ParsedArgs) -> int:
     """Join a cluster."""
     body = {
-        "ListenAddr": _listen(parsed),
-        "AdvertiseAddr": parsed.text("advertise-addr"),
-        "DataPathAddr": parsed.text("data-path-addr"),
+        "ListenAddr": _listen_address(parsed),
+        "AdvertiseAddr": parsed.get_str("advertise-addr"),
+        "DataPathAddr": parsed.get_str("data-path-addr"),
         "RemoteAddrs": [parsed.args[0]],
-        "JoinToken": parsed.text("token"),
+        "JoinToken": parsed.get_str("token"),
         "Availability": _availability(parsed),
     }
-    client = _reach(parsed)
+    client = _connect_or_start_daemon(parsed)
     try:
         client.call("POST", "/swarm/join", body)
         role = "manager" if client.get("/info")["Swarm"].get("ControlAvailable") else "worker"
     except KeyboardInterrupt:
-        return _interrupted("join the cluster")
-    out(f"This node joined a swarm as a {role}.")
+        return _report_interrupted("join the cluster")
+    echo(f"This node joined a swarm as a {role}.")
     return 0
 
 
-def join_token(parsed: Parsed) -> int:
+def join_token(parsed: ParsedArgs) -> int:
     """Show or rotate a join token."""
     role = parsed.args[0]
     if role not in ("worker", "manager"):
         raise CommandError(f"unknown role {role}")
     client = Client(parsed.host)
-    if parsed.on("rotate"):
+    if parsed.get_bool("rotate"):
         cluster = client.get("/swarm")
-        query = _rotations(cluster)
+        query = _update_query(cluster)
         query[f"rotate{role.capitalize()}Token"] = "true"
         client.call("POST", "/swarm/update", cluster["Spec"], query=query)
-        if not parsed.on("quiet"):
-            out(f"Successfully rotated {role} join token.\n")
-    if parsed.on("quiet"):
-        out(client.get("/swarm")["JoinTokens"][role.capitalize()])
+        if not parsed.get_bool("quiet"):
+            echo(f"Successfully rotated {role} join token.\n")
+    if parsed.get_bool("quiet"):
+        echo(client.get("/swarm")["JoinTokens"][role.capitalize()])
         return 0
-    _print_join(client, client.get("/info")["Swarm"]["NodeID"], role)
+    _print_join_command(client, client.get("/info")["Swarm"]["NodeID"], role)
     return 0
 
 
-def _rotations(cluster: dict[str, Any]) -> dict[str, str]:
+def _update_query(cluster: dict[str, Any]) -> dict[str, str]:
     return {
         "version": str(cluster["Version"]["Index"]),
         "rotateWorkerToken": "false",
@@ -166,46 +166,46 @@ def _rotations(cluster: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def leave(parsed: Parsed) -> int:
+def leave(parsed: ParsedArgs) -> int:
     """Leave the cluster."""
-    client = Client(parsed.host, timeout=LEAVE_SECONDS)
+    client = Client(parsed.host, timeout=LEAVE_TIMEOUT)
     try:
-        client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.on("force") else None)
+        client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:
-        return _interrupted("leave the cluster")
-    out("Node left the swarm.")
+        return _report_interrupted("leave the cluster")
+    echo("Node left the swarm.")
     return 0
 
 
-def update(parsed: Parsed) -> int:
+def update(parsed: ParsedArgs) -> int:
     """Change the cluster's spec; without flags, help."""
-    verb = NOUN.find("update")
-    if verb is None:
+    command = GROUP.find("update")
+    if command is None:
         raise AssertionError("the table has no update")
     if not parsed.given:
-        from swarmpy.cli.parser.help_text import verb_help
+        from swarmpy.cli.parser.help_text import command_help
 
-        out(verb_help(verb, parsed.path))
+        echo(command_help(command, parsed.path))
         return 0
     client = Client(parsed.host)
-    pools = parsed.list("default-addr-pool-add")
+    pools = parsed.get_list("default-addr-pool-add")
     if pools:
         client.call("POST", "/swarmpy/v1/address-pools", {"Add": pools})
         if parsed.given == {"default-addr-pool-add"}:
-            out("Swarm updated.")
+            echo("Swarm updated.")
             return 0
     cluster = client.get("/swarm")
     spec = cluster["Spec"]
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
-    apply_fields(spec, verb.flags, parsed)
-    client.call("POST", "/swarm/update", spec, query=_rotations(cluster))
-    out("Swarm updated.")
-    if parsed.on("autolock") and not locked:
-        _print_unlock(client)
+    apply_fields(spec, command.flags, parsed)
+    client.call("POST", "/swarm/update", spec, query=_update_query(cluster))
+    echo("Swarm updated.")
+    if parsed.get_bool("autolock") and not locked:
+        _print_unlock_key(client)
     return 0
 
 
-def later(parsed: Parsed) -> int:
+def unsupported(parsed: ParsedArgs) -> int:
     """Verbs of Docker's that this version does not have."""
     raise CommandError(
         f"'{parsed.path}' is not supported by this version of swarmpy: it neither rotates the cluster's root "

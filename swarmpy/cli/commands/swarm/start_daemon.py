@@ -11,17 +11,17 @@ import os
 import sys
 import time
 
-from swarmpy.cli.client import DEFAULT_HOST, Client, Unreachable, socket_path
+from swarmpy.cli.client import DEFAULT_HOST, Client, DaemonUnreachableError, socket_path
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 
 UNIT = "swarmpy.service"
-SYSTEMD = "/run/systemd/system"
-LOG = "/var/log/swarmpy/daemon.log"
-PATIENCE = 30.0
+SYSTEMD_RUN_DIR = "/run/systemd/system"
+DEFAULT_LOG_PATH = "/var/log/swarmpy/daemon.log"
+STARTUP_TIMEOUT = 30.0
 """Seconds that a new daemon has until its socket answers."""
-PAUSE = 0.05
-COMMAND = (sys.executable, "-m", "swarmpy", "daemon")
+POLL_INTERVAL = 0.05
+DAEMON_COMMAND = (sys.executable, "-m", "swarmpy", "daemon")
 """What is started; `--socket PATH` is added."""
 
 
@@ -32,56 +32,60 @@ def start_daemon(host: str) -> None:
             f"no swarmpy daemon answers at {host}, and only root can start one: run the command as root, or "
             "have the daemon started with systemctl start swarmpy"
         )
-    if host == DEFAULT_HOST and _unit_installed():
+    if host == DEFAULT_HOST and _is_unit_installed():
         _start_unit(host)
     else:
-        _spawn(host)
+        _spawn_detached(host)
 
 
-def _unit_installed() -> bool:
+def _is_unit_installed() -> bool:
     import subprocess
 
-    if not os.path.isdir(SYSTEMD):
+    if not os.path.isdir(SYSTEMD_RUN_DIR):
         return False
-    found = subprocess.run(["systemctl", "cat", UNIT], capture_output=True, check=False)
-    return found.returncode == 0
+    result = subprocess.run(["systemctl", "cat", UNIT], capture_output=True, check=False)
+    return result.returncode == 0
 
 
 def _start_unit(host: str) -> None:
     import subprocess
 
-    done = subprocess.run(["systemctl", "start", UNIT], capture_output=True, text=True, check=False)
-    if done.returncode:
+    result = subprocess.run(["systemctl", "start", UNIT], capture_output=True, text=True, check=False)
+    if result.returncode:
         raise CommandError(
-            f"systemd could not start {UNIT}: {done.stderr.strip() or 'no reason given'}; "
+            f"systemd could not start {UNIT}: {result.stderr.strip() or 'no reason given'}; "
             f"`journalctl -u {UNIT}` has the daemon's log"
         )
-    until = time.monotonic() + PATIENCE
-    while not _answers(host):
-        if time.monotonic() > until:
+    deadline = time.monotonic() + STARTUP_TIMEOUT
+    while not _is_responding(host):
+        if time.monotonic() > deadline:
             raise CommandError(
-                f"systemd started {UNIT}, but nothing answers at {host} after {PATIENCE:.0f} seconds; "
+                f"systemd started {UNIT}, but nothing answers at {host} after {STARTUP_TIMEOUT:.0f} seconds; "
                 f"`journalctl -u {UNIT}` has the daemon's log"
             )
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)
 
 
 def log_path(host: str) -> str:
     """Where the output of a daemon that we start goes: next to its socket, unless that is the default."""
-    return LOG if host == DEFAULT_HOST else os.path.join(os.path.dirname(socket_path(host)), "daemon.log")
+    return (
+        DEFAULT_LOG_PATH
+        if host == DEFAULT_HOST
+        else os.path.join(os.path.dirname(socket_path(host)), "daemon.log")
+    )
 
 
-def _spawn(host: str) -> None:
+def _spawn_detached(host: str) -> None:
     """Start `swarmpy daemon` in a session of its own."""
     import subprocess
 
     path = log_path(host)
     os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
-    begin = os.fstat(descriptor).st_size
+    log_offset = os.fstat(descriptor).st_size
     try:
         child = subprocess.Popen(
-            [*COMMAND, "--socket", socket_path(host)],
+            [*DAEMON_COMMAND, "--socket", socket_path(host)],
             stdin=subprocess.DEVNULL,
             stdout=descriptor,
             stderr=descriptor,
@@ -90,22 +94,22 @@ def _spawn(host: str) -> None:
         )
     finally:
         os.close(descriptor)
-    until = time.monotonic() + PATIENCE
-    while not _answers(host):
+    deadline = time.monotonic() + STARTUP_TIMEOUT
+    while not _is_responding(host):
         try:
-            code = child.wait(PAUSE)
+            code = child.wait(POLL_INTERVAL)
         except subprocess.TimeoutExpired:
-            if time.monotonic() < until:
+            if time.monotonic() < deadline:
                 continue
             child.kill()
             child.wait()
             raise CommandError(
                 f"the swarmpy daemon was started, but did not answer at {host} within "
-                f"{PATIENCE:.0f} seconds and was stopped; {_last_words(path, begin)}"
+                f"{STARTUP_TIMEOUT:.0f} seconds and was stopped; {_last_log_line(path, log_offset)}"
             ) from None
         raise CommandError(
             f"the swarmpy daemon ended with exit code {code} instead of answering at {host}; "
-            f"{_last_words(path, begin)}"
+            f"{_last_log_line(path, log_offset)}"
         )
     # The daemon outlives this command; its handle would warn about that when it is collected.
     child.returncode = 0
@@ -115,11 +119,11 @@ def _spawn(host: str) -> None:
     )
 
 
-def _answers(host: str) -> bool:
+def _is_responding(host: str) -> bool:
     client = Client(host)
     try:
         client.ping()
-    except Unreachable:
+    except DaemonUnreachableError:
         return False
     except CommandError:
         return False  # the socket is there, but its owner is still starting
@@ -128,9 +132,9 @@ def _answers(host: str) -> bool:
     return True
 
 
-def _last_words(path: str, begin: int) -> str:
+def _last_log_line(path: str, log_offset: int) -> str:
     """The last line that the daemon logged since `begin`, as the end of a sentence."""
     with open(path, "rb") as file:
-        file.seek(begin)
+        file.seek(log_offset)
         lines = [line for line in file.read().decode(errors="replace").splitlines() if line.strip()]
     return f"its last words in {path}: {lines[-1].strip()}" if lines else f"it left no word in {path}"

@@ -5,10 +5,10 @@ What the verbs do is in `swarm`.
 
 from __future__ import annotations
 
-from swarmpy.cli.parser.definitions import Flag, Noun, Verb
-from swarmpy.cli.parser.values import DURATION, INT, LIST, STRING, STRINGS, SWITCH, UINT, UINT32, choice
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
 
-QUIET_TOKEN = Flag("quiet", SWITCH, "Only display token", short="q")
+QUIET_TOKEN = Flag("quiet", BOOL, "Only display token", short="q")
 AVAILABILITY = Flag(
     "availability",
     choice("active", "pause", "drain"),
@@ -17,10 +17,10 @@ AVAILABILITY = Flag(
 )
 AUTOLOCK = Flag(
     "autolock",
-    SWITCH,
+    BOOL,
     "Enable manager autolocking, requiring an unlock key to start a stopped manager (not supported yet)",
 )
-SPEC = (
+SPEC_FLAGS = (
     Flag(
         "cert-expiry",
         DURATION,
@@ -39,7 +39,7 @@ SPEC = (
         "external-ca",
         LIST,
         "Specifications of one or more certificate signing endpoints",
-        refused="certificates are signed by the cluster's own CA only",
+        unsupported="certificates are signed by the cluster's own CA only",
     ),
     Flag(
         "max-snapshots",
@@ -65,7 +65,7 @@ SPEC = (
         pointer=True,
     ),
 )
-ADDRESSES = (
+ADDRESS_FLAGS = (
     Flag("advertise-addr", STRING, 'Advertised address (format: "<ip|interface>[:port]")'),
     Flag(
         "data-path-addr",
@@ -74,19 +74,19 @@ ADDRESSES = (
     ),
     Flag("listen-addr", STRING, 'Listen address (format: "<ip|interface>[:port]")', default="0.0.0.0:2377"),
 )
-LATER = "swarmpy.cli.commands.swarm.handlers:later"
+UNSUPPORTED_HANDLER = "swarmpy.cli.commands.swarm.handlers:unsupported"
 
-NOUN = Noun(
+GROUP = CommandGroup(
     "swarm",
     "Manage the cluster (Docker's words)",
     (
-        Verb(
+        Command(
             "init",
             "Initialize a swarm",
             "swarmpy.cli.commands.swarm.handlers:init",
             flags=(
-                *ADDRESSES,
-                *SPEC,
+                *ADDRESS_FLAGS,
+                *SPEC_FLAGS,
                 AUTOLOCK,
                 AVAILABILITY,
                 Flag(
@@ -102,43 +102,41 @@ NOUN = Noun(
                     "default address pool subnet mask length",
                     default="24",
                 ),
-                Flag("force-new-cluster", SWITCH, "Force create a new cluster from current state"),
+                Flag("force-new-cluster", BOOL, "Force create a new cluster from current state"),
             ),
         ),
-        Verb(
+        Command(
             "join",
             "Join a swarm as a node and/or manager",
             "swarmpy.cli.commands.swarm.handlers:join",
             args="HOST:PORT",
             count=(1, 1),
-            flags=(*ADDRESSES, AVAILABILITY, Flag("token", STRING, "Token for entry into the swarm")),
+            flags=(*ADDRESS_FLAGS, AVAILABILITY, Flag("token", STRING, "Token for entry into the swarm")),
         ),
-        Verb(
+        Command(
             "join-token",
             "Manage join tokens",
             "swarmpy.cli.commands.swarm.handlers:join_token",
             args="(worker|manager)",
             count=(1, 1),
-            subject=("worker", "manager"),
-            flags=(QUIET_TOKEN, Flag("rotate", SWITCH, "Rotate join token")),
+            completes=("worker", "manager"),
+            flags=(QUIET_TOKEN, Flag("rotate", BOOL, "Rotate join token")),
         ),
-        Verb(
+        Command(
             "leave",
             "Leave the swarm",
             "swarmpy.cli.commands.swarm.handlers:leave",
-            flags=(
-                Flag("force", SWITCH, "Force this node to leave the swarm, ignoring warnings", short="f"),
-            ),
+            flags=(Flag("force", BOOL, "Force this node to leave the swarm, ignoring warnings", short="f"),),
         ),
-        Verb(
+        Command(
             "update",
             "Update the swarm",
             "swarmpy.cli.commands.swarm.handlers:update",
             flags=(
-                *SPEC,
+                *SPEC_FLAGS,
                 Flag(
                     "autolock",
-                    SWITCH,
+                    BOOL,
                     "Change manager autolocking setting (not supported yet)",
                     field="EncryptionConfig.AutoLockManagers",
                 ),
@@ -149,8 +147,20 @@ NOUN = Noun(
                 ),
             ),
         ),
-        Verb("ca", "Display and rotate the root CA (not supported yet)", LATER, count=(0, -1), raw=True),
-        Verb("unlock", "Unlock swarm (not supported yet)", LATER, count=(0, -1), raw=True),
-        Verb("unlock-key", "Manage the unlock key (not supported yet)", LATER, count=(0, -1), raw=True),
+        Command(
+            "ca",
+            "Display and rotate the root CA (not supported yet)",
+            UNSUPPORTED_HANDLER,
+            count=(0, -1),
+            raw=True,
+        ),
+        Command("unlock", "Unlock swarm (not supported yet)", UNSUPPORTED_HANDLER, count=(0, -1), raw=True),
+        Command(
+            "unlock-key",
+            "Manage the unlock key (not supported yet)",
+            UNSUPPORTED_HANDLER,
+            count=(0, -1),
+            raw=True,
+        ),
     ),
 )

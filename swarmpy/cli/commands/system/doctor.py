@@ -10,44 +10,48 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import Client, Unreachable, socket_path
-from swarmpy.cli.format.output import out
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.client import Client, DaemonUnreachableError, socket_path
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, STATE_DIR, engine_config
 
-ENGINE = "unix:///var/run/docker.sock"
+ENGINE_HOST = "unix:///var/run/docker.sock"
 
 
-def doctor(parsed: Parsed) -> int:
+def doctor(parsed: ParsedArgs) -> int:
     """Print the findings. Exits 1 if any is an error."""
-    found = checks.findings(_observe(parsed))
-    healthy = all(finding.status != "error" for finding in found)
-    if parsed.text("format") == "json":
-        out(json.dumps({"healthy": healthy, "findings": [asdict(finding) for finding in found]}))
+    findings = checks.findings(_observe(parsed))
+    healthy = all(finding.status != "error" for finding in findings)
+    if parsed.get_str("format") == "json":
+        echo(json.dumps({"healthy": healthy, "findings": [asdict(finding) for finding in findings]}))
     else:
-        for finding in found:
+        for finding in findings:
             label = finding.status if finding.status == "ok" else finding.status.upper()
-            out(f"{label:9}{finding.check:14}{finding.message}")
+            echo(f"{label:9}{finding.check:14}{finding.message}")
             if finding.fix:
-                out(f"{'':23}Fix: {finding.fix}")
+                echo(f"{'':23}Fix: {finding.fix}")
     return 0 if healthy else 1
 
 
-def ask(host: str, path: str, who: str) -> tuple[dict[str, Any] | None, str]:
+def try_get(host: str, path: str, server_name: str) -> tuple[dict[str, Any] | None, str]:
     """A server's JSON answer, or None and the reason."""
     client = Client(host)
     socket = socket_path(client.host)
     if os.path.exists(socket) and not os.access(socket, os.W_OK):
-        return None, f"{checks.DENIED} to {who} at {client.host}"
+        return None, f"{checks.DENIED} to {server_name} at {client.host}"
     try:
-        answer = client.get(path)
-    except Unreachable:
-        return None, f"{who} does not answer at {client.host}"
+        response = client.get(path)
+    except DaemonUnreachableError:
+        return None, f"{server_name} does not answer at {client.host}"
     except CommandError as error:
-        return None, f"cannot ask {who} at {client.host}: {error.message}"
-    return (answer, "") if isinstance(answer, dict) else (None, f"what answers at {client.host} is not {who}")
+        return None, f"cannot ask {server_name} at {client.host}: {error.message}"
+    return (
+        (response, "")
+        if isinstance(response, dict)
+        else (None, f"what answers at {client.host} is not {server_name}")
+    )
 
 
 def _engine_config_error() -> str:
@@ -59,12 +63,12 @@ def _engine_config_error() -> str:
     return ""
 
 
-def _observe(parsed: Parsed) -> checks.Observed:
-    status, daemon_error = ask(parsed.host, "/swarmpy/v1/status", "the swarmpy daemon")
+def _observe(parsed: ParsedArgs) -> checks.Observed:
+    status, daemon_error = try_get(parsed.host, "/swarmpy/v1/status", "the swarmpy daemon")
     # The daemon says where its Engine and its state are; an older one does not.
     paths = (status or {}).get("paths", {})
-    engine, engine_error = ask(paths.get("engine", ENGINE), "/info", "the Docker Engine")
-    folders = [paths.get("state", str(STATE_DIR)), (engine or {}).get("DockerRootDir")]
+    engine, engine_error = try_get(paths.get("engine", ENGINE_HOST), "/info", "the Docker Engine")
+    directories = [paths.get("state", str(STATE_DIR)), (engine or {}).get("DockerRootDir")]
     managers = [manager["address"] for manager in status["node"]["managers"]] if status else []
     with ThreadPoolExecutor() as pool:
         errors = dict(zip(managers, pool.map(probe.connect_error, managers), strict=True))
@@ -80,6 +84,6 @@ def _observe(parsed: Parsed) -> checks.Observed:
         daemon_error=daemon_error,
         bound_ports=probe.bound_ports(),
         managers=errors,
-        free_bytes={folder: probe.free_bytes(Path(folder)) for folder in folders if folder},
+        free_bytes={directory: probe.free_bytes(Path(directory)) for directory in directories if directory},
         clock_synchronized=probe.clock_synchronized(),
     )

@@ -10,58 +10,58 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.format.human import human_duration, title
-from swarmpy.cli.format.output import columns, out
-from swarmpy.cli.parser.definitions import Parsed
+from swarmpy.cli.format.human import capitalize, human_duration
+from swarmpy.cli.format.output import align_columns, echo
+from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.gotemplate.values import go_json
 
 
-def explain(parsed: Parsed) -> int:
+def explain(parsed: ParsedArgs) -> int:
     """Print the daemon's explanation."""
-    answer = Client(parsed.host).get("/swarmpy/v1/explain", ref=parsed.args[0])
-    if parsed.on("json"):
-        out(go_json(answer))
+    response = Client(parsed.host).get("/swarmpy/v1/explain", ref=parsed.args[0])
+    if parsed.get_bool("json"):
+        echo(go_json(response))
         return 0
-    for line in text(answer):
-        out(line)
+    for line in format_explanation(response):
+        echo(line)
     return 0
 
 
-_KNOWN = {"kind", "id", "name", "summary", "at", "tasks", "nodes", "smallest_change", "notes"}
+_KNOWN_KEYS = {"kind", "id", "name", "summary", "at", "tasks", "nodes", "smallest_change", "notes"}
 
 
-def text(answer: dict[str, Any]) -> list[str]:
+def format_explanation(response: dict[str, Any]) -> list[str]:
     """An explanation as lines."""
-    lines = [f"{answer.get('name', '')}: {answer.get('summary', '')}"]
-    tasks = answer.get("tasks") or []
+    lines = [f"{response.get('name', '')}: {response.get('summary', '')}"]
+    tasks = response.get("tasks") or []
     if tasks:
-        rows = [_task(task, int(answer.get("at") or 0)) for task in tasks]
-        lines += ["", *columns([["TASK", "STATE", "DESIRED", "NODE", "WAITS"], *rows])]
-    nodes = answer.get("nodes") or []
+        rows = [_task_row(task, int(response.get("at") or 0)) for task in tasks]
+        lines += ["", *align_columns([["TASK", "STATE", "DESIRED", "NODE", "WAITS"], *rows])]
+    nodes = response.get("nodes") or []
     if nodes:
-        head = ["NODE", "FITS", "WHY NOT", "WHAT WOULD HELP"]
-        lines += ["", *columns([head, *(_node(node) for node in nodes)])]
-    if answer.get("smallest_change"):
-        lines += ["", f"Smallest change: {answer['smallest_change']}"]
-    if answer.get("notes"):
-        lines += ["", *(str(note) for note in answer["notes"])]
-    more = [f"{key}: {go_json(value)}" for key, value in answer.items() if key not in _KNOWN]
-    if more:
-        lines += ["", *more]
+        header = ["NODE", "FITS", "WHY NOT", "WHAT WOULD HELP"]
+        lines += ["", *align_columns([header, *(_node_row(node) for node in nodes)])]
+    if response.get("smallest_change"):
+        lines += ["", f"Smallest change: {response['smallest_change']}"]
+    if response.get("notes"):
+        lines += ["", *(str(note) for note in response["notes"])]
+    extra = [f"{key}: {go_json(value)}" for key, value in response.items() if key not in _KNOWN_KEYS]
+    if extra:
+        lines += ["", *extra]
     return [line.rstrip() for line in lines]
 
 
-def _task(task: dict[str, Any], at: int) -> list[str]:
+def _task_row(task: dict[str, Any], at: int) -> list[str]:
     name = str(task.get("name", "")).removesuffix(f".{task.get('id', '')}")
     waits = _cell(task.get("waits"))
-    left = int(task.get("until") or 0) - at
-    if left > 0:
-        waits += f" (for {human_duration(left / 1e9).lower()} more)"
-    state, desired = title(str(task.get("state", ""))), title(str(task.get("desired", "")))
+    remaining = int(task.get("until") or 0) - at
+    if remaining > 0:
+        waits += f" (for {human_duration(remaining / 1e9).lower()} more)"
+    state, desired = capitalize(str(task.get("state", ""))), capitalize(str(task.get("desired", "")))
     return [name, state, desired, _cell(task.get("node")), waits]
 
 
-def _node(verdict: dict[str, Any]) -> list[str]:
+def _node_row(verdict: dict[str, Any]) -> list[str]:
     name = str(verdict.get("node") or verdict.get("node_id", ""))
     fits = "yes" if verdict.get("fits") else "no"
     return [name, fits, _cell(verdict.get("reasons")), _cell(verdict.get("change"))]

@@ -9,27 +9,27 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import go_duration
-from swarmpy.cli.format.output import out
-from swarmpy.cli.parser.definitions import Parsed
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.parser.definitions import ParsedArgs
 
 
-def info(parsed: Parsed) -> int:
+def info(parsed: ParsedArgs) -> int:
     """Print the node's place in its cluster."""
     client = Client(parsed.host)
-    found = client.get("/info")
-    format_ = parsed.text("format")
+    data = client.get("/info")
+    format_ = parsed.get_str("format")
     if format_:
         from swarmpy.cli.format.template import Template
         from swarmpy.gotemplate.values import go_json
 
-        out(go_json(found) if format_ == "json" else Template(format_).render(found))
+        echo(go_json(data) if format_ == "json" else Template(format_).render(data))
         return 0
-    for line in [*_lines(found.get("Swarm") or {}), *(found.get("Warnings") or [])]:
-        out(line)
+    for line in [*_swarm_lines(data.get("Swarm") or {}), *(data.get("Warnings") or [])]:
+        echo(line)
     return 0
 
 
-def _lines(swarm: dict[str, Any]) -> list[str]:
+def _swarm_lines(swarm: dict[str, Any]) -> list[str]:
     state = swarm.get("LocalNodeState") or "inactive"
     lines = [f"Swarm: {state}"]
     if swarm.get("Error"):
@@ -39,16 +39,16 @@ def _lines(swarm: dict[str, Any]) -> list[str]:
     manager = bool(swarm.get("ControlAvailable"))
     lines += [f" NodeID: {swarm.get('NodeID', '')}", f" Is Manager: {'true' if manager else 'false'}"]
     if manager:
-        lines += _manager(swarm)
+        lines += _manager_lines(swarm)
     lines.append(f" Node Address: {swarm.get('NodeAddr', '')}")
     lines.append(f" Swarmpy Version: {swarm.get('SwarmpyVersion', '')}")
-    remote = sorted(str(one.get("Addr", "")) for one in swarm.get("RemoteManagers") or [])
+    remote = sorted(str(item.get("Addr", "")) for item in swarm.get("RemoteManagers") or [])
     if remote:
         lines += [" Manager Addresses:", *(f"  {address}" for address in remote)]
     return lines + [f"WARNING: {text}" for text in swarm.get("Warnings") or []]
 
 
-def _manager(swarm: dict[str, Any]) -> list[str]:
+def _manager_lines(swarm: dict[str, Any]) -> list[str]:
     cluster = swarm.get("Cluster") or {}
     spec = cluster.get("Spec") or {}
     lines = [f" ClusterID: {cluster.get('ID', '')}", f" Managers: {swarm.get('Managers', 0)}",
@@ -57,8 +57,8 @@ def _manager(swarm: dict[str, Any]) -> list[str]:
         ("Data Path Port", cluster.get("DataPathPort")),
         ("Task History Retention Limit", (spec.get("Orchestration") or {}).get("TaskHistoryRetentionLimit")),
         ("Snapshot Interval", (spec.get("Raft") or {}).get("SnapshotInterval")),
-        ("Heartbeat Period", _time((spec.get("Dispatcher") or {}).get("HeartbeatPeriod"))),
-        ("Certificate Expiry", _time((spec.get("CAConfig") or {}).get("NodeCertExpiry"))),
+        ("Heartbeat Period", _format_duration((spec.get("Dispatcher") or {}).get("HeartbeatPeriod"))),
+        ("Certificate Expiry", _format_duration((spec.get("CAConfig") or {}).get("NodeCertExpiry"))),
     ):
         if value:
             lines.append(f" {text}: {value}")
@@ -66,5 +66,5 @@ def _manager(swarm: dict[str, Any]) -> list[str]:
     return [*lines, f" Autolock Managers: {'true' if locked else 'false'}"]
 
 
-def _time(nanoseconds: Any) -> str:
+def _format_duration(nanoseconds: Any) -> str:
     return go_duration(int(nanoseconds)) if nanoseconds else ""

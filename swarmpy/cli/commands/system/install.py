@@ -11,45 +11,45 @@ from importlib import resources
 from pathlib import Path
 
 from swarmpy import __version__
-from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD
-from swarmpy.cli.commands.system.doctor import ENGINE, ask
-from swarmpy.cli.format.output import out, warn
-from swarmpy.cli.parser.definitions import CommandError, Parsed
+from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD_RUN_DIR
+from swarmpy.cli.commands.system.doctor import ENGINE_HOST, try_get
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, installation, probe
 from swarmpy.host.changes import Change, InstallError, Run, Write
 from swarmpy.host.installation import API, CONTEXT, STATE_DIR, Machine
 
 _ENGINE_OPTIONS = Path("/etc/default/docker")
-_RELOAD_SECONDS = 15.0
+_RELOAD_TIMEOUT = 15.0
 _SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
 
 
-def install(parsed: Parsed) -> int:
+def install(parsed: ParsedArgs) -> int:
     """Install the systemd service and start it, or restart it with this version."""
     unit = resources.files("swarmpy.host").joinpath("swarmpy.service").read_text(encoding="utf-8")
     try:
-        machine = _machine(parsed)
+        machine = _inspect_host(parsed)
         changes = installation.install(machine, unit)
     except InstallError as error:
         raise CommandError(f"swarmpy install: {error}. Nothing was changed.") from None
-    if not _carry_out("install", changes, dry_run=parsed.on("dry-run")):
+    if not _apply_changes("install", changes, dry_run=parsed.get_bool("dry-run")):
         return 0
     _await_live_restore()
     for user, endpoint in machine.contexts.items():
         if endpoint not in ("", API):
             warn(f"WARNING: {user} has a docker context named {CONTEXT} for {endpoint}; it was left alone.")
-    out(f"\nswarmpy {__version__} is running. `swarmpy doctor` checks this machine.")
+    echo(f"\nswarmpy {__version__} is running. `swarmpy doctor` checks this machine.")
     if not machine.in_cluster:
-        out("Start a cluster with `swarmpy init`, or join one with `swarmpy join`.")
+        echo("Start a cluster with `swarmpy init`, or join one with `swarmpy join`.")
     if machine.contexts:
-        out(f"To make plain `docker service ls` work, type:\n\n    docker context use {CONTEXT}\n")
+        echo(f"To make plain `docker service ls` work, type:\n\n    docker context use {CONTEXT}\n")
     return 0
 
 
 def _await_live_restore() -> None:
     """The Engine reloads in the background, and only its log says that it rejected the file."""
-    deadline = time.monotonic() + _RELOAD_SECONDS
-    while not (ask(ENGINE, "/info", "the Docker Engine")[0] or {}).get("LiveRestoreEnabled"):
+    deadline = time.monotonic() + _RELOAD_TIMEOUT
+    while not (try_get(ENGINE_HOST, "/info", "the Docker Engine")[0] or {}).get("LiveRestoreEnabled"):
         if time.monotonic() > deadline:
             raise CommandError(
                 "swarmpy install: the daemon is running, but the Engine did not turn live-restore on. It "
@@ -59,28 +59,28 @@ def _await_live_restore() -> None:
         time.sleep(0.5)
 
 
-def uninstall(parsed: Parsed) -> int:
+def uninstall(parsed: ParsedArgs) -> int:
     """Undo `install`."""
     try:
-        changes = installation.uninstall(_machine(parsed), force=parsed.on("force"))
+        changes = installation.uninstall(_inspect_host(parsed), force=parsed.get_bool("force"))
     except InstallError as error:
         raise CommandError(f"swarmpy uninstall: {error}. Nothing was changed.") from None
     if not changes:
-        out("The swarmpy service is not installed.")
-    elif _carry_out("uninstall", changes, dry_run=parsed.on("dry-run")):
-        out("\nThe swarmpy service is removed. The Docker Engine, its images and its volumes are kept.")
+        echo("The swarmpy service is not installed.")
+    elif _apply_changes("uninstall", changes, dry_run=parsed.get_bool("dry-run")):
+        echo("\nThe swarmpy service is removed. The Docker Engine, its images and its volumes are kept.")
         if sys.prefix.startswith("/opt/swarmpy/"):
-            out("To remove the program as well, type:\n\n    rm -r /opt/swarmpy /usr/local/bin/swarmpy\n")
+            echo("To remove the program as well, type:\n\n    rm -r /opt/swarmpy /usr/local/bin/swarmpy\n")
     return 0
 
 
-def _carry_out(verb: str, changes: Sequence[Change], *, dry_run: bool) -> bool:
+def _apply_changes(action: str, changes: Sequence[Change], *, dry_run: bool) -> bool:
     """Print each change and, unless it is a dry run, apply it. Returns whether they were applied."""
     for change in changes:
-        out(f"would {change}" if dry_run else str(change))
+        echo(f"would {change}" if dry_run else str(change))
         if dry_run:
             for line in change.diff() if isinstance(change, Write) else ():
-                out(f"    {line}")
+                echo(f"    {line}")
             continue
         sys.stdout.flush()
         try:
@@ -88,29 +88,29 @@ def _carry_out(verb: str, changes: Sequence[Change], *, dry_run: bool) -> bool:
         except (InstallError, OSError) as error:
             if not (isinstance(change, Run) and change.optional):
                 raise CommandError(
-                    f"swarmpy {verb}: could not {change}: {error}\n"
-                    f"The steps before it were done. Correct the cause and run `swarmpy {verb}` again."
+                    f"swarmpy {action}: could not {change}: {error}\n"
+                    f"The steps before it were done. Correct the cause and run `swarmpy {action}` again."
                 ) from None
             warn(f"WARNING: could not {change}: {error}")
     return not dry_run
 
 
-def _machine(parsed: Parsed) -> Machine:
+def _inspect_host(parsed: ParsedArgs) -> Machine:
     """Raises InstallError."""
-    if os.geteuid() != 0 and not parsed.on("dry-run"):
+    if os.geteuid() != 0 and not parsed.get_bool("dry-run"):
         raise InstallError("only root can change system services. Run it with sudo")
     files = probe.files(installation.FILES)
     engine_unit = probe.output("systemctl", "cat", "docker.service")
     # Asking an Engine that is stopped would start it, by socket activation.
     running = probe.output("systemctl", "is-active", "docker.service") is not None
-    engine = ask(ENGINE, "/info", "the Docker Engine")[0] if running else None
-    status = ask(API, "/swarmpy/v1/status", "the swarmpy daemon")[0] if running else None
+    engine = try_get(ENGINE_HOST, "/info", "the Docker Engine")[0] if running else None
+    status = try_get(API, "/swarmpy/v1/status", "the swarmpy daemon")[0] if running else None
     users = [pwd.getpwuid(os.geteuid()).pw_name]
     if os.geteuid() == 0:
         users += [os.environ.get("SUDO_USER", "root"), *installation.recorded_users(files)]
     return Machine(
         kernel=os.uname().release,
-        systemd=os.path.isdir(SYSTEMD),
+        systemd=os.path.isdir(SYSTEMD_RUN_DIR),
         python=sys.executable,
         files=files,
         modules=probe.loadable_modules(),

@@ -13,119 +13,129 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.network_tables import Endpoint, NetworkTable
 from swarmpy.model.objects import Attachment
-from swarmpy.plan.agent.network.endpoints import ALIASES, OPTION
-from swarmpy.plan.network.tables import SHORT_ID
+from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, OPTION_PREFIX
+from swarmpy.plan.network.tables import SHORT_ID_LENGTH
 
-GONE = 1.0
+RELEASE_DELAY = 1.0
 """Seconds that a place waits for its container: what the Engine and the tables say is not of one instant."""
 
-Pair = tuple[str, str]
+AttachmentKey = tuple[str, str]
 """A guest's id and a network's."""
 
 
 @dataclass(frozen=True, slots=True)
-class GuestSeen:
+class ObservedStandalone:
     """A guest as the Engine shows it. `places` by the name of the Engine's network."""
 
     id: str
     container_id: str
     name: str
     hostname: str
-    places: Mapping[str, Attachment]
+    attachments: Mapping[str, Attachment]
 
 
 @dataclass(frozen=True, slots=True)
-class World:
+class AttachmentState:
     """All that is known. `missing`: since when (seconds of any clock) places have had no container.
     `expected`: guests whose container is just being made or connected."""
 
     node_id: str
     tables: Mapping[str, NetworkTable]
-    guests: tuple[GuestSeen, ...]
-    missing: Mapping[Pair, float] = field(default_factory=dict)
+    standalones: tuple[ObservedStandalone, ...]
+    missing_since: Mapping[AttachmentKey, float] = field(default_factory=dict)
     expected: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
+class Register:
     """Say what this guest is and has."""
 
-    guest: GuestSeen
+    standalone: ObservedStandalone
 
 
 @dataclass(frozen=True, slots=True)
-class Free:
+class Release:
     """Give up a guest's places in these networks."""
 
-    guest_id: str
+    standalone_id: str
     networks: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class AttachmentPlan:
     """What to do, what to remember, and in how many seconds to look again (None: only when something
     happens)."""
 
-    tell: tuple[Tell, ...]
-    free: tuple[Free, ...]
-    missing: Mapping[Pair, float]
-    wait: float | None
+    register: tuple[Register, ...]
+    release: tuple[Release, ...]
+    missing_since: Mapping[AttachmentKey, float]
+    recheck_after: float | None
 
 
-def guest_of(
+def parse_standalone(
     container_id: str, name: str, hostname: str, options: Mapping[str, Mapping[str, str]]
-) -> GuestSeen | None:
+) -> ObservedStandalone | None:
     """The guest that a container is by its endpoints' options; None where it is none."""
-    guest_id = ""
-    places: dict[str, Attachment] = {}
-    for network, found in sorted(options.items()):
-        owner, network_id = found.get(OPTION + "task", ""), found.get(OPTION + "network", "")
-        if owner and network_id and guest_id in ("", owner):
-            guest_id = owner
-            places[network] = Attachment(
+    standalone_id = ""
+    attachments: dict[str, Attachment] = {}
+    for network, opts in sorted(options.items()):
+        owner, network_id = opts.get(OPTION_PREFIX + "task", ""), opts.get(OPTION_PREFIX + "network", "")
+        if owner and network_id and standalone_id in ("", owner):
+            standalone_id = owner
+            attachments[network] = Attachment(
                 network_id=network_id,
-                addresses=_split(found.get(OPTION + "addresses", "")),
-                aliases=_split(found.get(ALIASES, "")),
+                addresses=_split(opts.get(OPTION_PREFIX + "addresses", "")),
+                aliases=_split(opts.get(ALIASES_OPTION, "")),
             )
-    return GuestSeen(guest_id, container_id, name, hostname, places) if guest_id else None
-
-
-def _split(text: str) -> tuple[str, ...]:
-    return tuple(one for one in text.split(",") if one)
-
-
-def judge(now: float, world: World) -> Verdict:
-    """Compare. Only to be asked once the leader has sent all tables."""
-    known = {(end.id, network_id): end for network_id, end in _own(world)}
-    here = {(one.id, place.network_id): one for one in world.guests for place in one.places.values()}
-    lacking = {
-        one.id: one for pair, one in sorted(here.items())
-        if pair not in known or not _same(known[pair], one)
-    }  # fmt: skip
-    missing = {
-        pair: world.missing.get(pair, now) for pair in sorted(known)
-        if pair not in here and pair[0] not in world.expected
-    }  # fmt: skip
-    left = {pair: since + GONE - now for pair, since in missing.items()}
-    over: dict[str, list[str]] = {}
-    for (guest_id, network_id), seconds in left.items():
-        if seconds <= 0:
-            over.setdefault(guest_id, []).append(network_id)
-    return Verdict(
-        tell=tuple(Tell(one) for one in lacking.values()),
-        free=tuple(Free(guest_id, tuple(networks)) for guest_id, networks in over.items()),
-        missing=missing,
-        wait=min((seconds for seconds in left.values() if seconds > 0), default=None),
+    return (
+        ObservedStandalone(standalone_id, container_id, name, hostname, attachments)
+        if standalone_id
+        else None
     )
 
 
-def _own(world: World) -> Iterable[tuple[str, Endpoint]]:
+def _split(text: str) -> tuple[str, ...]:
+    return tuple(item for item in text.split(",") if item)
+
+
+def plan(now: float, state: AttachmentState) -> AttachmentPlan:
+    """Compare. Only to be asked once the leader has sent all tables."""
+    registered = {(endpoint.id, network_id): endpoint for network_id, endpoint in _local_endpoints(state)}
+    observed = {
+        (standalone.id, attachment.network_id): standalone
+        for standalone in state.standalones
+        for attachment in standalone.attachments.values()
+    }
+    unregistered = {
+        one.id: one for key, one in sorted(observed.items())
+        if key not in registered or not _is_current(registered[key], one)
+    }  # fmt: skip
+    missing = {
+        key: state.missing_since.get(key, now) for key in sorted(registered)
+        if key not in observed and key[0] not in state.expected
+    }  # fmt: skip
+    remaining = {key: since + RELEASE_DELAY - now for key, since in missing.items()}
+    expired: dict[str, list[str]] = {}
+    for (owner_id, network_id), seconds in remaining.items():
+        if seconds <= 0:
+            expired.setdefault(owner_id, []).append(network_id)
+    return AttachmentPlan(
+        register=tuple(Register(item) for item in unregistered.values()),
+        release=tuple(Release(standalone_id, tuple(networks)) for standalone_id, networks in expired.items()),
+        missing_since=missing,
+        recheck_after=min((seconds for seconds in remaining.values() if seconds > 0), default=None),
+    )
+
+
+def _local_endpoints(state: AttachmentState) -> Iterable[tuple[str, Endpoint]]:
     """The places of this node's guests, as the leader sees them."""
-    for network_id, table in world.tables.items():
-        for end in table.endpoints:
-            if end.node_id == world.node_id and not end.service_id:
-                yield network_id, end
+    for network_id, table in state.tables.items():
+        for endpoint in table.endpoints:
+            if endpoint.node_id == state.node_id and not endpoint.service_id:
+                yield network_id, endpoint
 
 
-def _same(known: Endpoint, one: GuestSeen) -> bool:
-    return known.name == one.name and known.hostname == (one.hostname or one.container_id[:SHORT_ID])
+def _is_current(endpoint: Endpoint, one: ObservedStandalone) -> bool:
+    return endpoint.name == one.name and endpoint.hostname == (
+        one.hostname or one.container_id[:SHORT_ID_LENGTH]
+    )

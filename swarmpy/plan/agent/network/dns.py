@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from ipaddress import ip_address
 
-from swarmpy.model.addressing import inside
-from swarmpy.model.dataplane import Answer, Question
-from swarmpy.model.messages import Assigned
+from swarmpy.model.addressing import in_subnet
+from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.specs import template_view
 from swarmpy.plan.allocator.pools import canonical
@@ -25,7 +25,7 @@ TTL = 5
 asking tasks that were gone."""
 
 
-class _Names:
+class _Zone:
     """The names of one network. Each index is made for the first question that needs it: with thousands of
     tasks the first answer after a change would else wait for those that it does not."""
 
@@ -35,12 +35,12 @@ class _Names:
     @cached_property
     def clients(self) -> dict[str, Endpoint]:
         """Endpoints by address."""
-        return {address: one for one in self.table.endpoints for address in one.addresses}
+        return {address: endpoint for endpoint in self.table.endpoints for address in endpoint.addresses}
 
     @cached_property
     def endpoints(self) -> frozenset[str]:
         """The ids of all endpoints."""
-        return frozenset(one.id for one in self.table.endpoints)
+        return frozenset(endpoint.id for endpoint in self.table.endpoints)
 
     @cached_property
     def _services(self) -> dict[str, list[ServiceEntry]]:
@@ -53,75 +53,87 @@ class _Names:
     @cached_property
     def _tasks(self) -> dict[str, list[Endpoint]]:
         found: dict[str, list[Endpoint]] = {}
-        for one in self.table.endpoints:
-            if one.serving:
-                found.setdefault(one.service_id, []).append(one)
+        for endpoint in self.table.endpoints:
+            if endpoint.serving:
+                found.setdefault(endpoint.service_id, []).append(endpoint)
         return found
 
     @cached_property
     def _containers(self) -> dict[str, list[Endpoint]]:
         found: dict[str, list[Endpoint]] = {}
         services = {entry.id: entry.name for entry in self.table.services}
-        for one in self.table.endpoints:
-            names = {one.name, one.hostname, one.id, *(() if one.service_id else one.aliases)}
-            if one.service_id in services and one.slot:
-                names.add(f"{one.slot}.{services[one.service_id]}")
+        for endpoint in self.table.endpoints:
+            names = {
+                endpoint.name,
+                endpoint.hostname,
+                endpoint.id,
+                *(() if endpoint.service_id else endpoint.aliases),
+            }
+            if endpoint.service_id in services and endpoint.slot:
+                names.add(f"{endpoint.slot}.{services[endpoint.service_id]}")
             for name in names - {""}:
-                found.setdefault(name.lower(), []).append(one)
+                found.setdefault(name.lower(), []).append(endpoint)
         return found
 
     def find(self, name: str) -> list[str] | None:
         """All addresses of a name; None where the network does not know it."""
-        found = self.service(name)
-        return self.container(name) if found is None else found
+        found = self.find_service(name)
+        return self.find_container(name) if found is None else found
 
-    def service(self, name: str) -> list[str] | None:
+    def find_service(self, name: str) -> list[str] | None:
         """Those of a service by its name, or of its tasks."""
         if name.startswith("tasks."):
             entries = self._services.get(name.removeprefix("tasks."))
-            return None if entries is None else self._serving(entries)
+            return None if entries is None else self._serving_addresses(entries)
         entries = self._services.get(name)
         if entries is None:
             return None
-        return [address for entry in entries for address in entry.vips or self._serving([entry])]
+        return [address for entry in entries for address in entry.vips or self._serving_addresses([entry])]
 
-    def container(self, name: str) -> list[str] | None:
+    def find_container(self, name: str) -> list[str] | None:
         """Those of containers by a name of their own."""
         containers = self._containers.get(name)
         if containers is None or name.startswith("tasks."):
             return None
         # Of a slot's tasks the one in traffic: in an update, another has no container yet, or none any more.
-        served = {(one.service_id, one.slot) for one in containers if one.serving}
+        serving_slots = {
+            (container.service_id, container.slot) for container in containers if container.serving
+        }
         return [
-            address for one in containers if one.serving or (one.service_id, one.slot) not in served
-            for address in one.addresses
+            address for container in containers if container.serving or (container.service_id, container.slot) not in serving_slots
+            for address in container.addresses
         ]  # fmt: skip
 
-    def _serving(self, entries: Iterable[ServiceEntry]) -> list[str]:
+    def _serving_addresses(self, entries: Iterable[ServiceEntry]) -> list[str]:
         return [
-            address for entry in entries for one in self._tasks.get(entry.id, ()) for address in one.addresses
+            address
+            for entry in entries
+            for item in self._tasks.get(entry.id, ())
+            for address in item.addresses
         ]
 
 
-def upstreams(tasks: Iterable[Assigned], tables: Mapping[str, NetworkTable]) -> dict[str, tuple[str, ...]]:
+def upstreams(
+    tasks: Iterable[AssignedTask], tables: Mapping[str, NetworkTable]
+) -> dict[str, tuple[str, ...]]:
     """The name servers that tasks asked for, by task id; () where the Engine's resolver was told of them."""
     found: dict[str, tuple[str, ...]] = {}
-    for one in tasks:
-        dns = template_view(one.template).container.dns_config
+    for task in tasks:
+        dns = template_view(task.template).container.dns_config
         if dns is not None and dns.nameservers:
-            homes = [tables[place.network_id] for place in one.networks if place.network_id in tables]
+            zones = [tables[offset.network_id] for offset in task.networks if offset.network_id in tables]
             # Nobody's name server is in the ingress network, but an office's may have an address of it.
-            subnets = [subnet for home in homes if not home.ingress for subnet in home.subnets]
-            found[one.id] = () if behind(dns.nameservers, subnets) else dns.nameservers
+            subnets = [subnet for zone in zones if not zone.ingress for subnet in zone.subnets]
+            found[task.id] = () if fallback_servers(dns.nameservers, subnets) else dns.nameservers
     return found
 
 
-def behind(servers: Iterable[str], subnets: Iterable[str]) -> tuple[str, ...]:
+def fallback_servers(servers: Iterable[str], subnets: Iterable[str]) -> tuple[str, ...]:
     """The user's name servers that the Engine's resolver is to ask after ours, from within the container: the
     node does not reach one that lies in the container's networks. () where none does: then we ask them all.
     None with IPv6 addresses, as the Engine leaves these to the container, which may ask them before us."""
-    found = tuple(one for one in map(canonical, servers) if one and ":" not in one)
-    return found if any(inside(one, subnet) for subnet in subnets for one in found) else ()
+    found = tuple(item for item in map(canonical, servers) if item and ":" not in item)
+    return found if any(in_subnet(item, subnet) for subnet in subnets for item in found) else ()
 
 
 class Resolver:
@@ -130,74 +142,76 @@ class Resolver:
     def __init__(self, tables: Mapping[str, NetworkTable], upstreams: Mapping[str, tuple[str, ...]]) -> None:
         """`upstreams`: the name servers that a container asked for, by its task's or guest's id; () where the
         Engine's resolver was told of them when it was made: it asks them after us."""
-        ordered = sorted(tables.values(), key=lambda one: (one.ingress, one.name))
-        self._networks = {one.id: _Names(one) for one in ordered}
+        ordered = sorted(tables.values(), key=lambda item: (item.ingress, item.name))
+        self._zones = {item.id: _Zone(item) for item in ordered}
         self._upstreams = upstreams
 
-    def answer(self, question: Question) -> Answer:
+    def answer(self, query: DnsQuery) -> DnsAnswer:
         """The answer to one question."""
-        here = self._networks.get(question.network_id)
-        if here is None:
-            return Answer(refused=True)
-        client = here.clients.get(question.client)
-        homes = [here]
+        origin = self._zones.get(query.network_id)
+        if origin is None:
+            return DnsAnswer(refused=True)
+        client = origin.clients.get(query.client)
+        zones = [origin]
         if client is not None:
-            homes = [one for one in self._networks.values() if client.id in one.endpoints]
-        if question.kind == "PTR":
-            return self._reverse(homes, question.name, client)
-        found = _search(homes, question.name)
+            zones = [zone for zone in self._zones.values() if client.id in zone.endpoints]
+        if query.kind == "PTR":
+            return self._reverse(zones, query.name, client)
+        found = _search(zones, query.name)
         if found is None:
-            return self._elsewhere(homes, client)
-        wanted = {"A": False, "AAAA": True}.get(question.kind)
-        addresses = tuple(one for one in found if (":" in one) == wanted) if wanted is not None else ()
-        return Answer(addresses=tuple(dict.fromkeys(addresses)), ttl=TTL)
+            return self._answer_unknown(zones, client)
+        want_ipv6 = {"A": False, "AAAA": True}.get(query.kind)
+        addresses = (
+            tuple(item for item in found if (":" in item) == want_ipv6) if want_ipv6 is not None else ()
+        )
+        return DnsAnswer(addresses=tuple(dict.fromkeys(addresses)), ttl=TTL)
 
-    def _elsewhere(self, homes: list[_Names], client: Endpoint | None) -> Answer:
+    def _answer_unknown(self, zones: list[_Zone], client: Endpoint | None) -> DnsAnswer:
         servers = self._upstreams.get(client.id) if client is not None else None
         if servers == ():
-            return Answer(passed=True)
-        if all(home.table.internal for home in homes):
-            return Answer(refused=True)
-        return Answer(forward=True, upstream=servers or ())
+            return DnsAnswer(passed=True)
+        if all(zone.table.internal for zone in zones):
+            return DnsAnswer(refused=True)
+        return DnsAnswer(forward=True, upstream=servers or ())
 
-    def _reverse(self, homes: list[_Names], name: str, client: Endpoint | None) -> Answer:
-        address = _reversed(name)
-        for home in homes:
-            endpoint = home.clients.get(address)
+    def _reverse(self, zones: list[_Zone], name: str, client: Endpoint | None) -> DnsAnswer:
+        address = _parse_reverse_name(name)
+        for zone in zones:
+            endpoint = zone.clients.get(address)
             if endpoint is not None:
-                return Answer(name=f"{endpoint.name}.{home.table.name}", ttl=TTL)
-            for entry in home.table.services:
+                return DnsAnswer(name=f"{endpoint.name}.{zone.table.name}", ttl=TTL)
+            for entry in zone.table.services:
                 if address in entry.vips:
-                    return Answer(name=f"{entry.name}.{home.table.name}", ttl=TTL)
-        return self._elsewhere(homes, client)
+                    return DnsAnswer(name=f"{entry.name}.{zone.table.name}", ttl=TTL)
+        return self._answer_unknown(zones, client)
 
 
-def _search(homes: list[_Names], name: str) -> list[str] | None:
+def _search(zones: list[_Zone], name: str) -> list[str] | None:
     """The first network that knows the name answers; then `NAME.NETWORK` is tried. No container hides a
     service of another network, as whoever runs it chooses its names; but the ingress network comes last."""
-    for mesh in (False, True):
-        for find in (_Names.service, _Names.container):
-            for home in homes:
-                found = find(home, name) if home.table.ingress is mesh else None
+    for ingress in (False, True):
+        for find in (_Zone.find_service, _Zone.find_container):
+            for zone in zones:
+                found = find(zone, name) if zone.table.ingress is ingress else None
                 if found is not None:
                     return found
-    for home in homes:
-        suffix = "." + home.table.name.lower()
+    for zone in zones:
+        suffix = "." + zone.table.name.lower()
         if name.endswith(suffix):
-            found = home.find(name.removesuffix(suffix))
+            found = zone.find(name.removesuffix(suffix))
             if found is not None:
                 return found
     return None
 
 
-def _reversed(name: str) -> str:
+def _parse_reverse_name(name: str) -> str:
     """The address that a name below in-addr.arpa or ip6.arpa stands for, "" for none."""
     labels = name.split(".")
     if labels[-2:] == ["in-addr", "arpa"] and len(labels) == 6:
         text = ".".join(reversed(labels[:4]))
     elif labels[-2:] == ["ip6", "arpa"] and len(labels) == 34:
         digits = "".join(reversed(labels[:32]))
-        text = ":".join(digits[place : place + 4] for place in range(0, 32, 4))
+        text = ":".join(digits[offset : offset + 4] for offset in range(0, 32, 4))
     else:
         return ""
     try:

@@ -12,18 +12,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.model.messages import NodeNetwork
-from swarmpy.model.network_tables import NetworkTable, mac_of
+from swarmpy.model.network_tables import NetworkTable, derive_mac
 from swarmpy.model.objects import Attachment
-from swarmpy.model.specs import network_view, parsed
-from swarmpy.plan.agent.network.dns import behind
-from swarmpy.plan.agent.network.local_tables import served_at
+from swarmpy.model.specs import network_view, parse_spec
+from swarmpy.plan.agent.network.dns import fallback_servers
+from swarmpy.plan.agent.network.local_tables import dns_addresses
 
-OPTION = "io.swarmpy."
+OPTION_PREFIX = "io.swarmpy."
 """Prefix of the options by which our network driver knows an endpoint: network, task, addresses
 (comma-separated CIDRs), mac, prefix (of the interface's name), isolated (1: no way out)."""
-ALIASES = OPTION + "aliases"
+ALIASES_OPTION = OPTION_PREFIX + "aliases"
 """Option of a guest's endpoint: its further names in the network, comma-separated."""
-SERVERS = OPTION + "dns"
+DNS_OPTION = OPTION_PREFIX + "dns"
 """Option of a guest's endpoint: the name servers that its user asked for, comma-separated; "" where the
 Engine's resolver was told of them."""
 
@@ -35,7 +35,7 @@ class LocalNetwork:
     name: str
     internal: bool = False
     ingress: bool = False
-    servers: tuple[str, ...] = ()
+    dns_servers: tuple[str, ...] = ()
     """Addresses of its name servers on this node."""
     subnets: tuple[str, ...] = ()
     """In which a container reaches what its node does not."""
@@ -58,12 +58,12 @@ class Connection:
 
 def node_connection(network: NodeNetwork) -> Connection:
     """The connection to a node-local network. The Engine assigns the address."""
-    sent, spec = parsed(network.spec), network_view(network.spec)
+    raw, spec = parse_spec(network.spec), network_view(network.spec)
     config: dict[str, Any] = {"Driver": spec.driver}
     if spec.config_from is not None and spec.config_from.network:
-        config["ConfigFrom"] = sent["ConfigFrom"]
+        config["ConfigFrom"] = raw["ConfigFrom"]
     else:
-        config |= {key: sent[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in sent}
+        config |= {key: raw[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in raw}
     return Connection(spec.name, network.id, network.driver_opts, config, network.aliases)
 
 
@@ -72,32 +72,41 @@ def local_networks(tables: Mapping[str, NetworkTable], node_id: str) -> dict[str
     they do without it in the ingress network."""
     return {
         key: LocalNetwork(
-            table.name, table.internal, table.ingress, served_at(table), table.subnets, _six(table, node_id)
+            table.name,
+            table.internal,
+            table.ingress,
+            dns_addresses(table),
+            table.subnets,
+            _supports_ipv6(table, node_id),
         )
         for key, table in tables.items()
     }
 
 
-def _six(table: NetworkTable, node_id: str) -> bool:
-    own = (one.addresses for one in table.nodes if one.id == node_id)
-    return not table.ingress or any(":" in address for addresses in own for address in addresses)
+def _supports_ipv6(table: NetworkTable, node_id: str) -> bool:
+    node_addresses = (node.addresses for node in table.nodes if node.id == node_id)
+    return not table.ingress or any(":" in address for addresses in node_addresses for address in addresses)
 
 
-def connection_of(owner: str, place: Attachment, network: LocalNetwork, *, isolated: bool) -> Connection:
+def build_connection(
+    owner: str, attachment: Attachment, network: LocalNetwork, *, isolated: bool
+) -> Connection:
     """What our driver is told of a container's place; `owner` is the task's or the guest's id."""
     options = {
-        **{key: value for key, value in place.driver_opts.items() if not key.startswith(OPTION)},
-        OPTION + "network": place.network_id,
-        OPTION + "task": owner,
-        OPTION + "addresses": ",".join(one for one in place.addresses if network.ipv6 or ":" not in one),
-        OPTION + "mac": mac_of(owner, place.network_id),
-        OPTION + "prefix": "ing" if network.ingress else "eth",
-        OPTION + "isolated": "1" if isolated else "0",
+        **{key: value for key, value in attachment.driver_opts.items() if not key.startswith(OPTION_PREFIX)},
+        OPTION_PREFIX + "network": attachment.network_id,
+        OPTION_PREFIX + "task": owner,
+        OPTION_PREFIX + "addresses": ",".join(
+            address for address in attachment.addresses if network.ipv6 or ":" not in address
+        ),
+        OPTION_PREFIX + "mac": derive_mac(owner, attachment.network_id),
+        OPTION_PREFIX + "prefix": "ing" if network.ingress else "eth",
+        OPTION_PREFIX + "isolated": "1" if isolated else "0",
     }
-    return Connection(network.name, place.network_id, options)
+    return Connection(network.name, attachment.network_id, options)
 
 
-def asking(host: Mapping[str, Any], networks: Sequence[LocalNetwork]) -> dict[str, Any]:
+def dns_host_config(host: Mapping[str, Any], networks: Sequence[LocalNetwork]) -> dict[str, Any]:
     """What a HostConfig says of names, for a container on these networks: a name server of ours is asked, of
     the first network that has some, as any of them answers for all. What it does not know it asks of the
     servers that the user named, or leaves it to those behind it.
@@ -106,14 +115,14 @@ def asking(host: Mapping[str, Any], networks: Sequence[LocalNetwork]) -> dict[st
     by the container's options, or where it has none by those in the machine's resolv.conf. So there always
     are some (`attempts:2` is what holds anyway); 0 is left to the Engine, whose default it is; and with more,
     a container looks for NAME.NETWORK first."""
-    named = [one for one in networks if one.servers]
-    if not named:
+    with_dns = [network for network in networks if network.dns_servers]
+    if not with_dns:
         return {}
-    subnets = [subnet for one in named for subnet in one.subnets]
-    servers = [named[0].servers[0], *behind(host.get("Dns") or (), subnets)]
-    options = [one for one in host.get("DnsOptions") or () if one != "ndots:0"]
-    found: dict[str, Any] = {"Dns": servers, "DnsOptions": options or ["attempts:2"]}
-    if any("ndots" in one for one in options):
-        names = [one.name for one in named]
-        found["DnsSearch"] = [*names, *(one for one in host.get("DnsSearch") or () if one != ".")]
-    return found
+    subnets = [subnet for dn in with_dns for subnet in dn.subnets]
+    servers = [with_dns[0].dns_servers[0], *fallback_servers(host.get("Dns") or (), subnets)]
+    options = [item for item in host.get("DnsOptions") or () if item != "ndots:0"]
+    config: dict[str, Any] = {"Dns": servers, "DnsOptions": options or ["attempts:2"]}
+    if any("ndots" in option for option in options):
+        names = [dn.name for dn in with_dns]
+        config["DnsSearch"] = [*names, *(item for item in host.get("DnsSearch") or () if item != ".")]
+    return config

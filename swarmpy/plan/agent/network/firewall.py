@@ -10,96 +10,98 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from swarmpy.model.dataplane import CipherTable, GuardTable, Secret
-from swarmpy.model.network_tables import NetworkTable, sealed_port
+from swarmpy.model.dataplane import FirewallTable, IpsecKey, IpsecTable
+from swarmpy.model.network_tables import NetworkTable, encrypted_port
 
 
 @dataclass(frozen=True, slots=True)
-class Fenced:
+class SecurityState:
     """What surely is in the kernel. `guard_left`, `cipher_left`: what an earlier run left may be there."""
 
-    guard: GuardTable | None = None
-    cipher: CipherTable | None = None
-    guard_left: bool = False
-    cipher_left: bool = False
+    firewall: FirewallTable | None = None
+    ipsec: IpsecTable | None = None
+    firewall_leftover: bool = False
+    ipsec_leftover: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Guard:
+class SetFirewall:
     """Make the firewall of the VXLAN ports as the table says; None: take it away."""
 
-    table: GuardTable | None
+    table: FirewallTable | None
 
 
 @dataclass(frozen=True, slots=True)
-class Cipher:
+class SetIpsec:
     """Encrypt as the table says; None: no more."""
 
-    table: CipherTable | None
+    table: IpsecTable | None
 
 
-Action = Guard | Cipher
+Action = SetFirewall | SetIpsec
 
 
-def guard_of(tables: Mapping[str, NetworkTable], local: str) -> GuardTable | None:
+def desired_firewall(tables: Mapping[str, NetworkTable], local: str) -> FirewallTable | None:
     """The firewall that the tables ask for; None without networks."""
     if not tables:
         return None
     port = max(table.port for table in tables.values())
-    sealed = any(table.encrypted for table in tables.values())
+    any_encrypted = any(table.encrypted for table in tables.values())
     peers = {peer for table in tables.values() for peer in table.peers}
-    return GuardTable(local, port, sealed_port(port) if sealed else 0, tuple(sorted(peers - {local})))
+    return FirewallTable(
+        local, port, encrypted_port(port) if any_encrypted else 0, tuple(sorted(peers - {local}))
+    )
 
 
-def cipher_of(tables: Mapping[str, NetworkTable], local: str) -> CipherTable | None:
+def desired_ipsec(tables: Mapping[str, NetworkTable], local: str) -> IpsecTable | None:
     """The encryption that the tables ask for; None without encrypted networks."""
     encrypted = [table for table in tables.values() if table.encrypted]
     if not encrypted:
         return None
     newest = max(encrypted, key=lambda table: table.sending)
-    return CipherTable(
-        local, sealed_port(newest.port),
+    return IpsecTable(
+        local, encrypted_port(newest.port),
         peers=tuple(sorted({peer for table in encrypted for peer in table.peers} - {local})),
         sending=newest.sending,
-        secrets=tuple(Secret(key.number, bytes.fromhex(key.secret)) for key in newest.keys),
+        secrets=tuple(IpsecKey(key.number, bytes.fromhex(key.secret)) for key in newest.keys),
     )  # fmt: skip
 
 
-def before(tables: Mapping[str, NetworkTable], local: str, have: Fenced) -> Iterable[Action]:
+def setup_actions(tables: Mapping[str, NetworkTable], local: str, current: SecurityState) -> Iterable[Action]:
     """What has to be done before anything new is sent or awaited."""
-    guard, cipher = guard_of(tables, local), cipher_of(tables, local)
-    if guard is not None and not _covers(have.guard, guard):
-        yield Guard(_widened(have.guard, guard))
-    if cipher is not None and cipher != have.cipher:
-        yield Cipher(cipher)
+    firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
+    if firewall is not None and not _covers(current.firewall, firewall):
+        yield SetFirewall(_merge(current.firewall, firewall))
+    if ipsec is not None and ipsec != current.ipsec:
+        yield SetIpsec(ipsec)
 
 
-def after(
-    tables: Mapping[str, NetworkTable], local: str, have: Fenced, *, complete: bool
+def teardown_actions(
+    tables: Mapping[str, NetworkTable], local: str, current: SecurityState, *, complete: bool
 ) -> Iterable[Action]:
     """What may be done only when nothing is sent any more."""
-    guard, cipher = guard_of(tables, local), cipher_of(tables, local)
-    if guard is None:
-        if complete and (have.guard is not None or have.guard_left):
-            yield Guard(None)
-    elif guard != have.guard and _covers(have.guard, guard):
-        yield Guard(guard)
-    if cipher is None and complete and (have.cipher is not None or have.cipher_left):
-        yield Cipher(None)
+    firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
+    if firewall is None:
+        if complete and (current.firewall is not None or current.firewall_leftover):
+            yield SetFirewall(None)
+    elif firewall != current.firewall and _covers(current.firewall, firewall):
+        yield SetFirewall(firewall)
+    if ipsec is None and complete and (current.ipsec is not None or current.ipsec_leftover):
+        yield SetIpsec(None)
 
 
-def _covers(have: GuardTable | None, wanted: GuardTable) -> bool:
+def _covers(current: FirewallTable | None, desired: FirewallTable) -> bool:
     """Whether the firewall lets in everybody who is wanted, and guards all that is wanted."""
     return (
-        have is not None
-        and (have.local, have.port) == (wanted.local, wanted.port)
-        and (not wanted.sealed or have.sealed == wanted.sealed)
-        and set(wanted.peers) <= set(have.peers)
+        current is not None
+        and (current.local, current.port) == (desired.local, desired.port)
+        and (not desired.sealed or current.sealed == desired.sealed)
+        and set(desired.peers) <= set(current.peers)
     )
 
 
-def _widened(have: GuardTable | None, wanted: GuardTable) -> GuardTable:
-    if have is None or (have.local, have.port) != (wanted.local, wanted.port):
-        return wanted
-    peers = tuple(sorted({*have.peers, *wanted.peers}))
-    return replace(wanted, peers=peers, sealed=wanted.sealed or have.sealed)
+def _merge(current: FirewallTable | None, desired: FirewallTable) -> FirewallTable:
+    if current is None or (current.local, current.port) != (desired.local, desired.port):
+        return desired
+    peers = tuple(sorted({*current.peers, *desired.peers}))
+    return replace(desired, peers=peers, sealed=desired.sealed or current.sealed)

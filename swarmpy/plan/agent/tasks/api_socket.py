@@ -11,15 +11,15 @@ import posixpath
 from swarmpy.model.specs import ContainerSpec, Mount
 
 LABEL = "io.swarmpy.docker-socket"
-CLUSTER, READ_ONLY, ENGINE = ACCESS = ("cluster", "read-only", "engine")
-PATHS = ("/var/run/docker.sock", "/run/docker.sock")
+CLUSTER, READ_ONLY, ENGINE = ACCESS_MODES = ("cluster", "read-only", "engine")
+SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 
 
-def access_of(container: ContainerSpec) -> str:
+def access_mode(container: ContainerSpec) -> str:
     """The value of the container's label, or the default."""
     return container.labels.get(LABEL, CLUSTER)
 
 
 def is_docker_socket(mount: Mount) -> bool:
     """Whether the mount binds the Engine's socket."""
-    return mount.type == "bind" and posixpath.normpath("/" + mount.source.lstrip("/")) in PATHS
+    return mount.type == "bind" and posixpath.normpath("/" + mount.source.lstrip("/")) in SOCKET_PATHS

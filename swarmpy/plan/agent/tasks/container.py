@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.model.messages import Assigned
+from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
     Healthcheck,
@@ -28,14 +28,14 @@ from swarmpy.model.specs import (
     template_view,
 )
 from swarmpy.plan.agent.network.endpoints import (
-    OPTION,
+    OPTION_PREFIX,
     Connection,
     LocalNetwork,
-    asking,
-    connection_of,
+    build_connection,
+    dns_host_config,
     node_connection,
 )
-from swarmpy.plan.template import Context, NodeFacts, expand_container
+from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 
 CLUSTER_LABEL = "io.swarmpy.cluster"
 """Label that marks a container as ours; its value is the cluster's id."""
@@ -46,7 +46,7 @@ NODE_LABEL = "com.docker.swarm.node.id"
 DEFAULT_GRACE = 10.0
 CPU_PERIODS = (100_000, 1_000_000)
 """The kernel's usual period for processor quotas, and its longest, in microseconds."""
-LEAST_QUOTA = 1000
+MIN_CPU_QUOTA = 1000
 """The kernel gives no less in a period."""
 ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
 _INTERFACE_SYSCTL = re.compile(r"(net\.(?:ipv4|ipv6|mpls)\.\w+)\.eth(\d{1,3})\.(\w+)")
@@ -57,9 +57,9 @@ class ContainerError(ValueError):
     """The task asks for what this node cannot give; one sentence for the user."""
 
 
-def context_of(task: Assigned, node: NodeFacts) -> Context:
+def template_context(task: AssignedTask, node: NodeContext) -> TemplateContext:
     """What the templates of the task may name."""
-    return Context(
+    return TemplateContext(
         service_id=task.service_id,
         service_name=task.service_name,
         task_id=task.id,
@@ -71,7 +71,7 @@ def context_of(task: Assigned, node: NodeFacts) -> Context:
 
 
 def create_body(
-    task: Assigned, node: NodeFacts, cluster_id: str, networks: Mapping[str, LocalNetwork]
+    task: AssignedTask, node: NodeContext, cluster_id: str, networks: Mapping[str, LocalNetwork]
 ) -> tuple[dict[str, Any], tuple[Connection, ...]]:
     """The create request of the task's container, and its networks: the Engine takes the first one with the
     request, and the others one by one before the start.
@@ -79,24 +79,26 @@ def create_body(
     Raises ContainerError or TemplateError (both ValueError) with a sentence for the user.
     """
     template = template_view(task.template)
-    spec = expand_container(template.container, context_of(task, node))
-    _refuse_unsupported(template, spec)
+    spec = expand_container(template.container, template_context(task, node))
+    _reject_unsupported(template, spec)
     ports = _host_ports(task)
     body: dict[str, Any] = {
         "Image": spec.image,
-        "Env": [*spec.env, *(f"DOCKER_RESOURCE_{one.kind.upper()}={one.text}" for one in task.generic)],
+        "Env": [*spec.env, *(f"DOCKER_RESOURCE_{item.kind.upper()}={item.text}" for item in task.generic)],
         "Labels": _labels(task, spec, cluster_id),
         "Tty": spec.tty,
         "OpenStdin": spec.open_stdin,
         "StopTimeout": math.ceil(spec.grace_seconds),
         "HostConfig": _host_config(template, spec, ports),
     }
-    places = _places(task, networks)
+    connections = _connections(task, networks)
     if _has_endpoint_sysctls(node.engine_version):
-        places = _move_interface_sysctls(body, places)
-    places += tuple(map(node_connection, task.node_networks))
-    _connect(body, places)
-    body["HostConfig"] |= asking(body["HostConfig"], [networks[one.network_id] for one in task.networks])
+        connections = _move_interface_sysctls(body, connections)
+    connections += tuple(map(node_connection, task.node_networks))
+    _set_first_network(body, connections)
+    body["HostConfig"] |= dns_host_config(
+        body["HostConfig"], [networks[network.network_id] for network in task.networks]
+    )
     optional = {
         "Entrypoint": list(spec.command),
         "Cmd": list(spec.args),
@@ -108,13 +110,14 @@ def create_body(
         "ExposedPorts": {key: {} for key in ports},
     }
     body.update({key: value for key, value in optional.items() if value})
-    return body, places
+    return body, connections
 
 
-def _places(task: Assigned, networks: Mapping[str, LocalNetwork]) -> tuple[Connection, ...]:
-    isolated = all(networks[one.network_id].internal for one in task.networks)
+def _connections(task: AssignedTask, networks: Mapping[str, LocalNetwork]) -> tuple[Connection, ...]:
+    isolated = all(networks[network.network_id].internal for network in task.networks)
     return tuple(
-        connection_of(task.id, one, networks[one.network_id], isolated=isolated) for one in task.networks
+        build_connection(task.id, network, networks[network.network_id], isolated=isolated)
+        for network in task.networks
     )
 
 
@@ -123,29 +126,38 @@ def _has_endpoint_sysctls(engine_version: str) -> bool:
     return major.isdecimal() and int(major) >= 27
 
 
-def _move_interface_sysctls(body: dict[str, Any], places: tuple[Connection, ...]) -> tuple[Connection, ...]:
+def _move_interface_sysctls(
+    body: dict[str, Any], connections: tuple[Connection, ...]
+) -> tuple[Connection, ...]:
     """Turn sysctls of eth0, eth1... into options of those endpoints: Engine 28 rejects them in HostConfig."""
     host = body["HostConfig"]
-    interfaces = [one.network for one in places if one.options[OPTION + "prefix"] == "eth"]
-    if not places and host.get("NetworkMode", "bridge") == "bridge":
+    interfaces = [
+        connection.network
+        for connection in connections
+        if connection.options[OPTION_PREFIX + "prefix"] == "eth"
+    ]
+    if not connections and host.get("NetworkMode", "bridge") == "bridge":
         interfaces = ["bridge"]
     moved: dict[str, list[str]] = {}
     for key in list(host.get("Sysctls", ())):
-        found = _INTERFACE_SYSCTL.fullmatch(key)
-        if found and int(found[2]) < len(interfaces):
-            setting = f"{found[1]}.IFNAME.{found[3]}={host['Sysctls'].pop(key)}"
-            moved.setdefault(interfaces[int(found[2])], []).append(setting)
+        matched = _INTERFACE_SYSCTL.fullmatch(key)
+        if matched and int(matched[2]) < len(interfaces):
+            setting = f"{matched[1]}.IFNAME.{matched[3]}={host['Sysctls'].pop(key)}"
+            moved.setdefault(interfaces[int(matched[2])], []).append(setting)
     options = {network: {ENDPOINT_SYSCTLS: ",".join(settings)} for network, settings in moved.items()}
-    if not places and options:
+    if not connections and options:
         host["NetworkMode"] = "bridge"
         body["NetworkingConfig"] = {"EndpointsConfig": {"bridge": {"DriverOpts": options["bridge"]}}}
-    return tuple(replace(one, options={**one.options, **options.get(one.network, {})}) for one in places)
+    return tuple(
+        replace(connection, options={**connection.options, **options.get(connection.network, {})})
+        for connection in connections
+    )
 
 
-def _connect(body: dict[str, Any], places: tuple[Connection, ...]) -> None:
-    if not places:
+def _set_first_network(body: dict[str, Any], connections: tuple[Connection, ...]) -> None:
+    if not connections:
         return
-    first = places[0]
+    first = connections[0]
     host = body["HostConfig"]
     host["NetworkMode"] = first.network
     endpoint: dict[str, Any] = {"DriverOpts": dict(first.options)}
@@ -154,7 +166,7 @@ def _connect(body: dict[str, Any], places: tuple[Connection, ...]) -> None:
     body["NetworkingConfig"] = {"EndpointsConfig": {first.network: endpoint}}
 
 
-def _refuse_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
+def _reject_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
     if template.plugin_spec is not None or template.runtime not in ("", "container"):
         raise ContainerError(
             f"the runtime {template.runtime or 'plugin'!r} is not supported: tasks can only be containers"
@@ -165,7 +177,7 @@ def _refuse_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
         raise ContainerError(f"isolation {spec.isolation!r} does not exist on Linux: leave it at 'default'")
 
 
-def _labels(task: Assigned, spec: ContainerSpec, cluster_id: str) -> dict[str, str]:
+def _labels(task: AssignedTask, spec: ContainerSpec, cluster_id: str) -> dict[str, str]:
     """The user's labels, overridden by Swarm's six and ours."""
     return {
         **spec.labels,
@@ -180,7 +192,7 @@ def _labels(task: Assigned, spec: ContainerSpec, cluster_id: str) -> dict[str, s
     }
 
 
-def grace_of(labels: Mapping[str, str]) -> float:
+def grace_period(labels: Mapping[str, str]) -> float:
     """The grace period that a container's labels tell, seconds; the default where they do not."""
     try:
         grace = float(labels.get(GRACE_LABEL, DEFAULT_GRACE))
@@ -189,12 +201,12 @@ def grace_of(labels: Mapping[str, str]) -> float:
     return grace if 0 <= grace < math.inf else DEFAULT_GRACE
 
 
-def _host_ports(task: Assigned) -> dict[str, list[dict[str, str]]]:
+def _host_ports(task: AssignedTask) -> dict[str, list[dict[str, str]]]:
     bindings: dict[str, list[dict[str, str]]] = {}
     for port in endpoint_view(task.endpoint).ports:
         if port.publish_mode == "host":
-            where = {"HostIp": port.host_ip} if port.host_ip else {}
-            binding = {**where, "HostPort": str(port.published_port or "")}
+            host_ip = {"HostIp": port.host_ip} if port.host_ip else {}
+            binding = {**host_ip, "HostPort": str(port.published_port or "")}
             bindings.setdefault(_port_key(port), []).append(binding)
     return bindings
 
@@ -209,8 +221,8 @@ def _host_config(
     dns = spec.dns_config
     log = template.log_driver
     optional: dict[str, Any] = {
-        "Mounts": [_mount(mount) for mount in spec.mounts if not _has_options(mount)],
-        "Tmpfs": {mount.target: _tmpfs(mount) for mount in spec.mounts if _has_options(mount)},
+        "Mounts": [_mount(mount) for mount in spec.mounts if not _is_tmpfs_with_options(mount)],
+        "Tmpfs": {mount.target: _tmpfs(mount) for mount in spec.mounts if _is_tmpfs_with_options(mount)},
         "PortBindings": dict(ports),
         "NetworkMode": _network_mode(template),
         "GroupAdd": list(spec.groups),
@@ -218,14 +230,16 @@ def _host_config(
         "Sysctls": dict(spec.sysctls),
         "CapAdd": list(spec.capability_add),
         "CapDrop": list(spec.capability_drop),
-        "Ulimits": [{"Name": one.name, "Hard": one.hard, "Soft": one.soft} for one in spec.ulimits],
+        "Ulimits": [
+            {"Name": ulimit.name, "Hard": ulimit.hard, "Soft": ulimit.soft} for ulimit in spec.ulimits
+        ],
         "OomScoreAdj": spec.oom_score_adj,
         "Dns": list(dns.nameservers) if dns else [],
         "DnsSearch": list(dns.search) if dns else [],
         "DnsOptions": list(dns.options) if dns else [],
         "ExtraHosts": [host for entry in spec.hosts for host in _extra_hosts(entry)],
         "LogConfig": {"Type": log.name, "Config": dict(log.options)} if log else None,
-        "SecurityOpt": _security(spec.privileges),
+        "SecurityOpt": _security_opts(spec.privileges),
         **_resources(template.resources),
     }
     config = {key: value for key, value in optional.items() if value}
@@ -252,8 +266,8 @@ def _resources(resources: Resources) -> dict[str, Any]:
         "PidsLimit": limits.pids,
     }
     if limits.nano_cpus:  # the Engine refuses NanoCpus beyond what the machine has, but no quota
-        usual, longest = CPU_PERIODS
-        period = usual if limits.nano_cpus * usual >= LEAST_QUOTA * 10**9 else longest
+        default_period, max_period = CPU_PERIODS
+        period = default_period if limits.nano_cpus * default_period >= MIN_CPU_QUOTA * 10**9 else max_period
         result |= {"CpuPeriod": period, "CpuQuota": limits.nano_cpus * period // 10**9}
     swap = resources.swap_bytes
     if swap is not None:
@@ -264,10 +278,10 @@ def _resources(resources: Resources) -> dict[str, Any]:
 
 def _extra_hosts(entry: str) -> list[str]:
     """Swarm writes "IP name [alias…]" as in /etc/hosts; the Engine wants "name:IP" for each name."""
-    words = entry.split()
-    if len(words) < 2:
+    parts = entry.split()
+    if len(parts) < 2:
         raise ContainerError(f"the host entry {entry!r} is not 'IP NAME'")
-    return [f"{name}:{words[0]}" for name in words[1:]]
+    return [f"{name}:{parts[0]}" for name in parts[1:]]
 
 
 def _healthcheck(check: Healthcheck | None) -> dict[str, Any]:
@@ -303,7 +317,7 @@ def _mount(mount: Mount) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value}
 
 
-def _has_options(mount: Mount) -> bool:
+def _is_tmpfs_with_options(mount: Mount) -> bool:
     """Whether it is a tmpfs with options, which Engines do not take with mounts, or only some of them."""
     return mount.type == "tmpfs" and mount.tmpfs_options is not None and bool(mount.tmpfs_options.options)
 
@@ -311,10 +325,10 @@ def _has_options(mount: Mount) -> bool:
 def _tmpfs(mount: Mount) -> str:
     """The words of `docker run --tmpfs`, of which every Engine takes all."""
     options = mount.tmpfs_options or TmpfsOptions()
-    words = ["ro"] if mount.read_only else []
-    words += [f"size={options.size_bytes}"] if options.size_bytes else []
-    words += [f"mode={options.mode:o}"] if options.mode else []
-    return ",".join([*words, *("=".join(one) for one in options.options)])
+    parts = ["ro"] if mount.read_only else []
+    parts += [f"size={options.size_bytes}"] if options.size_bytes else []
+    parts += [f"mode={options.mode:o}"] if options.mode else []
+    return ",".join([*parts, *("=".join(option) for option in options.options)])
 
 
 def _bind_options(mount: Mount) -> dict[str, Any]:
@@ -353,7 +367,7 @@ def _tmpfs_options(mount: Mount) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value}
 
 
-def _security(privileges: Privileges) -> list[str]:
+def _security_opts(privileges: Privileges) -> list[str]:
     """Docker's --security-opt words."""
     selinux, seccomp = privileges.selinux_context, privileges.seccomp
     labels = {"user": selinux.user, "role": selinux.role, "type": selinux.type, "level": selinux.level}

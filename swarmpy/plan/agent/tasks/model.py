@@ -10,29 +10,29 @@ from dataclasses import dataclass
 
 import msgspec
 
-from swarmpy.model.messages import Assigned, Payload
+from swarmpy.model.messages import AssignedTask, Payload
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import Mounts
-from swarmpy.plan.template import NodeFacts
+from swarmpy.plan.template import NodeContext
 
 
 class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     """A task as its agent holds it. `status` is the furthest that the task is known to have come."""
 
-    assigned: Assigned
+    assigned: AssignedTask
     status: TaskStatus
     prepared: bool = False
     """The image was pulled (or found) since this process began."""
-    problem: str = ""
+    engine_error: str = ""
     """What the Engine said when it refused an action; becomes the task's end."""
-    doomed: str = ""
+    stop_reason: str = ""
     """Why the container is being stopped although it is wanted (unhealthy, or severed)."""
-    spent: str = ""
+    unstartable_id: str = ""
     """A container that the Engine can start no more (it died in the middle of it): another is made, once."""
-    leaving: bool = False
+    unassigned: bool = False
     """No longer assigned: its container is stopped and removed, then it is forgotten."""
 
     @property
@@ -55,14 +55,14 @@ class Container(msgspec.Struct, frozen=True):
     ports: tuple[tuple[str, int, int], ...] = ()
     networks: tuple[str, ...] = ()
     """Names of the networks that it is connected to."""
-    wired: bool = True
+    network_ready: bool = True
     """Whether its network namespace holds what it should: before that it gets no traffic."""
-    sockets: readiness.Looked = readiness.NOT_LOOKED
+    sockets: readiness.SocketState = readiness.NOT_POLLED
     started_at: int = 0
     """When it was started, ns since the epoch."""
-    starting: bool = False
+    maybe_starting: bool = False
     """Whether somebody else may have asked for its start just now."""
-    severed: str = ""
+    link_error: str = ""
     """Why it cannot run on although it does: it lost a link to a network for good."""
 
     @property
@@ -76,22 +76,22 @@ class Container(msgspec.Struct, frozen=True):
         return self.state in ("running", "paused", "restarting")
 
 
-class NodeWorld(msgspec.Struct, frozen=True):
+class WorkerState(msgspec.Struct, frozen=True):
     """All that is known on the node. `complete`: a full set of assignments arrived since the daemon began,
     so that a container of no known task is an orphan. `busy`: ids of tasks and of orphaned containers with
     an action under way; `interruptible`: those of them whose action may be given up, as it may last for ever
     (a pull, a container whose volume's server is gone)."""
 
-    node: NodeFacts
+    node: NodeContext
     cluster_id: str
     tasks: Mapping[str, LocalTask]
     containers: tuple[Container, ...]
     complete: bool = False
-    busy: frozenset[str] = frozenset()
+    in_flight: frozenset[str] = frozenset()
     interruptible: frozenset[str] = frozenset()
     networks: Mapping[str, LocalNetwork] = msgspec.field(default_factory=dict)
     """The networks that this node carries, by id."""
-    booted: int = 0
+    booted_at: int = 0
     """When the machine was started, ns since the epoch."""
     payloads: Mapping[str, Payload] = msgspec.field(default_factory=dict)
     """The secrets and configs that the leader has sent, by ID."""
@@ -106,8 +106,8 @@ class Report:
 
     key: str
     status: TaskStatus
-    doomed: str = ""
-    remark: str = ""
+    stop_reason: str = ""
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,4 +172,4 @@ class Forget:
 
 
 EngineAction = Pull | Create | Start | Stop | Remove
-Action = Report | EngineAction | readiness.Await | Cancel | Forget
+Action = Report | EngineAction | readiness.AwaitPorts | Cancel | Forget

@@ -41,65 +41,70 @@ class Mounts:
 
 
 @dataclass(frozen=True, slots=True)
-class Sources:
+class MountSources:
     """The paths on the node that hold a task's Mounts."""
 
     files: tuple[str, ...] = ()
     api: str = ""
 
 
-def mounts_of(
-    spec: ContainerSpec, context: template.Context, payloads: Mapping[str, Payload]
+def build_mounts(
+    spec: ContainerSpec, context: template.TemplateContext, payloads: Mapping[str, Payload]
 ) -> Mounts | None:
     """The task's mounts, None if it has none. `payloads` must hold all its files. Raises ValueError."""
     spec = template.expand_container(spec, context)
-    access = api_socket.access_of(spec)
-    targets = tuple(one.target for one in spec.mounts if api_socket.is_docker_socket(one))
+    access = api_socket.access_mode(spec)
+    targets = tuple(mount.target for mount in spec.mounts if api_socket.is_docker_socket(mount))
     if access == api_socket.ENGINE:
         targets = ()
     if not spec.files and not targets:
         return None
     files = tuple(
         TaskFile(
-            one.path,
-            _content(one, spec, context, payloads),
-            int(one.target.uid or 0),
-            int(one.target.gid or 0),
-            one.target.mode,
+            file.path,
+            _render_content(file, spec, context, payloads),
+            int(file.target.uid or 0),
+            int(file.target.gid or 0),
+            file.target.mode,
         )
-        for one in spec.files
+        for file in spec.files
     )
     return Mounts(files, access if targets else "", targets)
 
 
-def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: Sources) -> dict[str, Any]:
+def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
     """The container's create request with the files added and the Docker socket redirected."""
     # With slave propagation, a restarted daemon can mount its new socket into the running container.
     redirected = {"Source": sources.api, "BindOptions": {"Propagation": "rslave"}}
     host = config["HostConfig"]
-    own = [one | redirected if one["Target"] in mounts.api_targets else one for one in host.get("Mounts", ())]
+    existing = [
+        item | redirected if item["Target"] in mounts.api_targets else item for item in host.get("Mounts", ())
+    ]
     files = [
         {"Type": "bind", "Source": source, "Target": one.path, "ReadOnly": True}
         for one, source in zip(mounts.files, sources.files, strict=True)
     ]
-    return {**config, "HostConfig": {**host, "Mounts": [*own, *files]}}
+    return {**config, "HostConfig": {**host, "Mounts": [*existing, *files]}}
 
 
-def _data(reference: FileReference, payloads: Mapping[str, Payload]) -> bytes:
+def _payload_data(reference: FileReference, payloads: Mapping[str, Payload]) -> bytes:
     data = payloads[reference.id].data
     if data is None:
         raise ValueError(f"{reference.kind} {reference.name} was removed before the task started")
     return data
 
 
-def _content(
-    reference: FileReference, spec: ContainerSpec, context: template.Context, payloads: Mapping[str, Payload]
+def _render_content(
+    reference: FileReference,
+    spec: ContainerSpec,
+    context: template.TemplateContext,
+    payloads: Mapping[str, Payload],
 ) -> bytes:
-    data = _data(reference, payloads)
+    data = _payload_data(reference, payloads)
     if not payloads[reference.id].templated:
         return data
     try:
-        return template.expand_file(data, context, _functions(spec, payloads, from_bytes(data)))
+        return template.expand_file(data, context, _template_functions(spec, payloads, from_bytes(data)))
     except TemplateError as error:
         # The reason quotes the template, which for a secret must not reach the task's error.
         reason = "it is not valid" if reference.kind == "secret" else error.reason
@@ -108,9 +113,9 @@ def _content(
         ) from None
 
 
-def _functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str) -> Functions:
+def _template_functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str) -> Functions:
     """Swarm's functions for secrets and configs. `source` is the text of the template that calls them."""
-    references = {(one.kind, one.target.name): one for one in reversed(spec.files)}
+    references = {(file.kind, file.target.name): file for file in reversed(spec.files)}
 
     def file(kind: str) -> Callable[[str], str]:
         def read(target: str) -> str:
@@ -119,7 +124,7 @@ def _functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str
                 shown = f"the target {target[:64]!r}" if f'"{target}"' in source else "that target"
                 raise TemplateError(f"the service has no {kind} with {shown}")
             try:
-                return from_bytes(_data(references[kind, target], payloads))
+                return from_bytes(_payload_data(references[kind, target], payloads))
             except ValueError as error:
                 raise TemplateError(str(error)) from None
 

@@ -13,29 +13,29 @@ from swarmpy.model import addressing
 from swarmpy.plan.agent.tasks.container import ContainerError
 
 
-def interfaces(config: Mapping[str, Any]) -> frozenset[str]:
+def named_interfaces(config: Mapping[str, Any]) -> frozenset[str]:
     """The interfaces that a create request names, which the Engine does not know."""
     bindings = config.get("HostConfig", {}).get("PortBindings", {}).values()
-    named = (one.get("HostIp", "") for some in bindings for one in some)
+    named = (item.get("HostIp", "") for group in bindings for item in group)
     return frozenset(filter(addressing.is_interface, named))
 
 
-def on_addresses(config: Mapping[str, Any], places: Mapping[str, tuple[str, ...]]) -> dict[str, Any]:
+def bind_to_addresses(config: Mapping[str, Any], addresses: Mapping[str, tuple[str, ...]]) -> dict[str, Any]:
     """The create request with the addresses of its interfaces in their place. Raises ContainerError."""
     host = config["HostConfig"]
-    bindings = {port: [new for one in some for new in _on_addresses(port, one, places)]
-                for port, some in host["PortBindings"].items()}  # fmt: skip
+    bindings = {port: [new for item in group for new in _bind_to_addresses(port, item, addresses)]
+                for port, group in host["PortBindings"].items()}  # fmt: skip
     return {**config, "HostConfig": {**host, "PortBindings": bindings}}
 
 
-def _on_addresses(
-    port: str, binding: dict[str, str], places: Mapping[str, tuple[str, ...]]
+def _bind_to_addresses(
+    port: str, binding: dict[str, str], addresses: Mapping[str, tuple[str, ...]]
 ) -> Iterator[dict[str, str]]:
     name = binding.get("HostIp", "")
-    if places.get(name) == ():
+    if addresses.get(name) == ():
         raise ContainerError(
             f"port {port} cannot be published on {name}: this node has no network interface of that name "
             "with an address; add a --constraint for the nodes that have one"
         )
-    for address in places.get(name, (name,)):
+    for address in addresses.get(name, (name,)):
         yield {**binding, "HostIp": address}

@@ -12,11 +12,11 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.nodes import is_active
 from swarmpy.plan.orchestrator.modes import global_, replicated
-from swarmpy.plan.orchestrator.slot_index import Roster
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import retire
-from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
 
 class Mode(ABC):
@@ -27,24 +27,26 @@ class Mode(ABC):
     rolling = True
     """Whether tasks run until they are stopped, and are replaced by a rolling update."""
 
-    def discard(self, now: int, service: Service, roster: Roster) -> Plan:
+    def discard_obsolete(self, now: int, service: Service, slot_index: SlotIndex) -> Plan:
         """Remove the tasks that an update has made obsolete all at once."""
-        if self.rolling or roster.versions.keys() <= {service.spec_version}:
-            return NOTHING
-        tasks = (task for place in sorted(roster.slots) for task in roster.slots[place].tasks)
-        why = f"job {service.name} began a new iteration"
-        old = (task for task in tasks if task.spec_version != service.spec_version)
-        return Plan(tuple(Put(retire(task, now, TaskState.REMOVE), why) for task in old))
+        if self.rolling or slot_index.versions.keys() <= {service.spec_version}:
+            return EMPTY_PLAN
+        tasks = (task for slot_key in sorted(slot_index.slots) for task in slot_index.slots[slot_key].tasks)
+        reason = f"job {service.name} began a new iteration"
+        obsolete = (task for task in tasks if task.spec_version != service.spec_version)
+        return Plan(tuple(Put(retire(task, now, TaskState.REMOVE), reason) for task in obsolete))
 
-    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+    def scale(
+        self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
+    ) -> Plan:
         """Add or remove at most `most` numbered slots."""
-        return NOTHING
+        return EMPTY_PLAN
 
     @abstractmethod
-    def total(self, world: Snapshot, service: Service) -> int:
+    def target_slots(self, state: ClusterState, service: Service) -> int:
         """How many slots must run, or for a job complete, until the service has converged."""
 
-    def desired(self, service: Service, tasks: list[Task]) -> int:
+    def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
         """DesiredTasks of `service ls`."""
         return sum(task.desired == TaskState.RUNNING for task in tasks)
 
@@ -56,15 +58,17 @@ class Mode(ABC):
 class Replicated(Mode):
     """A fixed number of tasks."""
 
-    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+    def scale(
+        self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
+    ) -> Plan:
         """As many slots as replicas."""
-        return replicated.of_service(now, world, service, roster, service.view.replicas, most)
+        return replicated.scale(now, state, service, slot_index, service.view.replicas, limit)
 
-    def total(self, world: Snapshot, service: Service) -> int:
+    def target_slots(self, state: ClusterState, service: Service) -> int:
         """Its replicas."""
         return service.view.replicas
 
-    def desired(self, service: Service, tasks: list[Task]) -> int:
+    def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
         """Its replicas."""
         return service.view.replicas
 
@@ -78,16 +82,17 @@ class Global(Mode):
 
     per_node = True
 
-    def total(self, world: Snapshot, service: Service) -> int:
+    def target_slots(self, state: ClusterState, service: Service) -> int:
         """The eligible nodes, and the others on which a task runs on or has completed."""
-        kept = {
+        occupied = {
             task.node_id
-            for task in world.tasks_of(service.id)
+            for task in state.tasks_of(service.id)
             if (task.desired, task.status.state) == (TaskState.RUNNING, TaskState.RUNNING)
-            or is_completion(service, task)
+            or is_job_completion(service, task)
         }
         return len(
-            kept | {node.id for node in world.nodes if is_active(node) and global_.wants(service, node)}
+            occupied
+            | {node.id for node in state.nodes if is_active(node) and global_.is_eligible(service, node)}
         )
 
 
@@ -96,21 +101,23 @@ class ReplicatedJob(Mode):
 
     rolling = False
 
-    def scale(self, now: int, world: Snapshot, service: Service, roster: Roster, most: int) -> Plan:
+    def scale(
+        self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
+    ) -> Plan:
         """Start further slots as earlier ones end."""
         concurrent, total = service.view.mode.job_counts
-        missing = total - len(roster.filled)
+        missing = total - len(slot_index.filled)
         if missing <= 0:
-            return NOTHING
-        active = sum(bool(slot.live) for slot in roster.slots.values())
-        wanted = len(roster.filled) + max(0, min(missing, concurrent - active))
-        return replicated.of_service(now, world, service, roster, wanted, most, highest=total)
+            return EMPTY_PLAN
+        active = sum(bool(slot.live) for slot in slot_index.slots.values())
+        target = len(slot_index.filled) + max(0, min(missing, concurrent - active))
+        return replicated.scale(now, state, service, slot_index, target, limit, max_slot=total)
 
-    def total(self, world: Snapshot, service: Service) -> int:
+    def target_slots(self, state: ClusterState, service: Service) -> int:
         """Its TotalCompletions."""
         return self.replicas(service)
 
-    def desired(self, service: Service, tasks: list[Task]) -> int:
+    def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
         """Its MaxConcurrent, as in Swarm."""
         return service.view.mode.job_counts[0]
 
@@ -135,10 +142,10 @@ MODES: dict[str, Mode] = {
 
 def mode_of(service: Service) -> Mode:
     """The service's mode."""
-    return MODES[service.view.mode.word]
+    return MODES[service.view.mode.api_name]
 
 
-def is_completion(service: Service, task: Task) -> bool:
+def is_job_completion(service: Service, task: Task) -> bool:
     """Whether the task has succeeded in a job's current iteration."""
     return bool(task.job) and (task.status.state, task.spec_version) == (
         TaskState.COMPLETE,

@@ -12,19 +12,19 @@ from itertools import islice
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.orchestrator.slot_index import Homes, Roster
-from swarmpy.plan.orchestrator.slots import Slot, SlotKey, new_task, new_tasks, retire, stopped
-from swarmpy.plan.types import NOTHING, Plan
+from swarmpy.plan.orchestrator.slot_index import SlotIndex, SlotLocations
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire
+from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import Snapshot
+from swarmpy.state.snapshot import ClusterState
 
-ADDED = 1000
+MAX_SLOTS_PER_PLAN = 1000
 """Slots that one plan adds to a service, or takes from one, at most; the next follow at once. One batch holds
 no more, and a leader that works out tens of thousands each time only to commit the first of them is silent
 for too long."""
 
 
-def of_removed(now: int, slot: Slot) -> Plan:
+def remove_tasks(now: int, slot: Slot) -> Plan:
     """The tasks of one place of a removed service are to be removed."""
     return Plan(tuple(
         Put(retire(task, now, TaskState.REMOVE), f"service {task.service_name} was removed")
@@ -32,90 +32,101 @@ def of_removed(now: int, slot: Slot) -> Plan:
     ))  # fmt: skip
 
 
-def of_service(
-    now: int, world: Snapshot, service: Service, roster: Roster, wanted: int, most: int, *, highest: int = 0
+def scale(
+    now: int,
+    state: ClusterState,
+    service: Service,
+    slot_index: SlotIndex,
+    target: int,
+    limit: int,
+    *,
+    max_slot: int = 0,
 ) -> Plan:
     """One replicated service that wants so many: at most `most` slots added from the lowest free number, or
     removed in Swarm's order. Vacant slots keep their history up to the number `wanted` or `highest`."""
-    excess = len(roster.filled) - wanted
+    excess = len(slot_index.filled) - target
     changes: list[Change] = []
     if excess > 0:
-        why = f"service {service.name} was scaled down to {wanted}"
-        for place in victims(roster, min(excess, most)):
-            changes += _removed(now, roster.slots[place], why)
+        reason = f"service {service.name} was scaled down to {target}"
+        for slot_key in slots_to_remove(slot_index, min(excess, limit)):
+            changes += _remove_slot(now, slot_index.slots[slot_key], reason)
     else:
-        roster.forget_homes()
+        slot_index.drop_locations()
     if excess < 0:
-        why = f"service {service.name} wants {wanted} replicas"
-        changes += _added(now, world, service, roster, min(-excess, most), why)
-    for place in sorted(roster.vacant) if roster.vacant else ():
-        if isinstance(place, int) and place > max(wanted, highest):
-            why = f"slot {place} of service {service.name} is no longer used"
-            changes += _removed(now, roster.slots[place], why)
-    return Plan(tuple(changes), now if abs(excess) > most else None) if changes else NOTHING
+        reason = f"service {service.name} wants {target} replicas"
+        changes += _add_slots(now, state, service, slot_index, min(-excess, limit), reason)
+    for slot_key in sorted(slot_index.vacant) if slot_index.vacant else ():
+        if isinstance(slot_key, int) and slot_key > max(target, max_slot):
+            reason = f"slot {slot_key} of service {service.name} is no longer used"
+            changes += _remove_slot(now, slot_index.slots[slot_key], reason)
+    return Plan(tuple(changes), now if abs(excess) > limit else None) if changes else EMPTY_PLAN
 
 
-def _added(now: int, world: Snapshot, service: Service, roster: Roster, count: int, why: str) -> list[Change]:
-    numbers = list(islice(roster.free(), count))
-    fresh = [number for number in numbers if number not in roster.slots]
-    made = dict(zip(fresh, new_tasks(now, world, service, fresh, why="replicas"), strict=True))
+def _add_slots(
+    now: int, state: ClusterState, service: Service, slot_index: SlotIndex, count: int, reason: str
+) -> list[Change]:
+    numbers = list(islice(slot_index.free_slots(), count))
+    unused = [number for number in numbers if number not in slot_index.slots]
+    created = dict(zip(unused, new_tasks(now, state, service, unused, origin="replicas"), strict=True))
     return [
-        Put(made.get(number) or _refilled(now, world, service, roster.slots[number]),
-            f"{why}: slot {number} was free")
+        Put(created.get(number) or _refill_slot(now, state, service, slot_index.slots[number]),
+            f"{reason}: slot {number} was free")
         for number in numbers
     ]  # fmt: skip
 
 
-def _refilled(now: int, world: Snapshot, service: Service, slot: Slot) -> Task:
+def _refill_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Task:
     """A task for a slot that had some. Where its last one is still stopping, the new one waits for it; it may
     be one that an earlier scaling down removed."""
     old = slot if slot.tasks else None
-    waits_for = next((task.id for task in reversed(slot.leaving) if not stopped(world, task)), "")
-    if old is not None and any(not stopped(world, task) for task in old.tasks):
+    waits_for = next((task.id for task in reversed(slot.removing) if not is_stopped(state, task)), "")
+    if old is not None and any(not is_stopped(state, task) for task in old.tasks):
         waits_for = old.newest.id
     return new_task(
-        now, world, service, old or slot.place, why="replicas", replaces=waits_for,
+        now, state, service, old or slot.slot_key, origin="replicas", replaces=waits_for,
         desired=TaskState.READY if waits_for else TaskState.RUNNING,
     )  # fmt: skip
 
 
-def _removed(now: int, slot: Slot, why: str) -> list[Change]:
-    return [Put(retire(task, now, TaskState.REMOVE), why) for task in slot.tasks]
+def _remove_slot(now: int, slot: Slot, reason: str) -> list[Change]:
+    return [Put(retire(task, now, TaskState.REMOVE), reason) for task in slot.tasks]
 
 
-def victims(roster: Roster, count: int) -> list[SlotKey]:
+def slots_to_remove(slot_index: SlotIndex, count: int) -> list[SlotKey]:
     """The places to give up: first those that are on no node yet or in the middle of a change, then those on
     the nodes that have most copies, then those that do not run, then the highest. Best first."""
-    homes = roster.homes()
-    nowhere = roster.filled.difference(*homes.nodes.values())
-    ranked: list[SlotKey] = list(reversed(_by_health(nowhere, homes.idle)))[:count]  # the first to go first
+    locations = slot_index.locations()
+    unplaced = slot_index.filled.difference(*locations.by_node.values())
+    ranked: list[SlotKey] = list(reversed(_sort_by_health(unplaced, locations.not_running)))[
+        :count
+    ]  # the first to go first
     if len(ranked) < count:
-        levels = _highest(homes, count - len(ranked))
+        levels = _slots_by_copy_count(locations, count - len(ranked))
         for copies in sorted(levels, reverse=True):
-            ranked += reversed(_by_health(levels[copies], homes.idle))
+            ranked += reversed(_sort_by_health(levels[copies], locations.not_running))
     return ranked[:count][::-1]
 
 
-def _highest(homes: Homes, count: int) -> dict[int, list[SlotKey]]:
+def _slots_by_copy_count(locations: SlotLocations, count: int) -> dict[int, list[SlotKey]]:
     """At least so many places (or all), those whose nodes have most copies: by how many healthier copies
     their nodes have."""
-    sizes = Counter(map(len, homes.nodes.values()))
-    least, more, found = max(sizes, default=0), 0, 0
-    while least > 0 and found < count:
-        more += sizes[least]  # nodes that have as many copies, or more
-        found += more
-        least -= 1
+    sizes = Counter(map(len, locations.by_node.values()))
+    threshold, node_count, slot_count = max(sizes, default=0), 0, 0
+    while threshold > 0 and slot_count < count:
+        node_count += sizes[threshold]  # nodes that have as many copies, or more
+        slot_count += node_count
+        threshold -= 1
     levels: dict[int, list[SlotKey]] = {}
-    for places in homes.nodes.values():
-        if len(places) > least:
-            ordered = _by_health(places, homes.idle)
-            for copies in range(least, len(places)):
+    for slot_keys in locations.by_node.values():
+        if len(slot_keys) > threshold:
+            ordered = _sort_by_health(slot_keys, locations.not_running)
+            for copies in range(threshold, len(slot_keys)):
                 levels.setdefault(copies, []).append(ordered[copies])
     return levels
 
 
-def _by_health(places: Collection[SlotKey], idle: Set[SlotKey]) -> list[SlotKey]:
+def _sort_by_health(slot_keys: Collection[SlotKey], idle: Set[SlotKey]) -> list[SlotKey]:
     """Those that run first, then by number."""
-    if idle.isdisjoint(places):
-        return sorted(places)
-    return sorted(places, key=lambda place: (place in idle, place))
+    if idle.isdisjoint(slot_keys):
+        return sorted(slot_keys)
+    return sorted(slot_keys, key=lambda slot_key: (slot_key in idle, slot_key))

@@ -33,8 +33,8 @@ def stock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pickle_allowed: None)
         # It never closes the file of its term and vote.
         warnings.simplefilter("ignore", ResourceWarning)
         yield stage
-        for world in made:
-            world.close()
+        for state in made:
+            state.close()
 
 
 @pytest.fixture

@@ -12,15 +12,15 @@ import msgpack
 
 from swarmpy.adapters.raft import RaftSettings
 from swarmpy.adapters.raft.consensus.core import ApplyFailed, Core, Proposal
-from swarmpy.adapters.raft.consensus.messages import check
-from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, RaftNode, Surroundings
+from swarmpy.adapters.raft.consensus.messages import validate
+from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, CoreEnvironment, RaftNode
 from swarmpy.adapters.raft.consensus.state import LEADER
 from swarmpy.adapters.raft.driver import Driver
 from swarmpy.adapters.raft.entries import REGULAR, Membership
-from swarmpy.adapters.raft.storage.journal import BASE, Journal, LogImage
-from swarmpy.adapters.raft.storage.store import Store
-from swarmpy.pki.encryption import PlainSealer
-from swarmpy.ports import Member
+from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, Journal, LogImage
+from swarmpy.adapters.raft.storage.store import LogStore
+from swarmpy.pki.encryption import PlaintextEncryptor
+from swarmpy.ports import RaftMember
 from tests.adapters.raft.fakes import ListMachine, MemDisk
 from tests.adapters.raft.stock.harness import CHANCE, Message, World
 
@@ -31,46 +31,46 @@ NEVER = 10**9
 class InlineDisk(MemDisk):
     """A disk in memory that works at once."""
 
-    async def work(self, job: Callable[[], Any]) -> Any:
+    async def run_blocking(self, job: Callable[[], Any]) -> Any:
         return job()
 
 
 class LinkTransport:
-    def __init__(self, world: World, name: str) -> None:
-        self.world, self.name = world, name
+    def __init__(self, state: World, name: str) -> None:
+        self.state, self.name = state, name
 
     def send(self, peer: str, body: Mapping[str, Any]) -> None:
-        self.world.send(self.name, peer, msgpack.unpackb(msgpack.packb(body)))
+        self.state.send(self.name, peer, msgpack.unpackb(msgpack.packb(body)))
 
-    def drop(self, peer: str) -> None:
-        self.world.disconnect(self.name, peer)
+    def disconnect(self, peer: str) -> None:
+        self.state.disconnect(self.name, peer)
 
     def set_members(self, addresses: Mapping[str, str]) -> None:
         """The script dials."""
 
 
 class OurMember:
-    def __init__(self, world: World, name: str, founders: str, disk: Any) -> None:
-        self.world, self.name = world, name
+    def __init__(self, state: World, name: str, founders: str, disk: Any) -> None:
+        self.state, self.name = state, name
         self.failure: Exception | None = None
-        self.loop = world.knobs["loop"]
+        self.loop = state.knobs["loop"]
         self.machine = ListMachine()
         self.disk = disk
-        store = Store(disk, "raft", PlainSealer(), name)
+        store = LogStore(disk, "raft", PlaintextEncryptor(), name)
         found = store.open()
         image = found.image
         if found.fresh:
             if founders:
-                first = Membership.of(Member(n, n) for n in founders).to_entry()
-                image = LogImage(1, None, (BASE, (first, 2, 1)))
+                first = Membership.from_members(RaftMember(n, n) for n in founders).to_entry()
+                image = LogImage(1, None, (BASE_ENTRY, (first, 2, 1)))
             store.create(image)
         if found.snapshot is not None:
-            self.machine.load(found.snapshot.image)()
-        surroundings = Surroundings(lambda: world.now, lambda: CHANCE[name], Journal(image))
+            self.machine.load(found.snapshot.data)()
+        surroundings = CoreEnvironment(lambda: state.now, lambda: CHANCE[name], Journal(image))
         settings = dataclasses.replace(
             RaftSettings(),
-            batch=world.knobs.get("batch", 2**16),
-            chunk=world.knobs.get("chunk", 2**16),
+            batch_bytes=state.knobs.get("batch", 2**16),
+            chunk_bytes=state.knobs.get("chunk", 2**16),
             snapshot_entries=NEVER,
             keep_entries=0,
             snapshot_retry=0.01,  # the driver sleeps for it in real time, which the script does not count
@@ -80,7 +80,7 @@ class OurMember:
                 name, surroundings, self.machine, settings, found.snapshot, on_unreadable=lambda _: None
             )
         self.driver = Driver(self.core, store, (disk, disk), settings, lambda _: None)
-        self.driver.transport = LinkTransport(world, name)  # type: ignore[assignment]
+        self.driver.transport = LinkTransport(state, name)  # type: ignore[assignment]
         self.joining: list[str] = []
 
     def tick(self) -> None:
@@ -89,7 +89,7 @@ class OurMember:
             return
         self._add()
         try:
-            self.loop.run_until_complete(self.driver._turn())
+            self.loop.run_until_complete(self.driver._step())
             while self.driver._background:
                 self.loop.run_until_complete(asyncio.gather(*self.driver._background))
         except Exception as error:
@@ -97,7 +97,7 @@ class OurMember:
             self.failure = error
 
     def receive(self, source: str, message: Message) -> None:
-        checked = check(message)
+        checked = validate(message)
         assert checked is not None
         self.driver.post(partial(self.core.receive, source, checked))
         self.tick()
@@ -105,10 +105,10 @@ class OurMember:
     deliver = receive
 
     def up(self, peer: str) -> None:
-        self.driver.up(peer)
+        self.driver.on_connected(peer)
 
     def down(self, peer: str) -> None:
-        self.driver.down(peer)
+        self.driver.on_disconnected(peer)
 
     def die(self) -> None:
         """kill -9 and power loss at once."""
@@ -129,16 +129,20 @@ class OurMember:
     def add(self, name: str) -> None:
         """As RaftLog.add_member: a learner first, a voter when it has caught up."""
         self.joining.append(name)
-        self.driver.change((lambda m: m.with_member(Member(name, name, voter=False)), lambda *_: None))
+        self.driver.change_membership(
+            (lambda m: m.with_member(RaftMember(name, name, voter=False)), lambda *_: None)
+        )
 
     def remove(self, name: str) -> None:
-        self.driver.change((lambda m: m.without([name]), lambda *_: None))
+        self.driver.change_membership((lambda m: m.without([name]), lambda *_: None))
 
     def _add(self) -> None:
         for name in list(self.joining):
-            if self.core.raft_state == LEADER and self.core.caught_up(name):
+            if self.core.raft_state == LEADER and self.core.is_caught_up(name):
                 self.joining.remove(name)
-                self.driver.change((lambda m, n=name: m.with_member(Member(n, n)), lambda *_: None))
+                self.driver.change_membership(
+                    (lambda m, n=name: m.with_member(RaftMember(n, n)), lambda *_: None)
+                )
 
     def compact(self) -> None:
         self.driver._snapshot_entries = 1
@@ -179,9 +183,9 @@ class OurMember:
 
 
 class OurCast:
-    def make(self, world: World, name: str, founders: str, *, joins: bool) -> OurMember:
-        disks = world.knobs.setdefault("disks", {})
-        return OurMember(world, name, "" if joins else founders, disks.setdefault(name, InlineDisk()))
+    def make(self, state: World, name: str, founders: str, *, joins: bool) -> OurMember:
+        disks = state.knobs.setdefault("disks", {})
+        return OurMember(state, name, "" if joins else founders, disks.setdefault(name, InlineDisk()))
 
     def is_snapshot(self, message: Message) -> bool:
         return bool(message["type"] == "install")

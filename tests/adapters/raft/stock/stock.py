@@ -43,13 +43,13 @@ class LinkTransport(Transport):
 
     ready = True
 
-    def __init__(self, world: World, name: str, peers: set[str]) -> None:
+    def __init__(self, state: World, name: str, peers: set[str]) -> None:
         super().__init__(None, None, [])
-        self.world, self.name, self.peers = world, name, peers
+        self.state, self.name, self.peers = state, name, peers
 
     def addNode(self, node: Any) -> None:
         self.peers.add(node.id)
-        if frozenset((self.name, node.id)) in self.world.connected:
+        if frozenset((self.name, node.id)) in self.state.connected:
             self._onNodeConnected(node)
 
     def dropNode(self, node: Any) -> None:
@@ -57,7 +57,7 @@ class LinkTransport(Transport):
         self._onNodeDisconnected(node)
 
     def send(self, node: Any, message: Message) -> None:
-        self.world.send(self.name, node.id, message)
+        self.state.send(self.name, node.id, message)
 
     def destroy(self) -> None: ...
 
@@ -78,13 +78,13 @@ class Values(SyncObj):
 
 
 class StockMember:
-    def __init__(self, world: World, name: str, others: list[str]) -> None:
-        self.world, self.name = world, name
+    def __init__(self, state: World, name: str, others: list[str]) -> None:
+        self.state, self.name = state, name
         self.failure: Exception | None = None
-        self.transport = LinkTransport(world, name, set(others))
-        knobs = world.knobs
-        folder = world.root / name
-        folder.mkdir(exist_ok=True)
+        self.transport = LinkTransport(state, name, set(others))
+        knobs = state.knobs
+        directory = state.root / name
+        directory.mkdir(exist_ok=True)
         files = knobs.get("files", False)
         conf = SyncObjConf(
             autoTick=False,
@@ -97,8 +97,8 @@ class StockMember:
             logCompactionBatchSize=knobs.get("chunk", 2**16),
             logCompactionMinEntries=10**9,
             logCompactionMinTime=10**9,
-            journalFile=str(folder / "journal") if files else None,
-            fullDumpFile=str(folder / "dump") if files else None,
+            journalFile=str(directory / "journal") if files else None,
+            fullDumpFile=str(directory / "dump") if files else None,
             useFork=False,
             serializeChecker=knobs.get("serialize_checker"),
         )
@@ -108,7 +108,7 @@ class StockMember:
         )
 
     def _enter(self) -> None:
-        Surroundings.now = staticmethod(lambda: self.world.now)
+        Surroundings.now = staticmethod(lambda: self.state.now)
         Surroundings.name = self.name
 
     def _get(self, field: str) -> Any:
@@ -196,9 +196,9 @@ class StockMember:
 
 
 class StockCast:
-    def make(self, world: World, name: str, founders: str, *, joins: bool) -> StockMember:
-        others = world.knobs.get("arguments", {}).get(name, founders)
-        return StockMember(world, name, [n for n in others if n != name])
+    def make(self, state: World, name: str, founders: str, *, joins: bool) -> StockMember:
+        others = state.knobs.get("arguments", {}).get(name, founders)
+        return StockMember(state, name, [n for n in others if n != name])
 
     def is_snapshot(self, message: Message) -> bool:
         return message.get("serialized") is not None

@@ -17,9 +17,9 @@ from pysyncobj.journal import FileJournal
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft.storage.frames import CorruptError
-from swarmpy.adapters.raft.storage.journal import BASE, ENTRY, Batch, LogImage
-from swarmpy.adapters.raft.storage.store import Store
-from swarmpy.pki.encryption import PlainSealer
+from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, ENTRY, LogImage, WriteBatch
+from swarmpy.adapters.raft.storage.store import LogStore
+from swarmpy.pki.encryption import PlaintextEncryptor
 from tests.adapters.raft.fakes import CrashError, MemDisk
 from tests.adapters.raft.stock.conftest import Stage
 from tests.adapters.raft.stock.harness import World, numbered
@@ -30,7 +30,7 @@ from tests.adapters.raft.stock.harness import World, numbered
 class InlineFiles(FileDisk):
     """Real files and real syncs, in the thread of the test."""
 
-    async def work(self, job: Callable[[], Any]) -> Any:
+    async def run_blocking(self, job: Callable[[], Any]) -> Any:
         return job()
 
     def crash(self) -> None:
@@ -62,14 +62,14 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return seen
 
 
-def sixty_writes_and_an_election(world: World) -> World:
-    world.boot()
-    assert world.leader() == "a"
+def sixty_writes_and_an_election(state: World) -> World:
+    state.boot()
+    assert state.leader() == "a"
     for value in numbered("v", 60):
-        world.commit("a", value)
-    world.crash("a")
-    world.commit(world.leader("bc"), b"after")
-    return world
+        state.commit("a", value)
+    state.crash("a")
+    state.commit(state.leader("bc"), b"after")
+    return state
 
 
 def test_stock_syncs_nothing_at_all(stock: Stage, steps: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,20 +83,20 @@ def test_stock_syncs_nothing_at_all(stock: Stage, steps: list[str], monkeypatch:
         del steps[before:]
 
     monkeypatch.setattr(FileJournal, "_destroy", close)
-    world = sixty_writes_and_an_election(stock("abc", files=True))
-    assert len(world.acked) == 61
+    state = sixty_writes_and_an_election(stock("abc", files=True))
+    assert len(state.acked) == 61
     assert steps.count("sync") == 0
 
 
 def on_disk(root: Path, name: str) -> LogImage:
     """What a member would find if it started now."""
-    store = Store(FileDisk(root / name), "raft", PlainSealer(), name)
+    store = LogStore(FileDisk(root / name), "raft", PlaintextEncryptor(), name)
     newest = max((root / name / "raft" / "journal").glob("*.log"))
     return store._replay(int(newest.stem, 16))
 
 
 def test_ours_syncs_before_it_speaks(ours: Stage, steps: list[str], tmp_path: Path) -> None:
-    world = ours("abc", disks={name: InlineFiles(tmp_path / name) for name in "abc"})
+    state = ours("abc", disks={name: InlineFiles(tmp_path / name) for name in "abc"})
     promises: list[str] = []
     broken: list[str] = []
 
@@ -120,28 +120,28 @@ def test_ours_syncs_before_it_speaks(ours: Stage, steps: list[str], tmp_path: Pa
             broken.append(f"{source}: {message['type']}")
         return message
 
-    world.tap = watch
-    sixty_writes_and_an_election(world)
-    assert len(world.acked) == 61
+    state.tap = watch
+    sixty_writes_and_an_election(state)
+    assert len(state.acked) == 61
     assert broken == []
     assert set(promises) == {"next_node_idx", "append_entries", "response_vote", "request_vote"}
     assert steps.count("sync") > 120
-    world.close()
+    state.close()
 
 
 # ---------------------------------------------------------------- a damaged file of term and vote
 
 
-def voting_twice(world: World, damage: Callable[[], None]) -> list[str]:
+def voting_twice(state: World, damage: Callable[[], None]) -> list[str]:
     """c votes for b in term 5; its file is damaged while it is down; a asks for the same term. Who got a vote."""
-    world.boot()
-    world["c"].receive("b", world.cast.vote_request(5, 100, 4))
-    world.crash("c")
+    state.boot()
+    state["c"].receive("b", state.cast.vote_request(5, 100, 4))
+    state.crash("c")
     damage()
-    world.start("c")
-    world.connect_to("c", "ab")
-    world["c"].receive("a", world.cast.vote_request(5, 100, 4))
-    return [target for source, target, message in world.log if source == "c" and world.cast.grants(message)]
+    state.start("c")
+    state.connect_to("c", "ab")
+    state["c"].receive("a", state.cast.vote_request(5, 100, 4))
+    return [target for source, target, message in state.log if source == "c" and state.cast.grants(message)]
 
 
 def test_stock_votes_twice_in_a_term(stock: Stage, tmp_path: Path) -> None:
@@ -161,9 +161,9 @@ def test_ours_votes_once(ours: Stage) -> None:
 
 @pytest.mark.parametrize("place", [0.001, 0.5, 0.999])
 def test_ours_does_not_start_with_a_damaged_journal(ours: Stage, place: float) -> None:
-    world = ours("abc")
+    state = ours("abc")
     with pytest.raises(CorruptError, match="remove"):
-        voting_twice(world, lambda: flip(world.knobs["disks"]["c"], ".log", place))
+        voting_twice(state, lambda: flip(state.knobs["disks"]["c"], ".log", place))
 
 
 def flip(disk: MemDisk, suffix: str, place: float) -> None:
@@ -177,27 +177,27 @@ def flip(disk: MemDisk, suffix: str, place: float) -> None:
 # ---------------------------------------------------------------- a commit index from before the power cut
 
 
-def everybody_loses_the_tail(world: World, save: Callable[[], None], restore: Callable[[], None]) -> World:
+def everybody_loses_the_tail(state: World, save: Callable[[], None], restore: Callable[[], None]) -> World:
     """The newest pages of every journal are lost in a power cut, the small file beside it is not. Then a leads
     again, alone, and gets writes."""
-    world.boot()
-    assert world.leader() == "a"
-    world.commit("a", b"first")
-    world.run(1.5)
+    state.boot()
+    assert state.leader() == "a"
+    state.commit("a", b"first")
+    state.run(1.5)
     save()
-    world.commit("a", *numbered("v", 20))
-    world.run(1.5)
-    world.close()
+    state.commit("a", *numbered("v", 20))
+    state.run(1.5)
+    state.close()
     restore()
     for name in "ab":
-        world.start(name)
-    world.connect("a", "b")
-    world.until(lambda: world["a"].leads)
-    world.disconnect("a", "b")
-    world.outcomes.clear()
-    world.propose("a", *numbered("alone", 3))
-    world.run(1)
-    return world
+        state.start(name)
+    state.connect("a", "b")
+    state.until(lambda: state["a"].leads)
+    state.disconnect("a", "b")
+    state.outcomes.clear()
+    state.propose("a", *numbered("alone", 3))
+    state.run(1)
+    return state
 
 
 def test_stock_commits_what_nobody_else_has(stock: Stage, tmp_path: Path) -> None:
@@ -205,27 +205,27 @@ def test_stock_commits_what_nobody_else_has(stock: Stage, tmp_path: Path) -> Non
         for name in "abc":
             shutil.copy(tmp_path / name / source, tmp_path / name / target)
 
-    world = everybody_loses_the_tail(
+    state = everybody_loses_the_tail(
         stock("abc", files=True), lambda: each("journal", "early"), lambda: each("early", "journal")
     )
-    assert world.acked == numbered("alone", 3)
+    assert state.acked == numbered("alone", 3)
 
 
 def test_ours_believes_no_commit_index_from_before(ours: Stage) -> None:
-    world = ours("abc")
+    state = ours("abc")
     kept: dict[str, bytes] = {}
 
     def save() -> None:
-        for name, disk in world.knobs["disks"].items():
+        for name, disk in state.knobs["disks"].items():
             kept[name] = disk.read(journal_of(disk))
 
     def restore() -> None:
-        for name, disk in world.knobs["disks"].items():
+        for name, disk in state.knobs["disks"].items():
             disk.replace(journal_of(disk), kept[name])
 
-    everybody_loses_the_tail(world, save, restore)
-    assert world.acked == []
-    assert world["a"].applied_index < world["a"].last_index
+    everybody_loses_the_tail(state, save, restore)
+    assert state.acked == []
+    assert state["a"].applied_index < state["a"].last_index
 
 
 def journal_of(disk: MemDisk) -> str:
@@ -262,18 +262,18 @@ def test_ours_keeps_the_tail_whichever_operation_is_the_last() -> None:
     operations = 0
     while True:
         disk = MemDisk()
-        store = Store(disk, "raft", PlainSealer(), "a")
+        store = LogStore(disk, "raft", PlaintextEncryptor(), "a")
         store.open()
-        store.create(LogImage(1, None, (BASE,)))
-        store.write(Batch(records=[[ENTRY, index, term, command] for command, index, term in entries]))
+        store.create(LogImage(1, None, (BASE_ENTRY,)))
+        store.write(WriteBatch(records=[[ENTRY, index, term, command] for command, index, term in entries]))
         disk.fail_at = disk.operations + operations + 1
         try:
-            store.write(Batch(image=LogImage(1, None, entries[9:])))
+            store.write(WriteBatch(image=LogImage(1, None, entries[9:])))
         except CrashError:
             disk.crash()
         else:
             break
-        found = Store(disk, "raft", PlainSealer(), "a").open().image.entries
+        found = LogStore(disk, "raft", PlaintextEncryptor(), "a").open().image.entries
         assert found[-90:] == entries[9:]
         operations += 1
     assert operations >= 4
@@ -282,63 +282,63 @@ def test_ours_keeps_the_tail_whichever_operation_is_the_last() -> None:
 # ---------------------------------------------------------------- a crash between the snapshot and the trim
 
 
-def a_crash_before_the_trim(world: World, snapshot: Callable[[], None]) -> World:
+def a_crash_before_the_trim(state: World, snapshot: Callable[[], None]) -> World:
     """The snapshot lies on the disk, the journal is not trimmed yet, writes go on; then the process is killed."""
-    world.boot()
-    assert world.leader() == "a"
-    world.commit("a", *numbered("before", 10))
+    state.boot()
+    assert state.leader() == "a"
+    state.commit("a", *numbered("before", 10))
     snapshot()
-    world.commit("a", *numbered("after", 20))
-    world.crash("a")
-    world.start("a")
-    world.until(lambda: world["a"].leads)
-    world.run(2)
-    return world
+    state.commit("a", *numbered("after", 20))
+    state.crash("a")
+    state.start("a")
+    state.until(lambda: state["a"].leads)
+    state.run(2)
+    return state
 
 
 def test_stock_throws_the_journal_away(stock: Stage, tmp_path: Path) -> None:
     state = SERIALIZER_STATE.NOT_SERIALIZING
-    world = stock("a", files=True, serialize_checker=lambda: state)
+    cluster_state = stock("a", files=True, serialize_checker=lambda: state)
 
     def snapshot() -> None:
         nonlocal state
-        world["a"].compact()
+        cluster_state["a"].compact()
         # As with a forked child that has renamed its file and was not waited for yet.
         state = SERIALIZER_STATE.SERIALIZING
 
-    a_crash_before_the_trim(world, snapshot)
+    a_crash_before_the_trim(cluster_state, snapshot)
     assert (tmp_path / "a" / "dump").exists()
-    assert world.lost("a") == numbered("after", 20)
+    assert cluster_state.lost("a") == numbered("after", 20)
 
 
 def test_ours_joins_the_snapshot_and_the_journal(ours: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    world = ours("a")
+    state = ours("a")
 
     def snapshot() -> None:
-        driver = world["a"].driver  # type: ignore[attr-defined]
-        monkeypatch.setattr(driver, "_snapshot_stored", lambda _: None)
-        world["a"].compact()
+        driver = state["a"].driver  # type: ignore[attr-defined]
+        monkeypatch.setattr(driver, "_on_snapshot_stored", lambda _: None)
+        state["a"].compact()
 
-    a_crash_before_the_trim(world, snapshot)
-    assert [name for name in world.knobs["disks"]["a"].names if name.endswith(".img")]
-    assert world["a"].values == numbered("before", 10) + numbered("after", 20)
+    a_crash_before_the_trim(state, snapshot)
+    assert [name for name in state.knobs["disks"]["a"].names if name.endswith(".img")]
+    assert state["a"].values == numbered("before", 10) + numbered("after", 20)
 
 
 # ---------------------------------------------------------------- damaged records and snapshots
 
 
-def restarted(world: World, damage: Callable[[], None]) -> World:
-    world.boot()
-    assert world.leader() == "a"
-    world.commit("a", *numbered("v", 10))
-    if world.knobs.get("compacted"):
-        world["a"].compact()
-    world.crash("a")
+def restarted(state: World, damage: Callable[[], None]) -> World:
+    state.boot()
+    assert state.leader() == "a"
+    state.commit("a", *numbered("v", 10))
+    if state.knobs.get("compacted"):
+        state["a"].compact()
+    state.crash("a")
     damage()
-    world.start("a")
-    world.until(lambda: world["a"].leads)
-    world.run(2)
-    return world
+    state.start("a")
+    state.until(lambda: state["a"].leads)
+    state.run(2)
+    return state
 
 
 def test_stock_applies_a_record_with_a_flipped_bit(stock: Stage, tmp_path: Path) -> None:
@@ -348,32 +348,32 @@ def test_stock_applies_a_record_with_a_flipped_bit(stock: Stage, tmp_path: Path)
         assert data.count(b"v7") == 1
         path.write_bytes(data.replace(b"v7", b"v6"))
 
-    world = restarted(stock("a", files=True), damage)
-    assert world["a"].values.count(b"v6") == 2
+    state = restarted(stock("a", files=True), damage)
+    assert state["a"].values.count(b"v6") == 2
 
 
 def test_ours_refuses_a_record_with_a_flipped_bit(ours: Stage) -> None:
-    world = ours("a")
+    state = ours("a")
 
     def damage() -> None:
-        disk = world.knobs["disks"]["a"]
+        disk = state.knobs["disks"]["a"]
         data = disk.read(journal_of(disk))
         assert data.count(b"v7") == 1
         disk.replace(journal_of(disk), data.replace(b"v7", b"v6"))
 
     with pytest.raises(CorruptError, match="remove"):
-        restarted(world, damage)
+        restarted(state, damage)
 
 
 def test_ours_refuses_a_bit_flipped_anywhere(ours: Stage) -> None:
     """Term and vote, entries, frames and their padding: what was synced once is found whole or refused."""
-    world = ours("abc").boot()
-    world.leader()
+    state = ours("abc").boot()
+    state.leader()
     for value in numbered("v", 5):
-        world.commit("a", value)
-    world["c"].receive("b", world.cast.vote_request(9, 100, 8))
-    world.crash("c")
-    disk: MemDisk = world.knobs["disks"]["c"]
+        state.commit("a", value)
+    state["c"].receive("b", state.cast.vote_request(9, 100, 8))
+    state.crash("c")
+    disk: MemDisk = state.knobs["disks"]["c"]
     name = journal_of(disk)
     data = disk.read(name)
     refused = 0
@@ -383,23 +383,23 @@ def test_ours_refuses_a_bit_flipped_anywhere(ours: Stage) -> None:
         other = MemDisk()
         other.replace(name, bytes(damaged))
         try:
-            Store(other, "raft", PlainSealer(), "c").open()
+            LogStore(other, "raft", PlaintextEncryptor(), "c").open()
         except CorruptError:
             refused += 1
     assert refused == len(range(0, len(data), 11)) > 200
 
 
 def test_stock_leads_with_an_empty_state_when_the_snapshot_is_damaged(stock: Stage, tmp_path: Path) -> None:
-    world = restarted(
+    state = restarted(
         stock("a", files=True, compacted=True),
         lambda: (tmp_path / "a" / "dump").write_bytes(b"\x00" * 100) and None,
     )
-    assert world["a"].leads
-    assert len(world.lost("a")) >= 8
+    assert state["a"].leads
+    assert len(state.lost("a")) >= 8
 
 
 @pytest.mark.parametrize("place", [0.01, 0.3, 0.5, 0.7, 0.99])
 def test_ours_refuses_a_damaged_snapshot(ours: Stage, place: float) -> None:
-    world = ours("a", compacted=True)
+    state = ours("a", compacted=True)
     with pytest.raises(CorruptError, match="remove"):
-        restarted(world, lambda: flip(world.knobs["disks"]["a"], ".img", place))
+        restarted(state, lambda: flip(state.knobs["disks"]["a"], ".img", place))

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from pysyncobj.tcp_connection import TcpConnection
 
-from swarmpy.adapters.raft.consensus.messages import check
+from swarmpy.adapters.raft.consensus.messages import validate
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.frames import CorruptError, crc32c
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
@@ -43,7 +43,7 @@ def defused() -> None:
     EXPLODED.clear()
 
 
-def entry(world: World, command: bytes) -> dict[str, Any]:
+def entry(state: World, command: bytes) -> dict[str, Any]:
     """An append_entries of b, which leads term 9, with one entry that is committed."""
     return {
         "type": "append_entries", "term": 9, "commit_index": 2, "prevLogIdx": 1, "prevLogTerm": 0,
@@ -65,42 +65,42 @@ def test_stock_unpickles_every_frame_of_anybody(stock: Stage) -> None:
 def test_stock_unpickles_the_file_of_term_and_vote(stock: Stage, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "journal.meta").write_bytes(BOMB)
-    world = stock("abc", files=True)
+    state = stock("abc", files=True)
     with pytest.raises(AttributeError):
-        world.start("a")
+        state.start("a")
     assert EXPLODED
 
 
 def test_stock_unpickles_the_snapshots_file(stock: Stage, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "dump").write_bytes(gzip.compress(BOMB, mtime=0))
-    world = stock("abc", files=True)
-    world.start("a").tick()
+    state = stock("abc", files=True)
+    state.start("a").tick()
     assert EXPLODED
 
 
 def test_stock_unpickles_a_snapshot_that_is_sent(stock: Stage) -> None:
-    world = stock("abc").boot()
+    state = stock("abc").boot()
     data = gzip.compress(BOMB, mtime=0)
     for piece in ((data, True, False), (b"", False, True)):
-        world["a"].receive("b", {"type": "append_entries", "term": 9, "commit_index": 1, "serialized": piece})
+        state["a"].receive("b", {"type": "append_entries", "term": 9, "commit_index": 1, "serialized": piece})
     assert EXPLODED
 
 
 @pytest.mark.parametrize("kind", [b"\x00", b"\x02", b"\x03"], ids=["regular", "membership", "version"])
 def test_stock_unpickles_commands(stock: Stage, kind: bytes) -> None:
-    world = stock("abc").boot()
-    world["a"].receive("b", entry(world, kind + BOMB))
-    world["a"].tick()
+    state = stock("abc").boot()
+    state["a"].receive("b", entry(state, kind + BOMB))
+    state["a"].tick()
     assert EXPLODED
 
 
 def test_stock_unpickles_a_large_entry(stock: Stage) -> None:
-    world = stock("abc").boot()
-    message = entry(world, b"")
+    state = stock("abc").boot()
+    message = entry(state, b"")
     del message["entries"]
     for transmission, data in (("start", b""), ("finish", BOMB)):
-        world["a"].receive("b", {**message, "transmission": transmission, "data": data})
+        state["a"].receive("b", {**message, "transmission": transmission, "data": data})
     assert EXPLODED
 
 
@@ -126,52 +126,54 @@ def test_ours_refuses_frames(
 
 def test_ours_refuses_the_fields_that_carried_pickles() -> None:
     base = {"type": "append_entries", "term": 9, "commit_index": 1}
-    assert check({**base, "serialized": [BOMB, True, True]}) is None
-    assert check({**base, "prevLogIdx": 1, "prevLogTerm": 0, "transmission": "finish", "data": BOMB}) is None
-    assert check({"type": "apply_command", "command": BOMB}) is None
+    assert validate({**base, "serialized": [BOMB, True, True]}) is None
+    assert (
+        validate({**base, "prevLogIdx": 1, "prevLogTerm": 0, "transmission": "finish", "data": BOMB}) is None
+    )
+    assert validate({"type": "apply_command", "command": BOMB}) is None
 
 
 @pytest.mark.parametrize("suffix", [".log", ".img"])
 def test_ours_refuses_files(ours: Stage, suffix: str, unexploded: Callable[[], bool]) -> None:
-    world = ours("a").boot()
-    world.leader()
-    world.commit("a", b"x")
-    world["a"].compact()
-    world.crash("a")
-    disk: MemDisk = world.knobs["disks"]["a"]
+    state = ours("a").boot()
+    state.leader()
+    state.commit("a", b"x")
+    state["a"].compact()
+    state.crash("a")
+    disk: MemDisk = state.knobs["disks"]["a"]
     disk.replace(max(name for name in disk.names if name.endswith(suffix)), BOMB.ljust(1024, b"."))
     with pytest.raises(CorruptError):
-        world.start("a")
+        state.start("a")
     assert unexploded()
 
 
 def test_ours_refuses_a_snapshot_that_is_sent(ours: Stage, unexploded: Callable[[], bool]) -> None:
-    world = ours("abc").boot()
+    state = ours("abc").boot()
     for blob in (BOMB, gzip.compress(BOMB, mtime=0), bytes(Snapshot(7, 3, Membership(), BOMB).to_blob())):
-        world.connect("a", "b")
-        world["a"].receive("b", {
+        state.connect("a", "b")
+        state["a"].receive("b", {
             "type": "install", "term": 9, "index": 7, "total": len(blob), "crc": crc32c(blob), "offset": 0,
             "data": blob, "seq": 1,
         })  # fmt: skip
-        world["a"].tick()  # what was found out beside the turns
-        assert world["a"].applied_index == 1
-        assert frozenset("ab") not in world.connected
+        state["a"].tick()  # what was found out beside the turns
+        assert state["a"].applied_index == 1
+        assert frozenset("ab") not in state.connected
     assert unexploded()
 
 
 @pytest.mark.parametrize("kind", [b"\x00", b"\x01", b"\x02"], ids=["regular", "no-op", "membership"])
 def test_ours_never_unpickles_commands(ours: Stage, kind: bytes, unexploded: Callable[[], bool]) -> None:
-    world = ours("abc").boot()
-    world["a"].receive("b", {
+    state = ours("abc").boot()
+    state["a"].receive("b", {
         "type": "append_entries", "term": 9, "commit_index": 3, "prevLogIdx": 2, "prevLogTerm": 1,
         "entries": [[kind + BOMB, 9]], "seq": 1,
     })  # fmt: skip
-    world["a"].tick()
+    state["a"].tick()
     if kind == b"\x02":
         # It is no membership: the member stops before it stores or answers anything.
-        assert isinstance(world["a"].failure, ValueError)
+        assert isinstance(state["a"].failure, ValueError)
     else:
-        assert world["a"].applied_index == 3
-    assert check({"type": "append_entries", "term": 9, "commit_index": 3, "prevLogIdx": 2, "prevLogTerm": 1,
+        assert state["a"].applied_index == 3
+    assert validate({"type": "append_entries", "term": 9, "commit_index": 3, "prevLogIdx": 2, "prevLogTerm": 1,
                   "entries": [[b"\x03" + BOMB, 9]], "seq": 1}) is None  # fmt: skip
     assert unexploded()

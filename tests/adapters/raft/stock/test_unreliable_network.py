@@ -18,19 +18,19 @@ from tests.adapters.raft.stock.harness import World
 class Chance:
     """Stands where members look up what they draw."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
 
     def __getitem__(self, _name: str) -> float:
-        return self._chance.random()
+        return self._rng.random()
 
 
 class Chaos:
-    def __init__(self, world: World, chance: random.Random) -> None:
-        self.world, self.chance = world, chance
-        self.repeats = chance.random() * 0.1
-        self.losses = chance.choice([0.0, 0.0, 0.05])
-        self.reorders = chance.random() < 0.5
+    def __init__(self, state: World, rng: random.Random) -> None:
+        self.state, self.rng = state, rng
+        self.repeats = rng.random() * 0.1
+        self.losses = rng.choice([0.0, 0.0, 0.05])
+        self.reorders = rng.random() < 0.5
         self.leaders: dict[int, str] = {}
         self.applied: dict[int, bytes] = {}
         self.joined: set[str] = set()
@@ -42,89 +42,89 @@ class Chaos:
     # -------------------------------------------------- one moment
 
     def moment(self) -> None:
-        world, chance = self.world, self.chance
-        world.now += chance.choice([0.02, 0.05, 0.1])
-        for name in sorted(world.members):
-            world[name].tick()
-        for link in sorted(world.links):
-            if link not in world.held:
+        state, rng = self.state, self.rng
+        state.now += rng.choice([0.02, 0.05, 0.1])
+        for name in sorted(state.members):
+            state[name].tick()
+        for link in sorted(state.links):
+            if link not in state.held:
                 self.deliver(*link)
         for name in self.leading():
-            if chance.random() < 0.5:
-                world.propose(name, b"v%d" % self.proposed)
+            if rng.random() < 0.5:
+                state.propose(name, b"v%d" % self.proposed)
                 self.proposed += 1
         self.trouble()
         self.judge()
 
     def deliver(self, source: str, target: str) -> None:
-        world, chance = self.world, self.chance
-        for _ in range(chance.randint(0, len(world.links.get((source, target), ())))):
-            queue = world.links.get((source, target))
-            if not queue or target not in world.members:
+        state, rng = self.state, self.rng
+        for _ in range(rng.randint(0, len(state.links.get((source, target), ())))):
+            queue = state.links.get((source, target))
+            if not queue or target not in state.members:
                 return
-            place = chance.randrange(min(len(queue), 4)) if self.reorders else 0
+            place = rng.randrange(min(len(queue), 4)) if self.reorders else 0
             message = queue[place]
-            if chance.random() >= self.repeats:
+            if rng.random() >= self.repeats:
                 del queue[place]
-            if chance.random() >= self.losses:
-                world[target].receive(source, message)
+            if rng.random() >= self.losses:
+                state[target].receive(source, message)
 
     def leading(self) -> list[str]:
-        return [name for name in sorted(self.world.members) if self.world[name].leads]
+        return [name for name in sorted(self.state.members) if self.state[name].leads]
 
     # -------------------------------------------------- what goes wrong, and what people do
 
     def trouble(self) -> None:
-        world, chance = self.world, self.chance
-        alive, dice = sorted(world.members), chance.random()
-        one, other = chance.choice(alive), chance.choice(alive)
+        state, rng = self.state, self.rng
+        alive, dice = sorted(state.members), rng.random()
+        one, other = rng.choice(alive), rng.choice(alive)
         if dice < 0.01:
-            world.disconnect(one, other)
+            state.disconnect(one, other)
         elif dice < 0.02 and one != other:
-            world.block(one, other, one_way=chance.random() < 0.5)
+            state.block(one, other, one_way=rng.random() < 0.5)
         elif dice < 0.03:
-            world.hold(one, other)
+            state.hold(one, other)
         elif dice < 0.06:
             self.heal()
         elif dice < 0.09 and len(alive) > 1:
-            world.crash(one)
+            state.crash(one)
             self.down.add(one)
         elif dice < 0.15 and self.down:
-            self.rise(chance.choice(sorted(self.down)))
+            self.rise(rng.choice(sorted(self.down)))
         elif dice < 0.18:
-            world[one].compact()
+            state[one].compact()
         elif dice < 0.22:
             for leader in self.leading():
-                self.change(leader, chance.random() < 0.5)
+                self.change(leader, rng.random() < 0.5)
 
     def change(self, leader: str, grow: bool) -> None:
-        world = self.world
-        rest = sorted(world[leader].voters - {leader})
+        state = self.state
+        rest = sorted(state[leader].voters - {leader})
         if grow:
             name = next(self.fresh, None)
             if name is not None:
                 self.joined.add(name)
                 self.rise(name)
-                world[leader].add(name)
+                state[leader].add(name)
         elif len(rest) > 2:
-            world[leader].remove(self.chance.choice(rest))
+            state[leader].remove(self.rng.choice(rest))
 
     def rise(self, name: str) -> None:
         self.down.discard(name)
-        self.world.start(name, joins=name in self.joined)
-        self.world.connect_to(name, sorted(self.world.members))
+        self.state.start(name, joins=name in self.joined)
+        self.state.connect_to(name, sorted(self.state.members))
 
     def heal(self) -> None:
-        self.world.blocked.clear()
-        self.world.release()
-        for name in sorted(self.world.members):
-            self.world.connect_to(name, sorted(self.world.members))
+        self.state.blocked.clear()
+        self.state.release()
+        for name in sorted(self.state.members):
+            self.state.connect_to(name, sorted(self.state.members))
 
     # -------------------------------------------------- what must hold
 
     def judge(self) -> None:
-        for name in sorted(self.world.members):
-            member = self.world[name]
+        for name in sorted(self.state.members):
+            member = self.state[name]
             assert member.failure is None, f"{name} stopped: {member.failure!r}"
             if member.leads:
                 assert self.leaders.setdefault(member.term, name) == name, f"two lead term {member.term}"
@@ -143,35 +143,35 @@ class Chaos:
         for name in sorted(self.down):
             self.rise(name)
         self.heal()
-        world = self.world
+        state = self.state
 
         def agreed() -> bool:
             self.judge()
             if len(self.leading()) != 1:
                 return False
-            leader = world[self.leading()[0]]
-            applied = {world[name].applied_index for name in leader.voters}
+            leader = state[self.leading()[0]]
+            applied = {state[name].applied_index for name in leader.voters}
             return applied == {leader.last_index} and leader.commit_index == leader.last_index
 
-        world.until(agreed, limit=30)
+        state.until(agreed, limit=30)
         (leader,) = self.leading()
-        assert world.lost(leader) == []
-        for name in sorted(world[leader].voters):
-            assert world[name].values == world[leader].values
+        assert state.lost(leader) == []
+        for name in sorted(state[leader].voters):
+            assert state[name].values == state[leader].values
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_nothing_acknowledged_is_lost_and_nobody_contradicts(
     ours: Stage, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance = random.Random(seed)
-    monkeypatch.setattr(cast, "CHANCE", Chance(chance))
-    world = ours(
-        "abcde"[: chance.choice([3, 3, 5])], batch=chance.choice([20, 200]), chunk=chance.choice([64, 4096])
+    rng = random.Random(seed)
+    monkeypatch.setattr(cast, "CHANCE", Chance(rng))
+    state = ours(
+        "abcde"[: rng.choice([3, 3, 5])], batch=rng.choice([20, 200]), chunk_bytes=rng.choice([64, 4096])
     )
-    world.boot()
-    chaos = Chaos(world, chance)
+    state.boot()
+    chaos = Chaos(state, rng)
     for _ in range(300):
         chaos.moment()
     chaos.calm()
-    assert len(world.acked) > 5
+    assert len(state.acked) > 5
