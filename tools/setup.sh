@@ -250,7 +250,7 @@ install_python() {
         "$(find_python)" -m venv .venv
     fi
     say "installing the locked Python packages (about 15 seconds on a good connection)"
-    # -qq: errors only. Debian's pip warns of the way in which pysyncobj is installed, which nobody here can mend.
+    # -qq: errors only. Debian's pip warns of the way in which pysyncobj is installed, which this project cannot change.
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
         --require-hashes -r requirements.lock
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input --no-deps -e .
@@ -277,7 +277,7 @@ esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
 if [ "${1:-}" = test ]; then install_traefik; fi
-# Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile all anew. Without
+# Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true
 if [ "${1:-}" = bench ]; then
