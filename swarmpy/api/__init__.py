@@ -1,1 +1,1 @@
-"""HTTP: the Docker-compatible endpoints, our own endpoints, the pass-through to the Engine."""
+"""HTTP API: Docker-compatible endpoints, swarmpy extensions and the proxy to the Engine."""

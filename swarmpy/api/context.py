@@ -1,8 +1,4 @@
-"""What every handler has at hand, and the one way to this node's control plane.
-
-What belongs here: the shared context, and the texts for nodes that are not managers. What does not belong
-here: endpoints.
-"""
+"""Context shared by all API handlers, including access to the control plane."""
 
 from __future__ import annotations
 
@@ -47,27 +43,27 @@ Route = tuple[str, str, Handler]
 
 
 async def shielded(work: Awaitable[T]) -> T:
-    """The outcome of work that goes on though the client hangs up. How it ends is nobody's trouble then."""
+    """Await `work`, letting it finish even if the client disconnects. Any error after that is discarded."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda item: item.cancelled() or item.exception())
-    await asyncio.wait({task})  # cancels nothing when it is cancelled, and says nothing
+    await asyncio.wait({task})  # if cancelled, this neither cancels the task nor logs its error
     return task.result()
 
 
 @dataclass(slots=True)
 class ApiContext:
-    """What handlers share."""
+    """Dependencies shared by all handlers."""
 
     local: LocalNode
     engine: EngineClient
     clock: Clock
     entropy: Entropy
     watch: Callable[[ControlPlane], None]
-    """Told of each control plane that is used, so that its events are followed."""
+    """Called with each control plane in use, so that its events are followed."""
     state_dir: Path | None = None
 
     def control(self) -> ControlPlane:
-        """The control plane, or 503 saying why there is none here."""
+        """Return the control plane. Raises HttpError 503 with the reason if this node has none."""
         control = self.local.control
         if control is not None:
             self.watch(control)
@@ -80,14 +76,14 @@ class ApiContext:
         raise HttpError(503, NOT_READY if view.is_manager else NOT_MANAGER)
 
     async def submit(self, command: AnyCommand) -> Result:
-        """Submit a command. A client that hangs up does not stop what it asked for."""
+        """Submit a command. It is not cancelled if the client disconnects."""
         control = self.control()
         if needed := features.used_by_command(command):  # an older leader could not name the nodes to upgrade
             features.require(await control.read_state(), needed)
         return await shielded(control.submit(command))
 
     async def engine_prefix(self, request: web.Request) -> str:
-        """The request's API version as a path prefix, lowered to the Engine's newest; "" if it has none."""
+        """Return the request's API version as a path prefix, capped at the Engine's; "" if unversioned."""
         requested = api_version(request)
         if requested is None:
             return ""
@@ -97,7 +93,7 @@ class ApiContext:
         return f"/v{newest if requested > parse_version(newest) else request.match_info['version']}"
 
     async def engine_path(self, request: web.Request, path: str = "") -> str:
-        """The request's path, or another with the same API version, in a version that the Engine accepts."""
+        """Return `path` (by default the request's) with its API version capped at the Engine's."""
         prefix = f"/v{request.match_info['version']}" if api_version(request) is not None else ""
         path = path or request.raw_path
         return (
@@ -105,11 +101,11 @@ class ApiContext:
         )
 
     def new_id(self) -> str:
-        """A new object id."""
+        """Return a new object ID."""
         return random_id(self.entropy.token)
 
     def request_id(self, request: web.Request) -> str:
-        """The client's id for this request, so that its retry applies once; a fresh one otherwise."""
+        """Return the client's request ID, which makes retries idempotent, or a new ID if it sent none."""
         client_id = request.headers.get(REQUEST_ID_HEADER, "")
         if len(client_id) > MAX_REQUEST_ID_LENGTH or not client_id.isprintable():
             raise HttpError(
@@ -120,14 +116,16 @@ class ApiContext:
 
 
 def api_version(request: web.Request) -> tuple[int, ...] | None:
-    """The version in the path, such as (1, 41); None for paths without one."""
+    """Return the API version in the path, such as (1, 41), or None if there is none."""
     text = request.match_info.get("version")
     return parse_version(text) if text else None
 
 
 def parse_version(text: str) -> tuple[int, ...]:
-    """The numbers of an API version such as 1.41, as Docker compares them: 1.41.0 is 1.41, 1 is 1.0, and a
-    number too large to be one is larger than any."""
+    """Parse an API version for comparison as Docker does it.
+
+    1.41.0 equals 1.41, 1 equals 1.0, and an overlong component is greater than any valid one.
+    """
     parts = [int(part or 0) if len(part) < 10 else _VERSION_PART_OVERFLOW for part in text.split(".")]
     while parts and not parts[-1]:
         parts.pop()

@@ -1,7 +1,7 @@
-"""Refusals as HTTP: statuses and texts as Docker's clients know them.
+"""Mapping of errors to the HTTP statuses and messages that Docker clients expect.
 
-What the control plane refuses carries `rpc error: code = X desc = ` before its sentence, because clients look
-for parts of it; what the API itself refuses does not. What does not belong here: deciding what to refuse.
+Control plane errors get the prefix `rpc error: code = X desc = `, because clients match on parts of it.
+Errors raised by the API itself do not.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ HTTP_STATUS: dict[type[ClusterError], int] = {
 
 
 class HttpError(Exception):
-    """The API says no by itself: a status and a sentence."""
+    """An error raised by the API itself, with an HTTP status and a message."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -57,12 +57,12 @@ class HttpError(Exception):
 
 
 def http_status(error: ClusterError) -> int:
-    """HTTP status of a refusal; unknown kinds are the server's fault."""
+    """Return the HTTP status for `error`; 500 for unknown types."""
     return next((HTTP_STATUS[kind] for kind in type(error).__mro__ if kind in HTTP_STATUS), 500)
 
 
 def error_text(error: ClusterError) -> str:
-    """The text that clients see of a refusal by the control plane."""
+    """Return the client-facing message for a control plane error."""
     if isinstance(error, Unavailable | Internal):
         return error.message
     return f"rpc error: code = {error.code} desc = {error.message}"
@@ -70,7 +70,9 @@ def error_text(error: ClusterError) -> str:
 
 @contextmanager
 def plain_errors(**statuses: int) -> Iterator[None]:
-    """Refusals in the block are this node's own: no prefix. `statuses` overrides by the refusal's code."""
+    """Convert ClusterError to HttpError without the RPC prefix. `statuses` overrides the status by error
+    code.
+    """
     try:
         yield
     except ClusterError as error:
@@ -78,18 +80,18 @@ def plain_errors(**statuses: int) -> Iterator[None]:
 
 
 def error_response(status: int, message: str) -> web.Response:
-    """Docker's error body."""
-    # What is quoted from a request may hold half of a surrogate pair, which no answer can.
+    """Return an error response in Docker's format."""
+    # Text quoted from a request may contain an unpaired surrogate, which cannot be encoded.
     sanitized = message.encode("utf-8", "replace").decode()
     body = msgspec.json.encode({"message": sanitized}) + b"\n"
     return web.Response(status=status, body=body, content_type="application/json")
 
 
 class ClientErrorLogAdapter(logging.LoggerAdapter[logging.Logger]):
-    """The HTTP server's log: what is no HTTP is the client's fault, answered and not worth a traceback."""
+    """Logger for the HTTP server that omits tracebacks for malformed client requests."""
 
     def exception(self, msg: object, *args: object, exc_info: Any = True, **kwargs: Any) -> None:
-        """Log an error of the server; for one of the client's a line for those who look for it."""
+        """Log server errors with a traceback, and client protocol errors as one debug line."""
         if isinstance(exc_info, HttpProcessingError):
             self.debug("%s: %s", str(msg) % args, exc_info.message)
         else:
@@ -99,7 +101,7 @@ class ClientErrorLogAdapter(logging.LoggerAdapter[logging.Logger]):
 async def error_middleware(
     request: R, handler: Callable[[R], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """The one place where exceptions become answers."""
+    """Call `handler` and convert its exceptions to error responses."""
     try:
         return await handler(request)
     except HttpError as error:
@@ -107,15 +109,15 @@ async def error_middleware(
     except ClusterError as rejection:
         return error_response(http_status(rejection), error_text(rejection))
     except web.HTTPRequestEntityTooLarge:
-        return error_response(413, "the request's body is too large: specs are limited to 2 MiB")
+        return error_response(413, "request body too large: specs are limited to 2 MiB")
     except web.HTTPNotFound:
         return error_response(404, "page not found")
     except web.HTTPMethodNotAllowed as error:
-        return error_response(405, f"method {error.method} is not allowed here")
+        return error_response(405, f"method {error.method} is not allowed for this path")
     except web.HTTPException as error:
         return error_response(error.status, error.reason)
     except ConnectionResetError:
-        raise  # the client went away in the middle of a stream: nobody is left to answer
+        raise  # the client disconnected mid-stream, so no response can be sent
     except Exception:
-        log.exception("%s %s failed", request.method, request.path)
-        return error_response(500, "an internal error of swarmpy: the daemon's log has the details")
+        log.exception("API request failed: method=%s path=%s", request.method, request.path)
+        return error_response(500, "internal error in swarmpy: see the daemon log for details")

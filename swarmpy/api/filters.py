@@ -1,7 +1,7 @@
-"""Filters of list endpoints, in both spellings that clients use, and how they match.
+"""Parsing and matching of the `filters` parameter of list endpoints.
 
-`{"k": {"v": true}}` is Go's, `{"k": ["v"]}` docker-py's. Different keys must all match, of the values of one
-key any; labels must all match. What does not belong here: which filters an endpoint knows (its own file).
+Both encodings are accepted: Go's `{"k": {"v": true}}` and docker-py's `{"k": ["v"]}`. All keys must match.
+Within a key any value may match, except for labels, which must all match.
 """
 
 from __future__ import annotations
@@ -15,40 +15,40 @@ from swarmpy.api.errors import HttpError
 
 @dataclass(frozen=True, slots=True)
 class Filters:
-    """Parsed filters: key to values."""
+    """Parsed filter values by key."""
 
     by_key: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def get(self, key: str) -> tuple[str, ...]:
-        """The values of a key; empty where it is not filtered."""
+        """Return the values for `key`, or an empty tuple."""
         return self.by_key.get(key, ())
 
     def __contains__(self, key: str) -> bool:
         return bool(self.by_key.get(key))
 
     def restrict_to(self, allowed: Collection[str]) -> Filters:
-        """Itself, or 400 for a key that the endpoint does not know."""
+        """Return self. Raises HttpError 400 for a key that is not in `allowed`."""
         for key in self.by_key:
             if key not in allowed:
                 raise HttpError(400, f"Invalid filter '{key}'")
         return self
 
     def match_prefix(self, key: str, *texts: str) -> bool:
-        """Whether one of the texts begins with one of the values."""
+        """Return whether any of `texts` starts with a value of `key`. True if `key` is not set."""
         items = self.get(key)
         return not items or any(raw_text.startswith(items) for raw_text in texts)
 
     def match_exact(self, key: str, *texts: str) -> bool:
-        """Whether one of the texts is one of the values."""
+        """Return whether any of `texts` equals a value of `key`. True if `key` is not set."""
         items = self.get(key)
         return not items or any(raw_text in items for raw_text in texts)
 
     def match_labels(self, key: str, labels: Mapping[str, str]) -> bool:
-        """Whether all values, `k` or `k=v`, match the labels."""
+        """Return whether every value of `key` (`k` or `k=v`) matches `labels`."""
         return all(_label_matches(value, labels) for value in self.get(key))
 
     def choices(self, key: str, allowed_values: Iterable[str]) -> tuple[str, ...]:
-        """The values of a key that knows only some words; Docker answers 500 for others."""
+        """Return the lowercased values of an enumerated filter. An unknown value is a 500, as in Docker."""
         allowed = set(allowed_values)
         matching = []
         for value in self.get(key):
@@ -60,7 +60,7 @@ class Filters:
 
 
 def encode(items: Mapping[str, Iterable[str]]) -> str:
-    """The `filters` parameter that says so."""
+    """Encode `items` as a `filters` parameter."""
     return json.dumps({key: dict.fromkeys(items, True) for key, items in items.items()})
 
 
@@ -71,7 +71,7 @@ def _label_matches(value: str, labels: Mapping[str, str]) -> bool:
 
 
 def parse(raw_text: str) -> Filters:
-    """Parse the `filters` parameter. 400 where it is neither spelling."""
+    """Parse the `filters` parameter. Raises HttpError 400 if it is malformed."""
     if not raw_text:
         return Filters()
     try:
@@ -81,7 +81,7 @@ def parse(raw_text: str) -> Filters:
     if raw is None:
         return Filters()
     if not isinstance(raw, dict):
-        raise HttpError(400, "invalid filter: it must be an object of names and values")
+        raise HttpError(400, "invalid filter: it must be a JSON object that maps names to values")
     return Filters({key: _parse_values(key, item) for key, item in raw.items()})
 
 

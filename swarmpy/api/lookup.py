@@ -1,7 +1,4 @@
-"""What a request's path or filter refers to. HttpError: 404 where it is nothing, 400 where it may be several.
-
-What does not belong here: how a reference finds an object (plan/references.py), lists and their filters.
-"""
+"""Object lookup by ID or name. Raises HttpError 404 if nothing matches and 400 if the match is ambiguous."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names for services that came without one, adjective_surname as in Docker. Own words."""
+"""Generated names for unnamed services: adjective_surname as in Docker, from swarmpy's own word lists."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SURNAMES = tuple(_SURNAME_TEXT.split())
 
 
 def generate(entropy: Entropy) -> str:
-    """A name such as keen_noether."""
+    """Return a random name such as keen_noether."""
     random_bytes = entropy.token(4)
     adjective = _ADJECTIVES[int.from_bytes(random_bytes[:2], "big") % len(_ADJECTIVES)]
     return f"{adjective}_{_SURNAMES[int.from_bytes(random_bytes[2:], 'big') % len(_SURNAMES)]}"

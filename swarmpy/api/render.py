@@ -1,7 +1,7 @@
-"""Objects as Docker's JSON: names, times and omissions as its clients expect them.
+"""Rendering of cluster objects as Docker API JSON, with Docker's field names, timestamps and omissions.
 
-Specs go out as they were stored; `msgspec.Raw` embeds their text without parsing it. What does not belong
-here: choosing what to show (the nouns' files), stored defaults (there are none: see `with_defaults`).
+Specs are returned as stored, embedded with `msgspec.Raw` without parsing. Defaults are never stored;
+`with_defaults` adds them on request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _ZERO_TIME = "0001-01-01T00:00:00Z"
 
 
 def json_response(value: Any, status: int = 200) -> web.Response:
-    """A JSON answer, with the line end that Docker writes."""
+    """Return a JSON response with a trailing newline, as Docker sends it."""
     return web.Response(
         status=status, body=msgspec.json.encode(value) + b"\n", content_type="application/json"
     )
@@ -40,7 +40,7 @@ def json_response(value: Any, status: int = 200) -> web.Response:
 
 @lru_cache(maxsize=4096)
 def timestamp(nanoseconds: int) -> str:
-    """RFC3339Nano in UTC, as Go prints it: no trailing zeros; 0 is Go's zero time."""
+    """Format as Go's RFC3339Nano in UTC, without trailing zeros. 0 is Go's zero time."""
     if not nanoseconds:
         return _ZERO_TIME
     seconds, fraction = divmod(nanoseconds, SECOND)
@@ -49,7 +49,7 @@ def timestamp(nanoseconds: int) -> str:
 
 
 def object_meta(item: Object) -> Json:
-    """The fields that all objects have."""
+    """Render the fields common to all objects."""
     return {
         "ID": item.id,
         "Version": {"Index": item.version},
@@ -66,7 +66,7 @@ def _raw(text: str) -> msgspec.Raw:
 
 
 def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
-    """A service; `defaults` fills in what GET ?insertDefaults=true shows."""
+    """Render a service. `defaults` corresponds to ?insertDefaults=true."""
     result = object_meta(item)
     result["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
     if item.previous_spec:
@@ -88,7 +88,7 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
 
 
 def _endpoint(item: Service) -> Json:
-    """What was asked (`Spec`), and what is: chosen ports and virtual addresses."""
+    """Render the endpoint spec with the allocated ports and VIPs."""
     endpoint = item.view.endpoint_spec
     if not item.vips and (endpoint is None or not endpoint.ports):
         return {"Spec": {}}
@@ -115,9 +115,9 @@ def _port(port: Port) -> Json:
 
 
 def service_status(state: ClusterState, item: Service) -> Json:
-    """RunningTasks, DesiredTasks and CompletedTasks of `service ls`.
+    """Return RunningTasks, DesiredTasks and CompletedTasks for `service ls`.
 
-    A task whose node is lost keeps its last state but is no longer wanted: it does not count as running.
+    A task on a lost node keeps its last state but is no longer desired, so it does not count as running.
     """
     tasks = state.tasks_of(item.id)
     return {
@@ -130,7 +130,7 @@ def service_status(state: ClusterState, item: Service) -> Json:
 
 
 def with_defaults(spec: Json) -> Json:
-    """The spec with the values that hold where it says nothing, as Docker fills them in."""
+    """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:
@@ -143,7 +143,7 @@ def with_defaults(spec: Json) -> Json:
     restart.setdefault("MaxAttempts", 0)
     task.setdefault("Placement", {})
     is_job = not spec.get("Mode", {}).keys().isdisjoint(("ReplicatedJob", "GlobalJob"))
-    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # sent back, a job's would be refused
+    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
         config = spec.setdefault(key, {"Parallelism": 1})
         config.setdefault("Parallelism", 0)
         config.setdefault("FailureAction", "pause")
@@ -158,7 +158,7 @@ def with_defaults(spec: Json) -> Json:
 
 
 def desired_state(item: Task) -> TaskState:
-    """As in Swarm, a job's task is desired "complete" while it is wanted and after it has succeeded."""
+    """Return the API's desired state. As in Swarm, it is "complete" for an active or succeeded job task."""
     succeeded = (item.desired, item.status.state) == (TaskState.SHUTDOWN, TaskState.COMPLETE)
     return (
         TaskState.COMPLETE if item.job and (succeeded or item.desired == TaskState.RUNNING) else item.desired
@@ -166,7 +166,7 @@ def desired_state(item: Task) -> TaskState:
 
 
 def task(item: Task) -> Json:
-    """A task."""
+    """Render a task."""
     result = object_meta(item)
     result["Labels"] = item.labels
     result["Spec"] = _raw(item.template)
@@ -204,7 +204,7 @@ def task(item: Task) -> Json:
     if item.job:
         result["JobIteration"] = {"Index": item.spec_version}
     if item.generic:
-        # The first is its name in Docker's reference, the second in what Docker sends.
+        # Docker's API reference uses the first name, but Docker sends the second.
         result["AssignedGenericResources"] = result["GenericResources"] = _generic_resources(item.generic)
     return result
 
@@ -214,13 +214,13 @@ def task(item: Task) -> Json:
 
 @lru_cache(maxsize=1024)
 def _parsed(spec: str) -> Mapping[str, Any]:
-    """A stored spec; shared, so not to be changed."""
+    """Parse a stored spec. The result is cached and must not be modified."""
     parsed: Json = json.loads(spec or "{}")
     return parsed
 
 
 def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
-    """A node. Its manager status is there while it has a seat in the raft group."""
+    """Render a node. ManagerStatus is present only while the node is a Raft member."""
     result = object_meta(item)
     view = item.view
     result["Spec"] = {
@@ -272,11 +272,11 @@ def _generic_resources(resources: Iterable[Resource]) -> list[Json]:
     return result
 
 
-# ---------------------------------------------------------------- the cluster
+# ---------------------------------------------------------------- cluster
 
 
 def cluster(item: Cluster) -> Json:
-    """The cluster without its tokens and keys: what /info shows."""
+    """Render the cluster without tokens or keys, for GET /info."""
     result = object_meta(item)
     result["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
     result["TLSInfo"] = tls_info(item.root_cert)
@@ -288,7 +288,7 @@ def cluster(item: Cluster) -> Json:
 
 
 def cluster_with_tokens(item: Cluster) -> Json:
-    """The cluster as GET /swarm shows it to whoever may use a manager's socket."""
+    """Render the cluster with its join tokens, for GET /swarm."""
     tokens = {"Worker": item.worker_token, "Manager": item.manager_token}
     return {**cluster(item), "JoinTokens": tokens}
 
@@ -313,7 +313,7 @@ _SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
 
 
 def _swarm_spec(spec: Json) -> Json:
-    """The spec with Docker's defaults where it says nothing; Docker takes 0 for nothing here."""
+    """Return the spec with Docker's defaults for unset fields. Docker treats 0 as unset for some of them."""
     result: Json = dict(spec)
     for key, default in _SWARM_DEFAULTS.items():
         given = spec.get(key)
@@ -351,5 +351,5 @@ def _tls_info(root_cert: str) -> tuple[tuple[str, str], ...]:
 
 
 def tls_info(root_cert: str) -> Json:
-    """TrustRoot, CertIssuerSubject and CertIssuerPublicKey (base 64 of DER) of the cluster's CA."""
+    """Return TrustRoot, CertIssuerSubject and CertIssuerPublicKey (base64 DER) of the cluster CA."""
     return dict(_tls_info(root_cert)) if root_cert else {}

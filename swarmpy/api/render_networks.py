@@ -1,4 +1,4 @@
-"""Renders networks, their attachments and network diagnostics as API JSON."""
+"""Rendering of networks, attachments and network diagnostics as API JSON."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def network(item: Network, containers: Mapping[str, Any], *, with_containers: bool = True) -> Json:
-    """A network. `containers`: those of this node, as the Engine shows them."""
+    """Render a network. `containers` are this node's, as reported by the Engine."""
     spec = item.view
     result: Json = {
         "Name": item.name,
@@ -67,7 +67,9 @@ def _subnet(subnet: Subnet, ipam_config: IPAMConfig) -> Json:
 
 
 def status(state: ClusterState, item: Network) -> Json:
-    """Address counts by subnet. As in Docker, reserved addresses are in use, and counts end at 2**64-1."""
+    """Render address counts by subnet. As in Docker, reserved addresses count as used and the cap is
+    2**64-1.
+    """
     allocated = addresses.used_addresses(state, item)
     counts: Json = {}
     for subnet in item.subnets:
@@ -83,7 +85,7 @@ def status(state: ClusterState, item: Network) -> Json:
 
 
 def peers(state: ClusterState, item: Network) -> list[Json]:
-    """The nodes that carry the network."""
+    """Render the nodes that participate in the network."""
     present = [
         task for _, task in sorted((state.task_map_in(item.id) or {}).items()) if tables.has_container(task)
     ]
@@ -93,7 +95,7 @@ def peers(state: ClusterState, item: Network) -> list[Json]:
 
 
 def services(state: ClusterState, item: Network) -> Json:
-    """What `network inspect -v` shows: services with their tasks, by name."""
+    """Render services and their tasks by name, for `network inspect -v`."""
     table = tables.build_table(state, item)
     result: Json = {}
     for number, entry in enumerate(table.services, 256):
@@ -122,9 +124,11 @@ def services(state: ClusterState, item: Network) -> Json:
 
 
 def sync_status(state: ClusterState, item: Network, statuses: Mapping[str, NetworkSyncStatus]) -> list[Json]:
-    """How far each node that carries the network follows it (swarmpy's own key: Docker's client skips it):
-    the digest of the table that it was told, whether that is the present one, and the cluster's version up to
-    which its kernel is known to be as told. A node without a session has no digest."""
+    """Render each node's sync status for the network, a swarmpy extension that Docker's client ignores.
+
+    An entry has the digest of the table sent to the node, whether that table is current, and the cluster
+    state version that the node has applied. A node without a session has no digest.
+    """
     current_digest = digest(tables.build_table(state, item))
     result: list[Json] = []
     for node in state.nodes:
@@ -143,7 +147,7 @@ def sync_status(state: ClusterState, item: Network, statuses: Mapping[str, Netwo
 
 
 def diagnosis(state: ClusterState, report: Diagnosis) -> Json:
-    """What `net doctor` says."""
+    """Render the result of `net doctor`."""
 
     def nodes(ids: tuple[str, ...]) -> list[Json]:
         known = [(item, state.nodes.get(item)) for item in ids]
@@ -172,8 +176,11 @@ def diagnosis(state: ClusterState, report: Diagnosis) -> Json:
 
 
 def attachments(state: ClusterState, items: tuple[Attachment, ...]) -> list[Json]:
-    """NetworksAttachments of a task; a network that is gone is left out. As in Swarm, the ingress network
-    comes first and has its IPv4 address only: Prometheus makes a target of each address."""
+    """Render a task's NetworksAttachments, omitting deleted networks.
+
+    As in Swarm, the ingress network comes first and has only its IPv4 address, because Prometheus creates a
+    target for each address.
+    """
     result: list[Json] = []
     for attachment in items:
         item = state.networks.get(attachment.network_id)

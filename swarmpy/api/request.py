@@ -1,8 +1,4 @@
-"""Requests, read strictly: JSON bodies, query parameters, the registry's credentials.
-
-What belongs here: everything that turns bytes of a request into checked values, with a sentence where it
-cannot. What does not: what the values mean (the nouns' files), filters (filters.py).
-"""
+"""Strict request parsing: JSON bodies, query parameters and registry credentials."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ T = TypeVar("T")
 MAX_BODY_BYTES = 2 * 1024 * 1024
 MAX_AUTH_BYTES = 64 * 1024
 MAX_DEPTH = 100
-"""Objects and lists inside each other. Docker's deepest spec needs ten; readers walk them by recursion."""
+"""Maximum JSON nesting depth, because consumers recurse. Docker's deepest spec needs 10."""
 AUTH_HEADER = "X-Registry-Auth"
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
@@ -32,7 +28,7 @@ _INT64_MIN = -(2**63)
 
 
 async def read_object(request: web.Request) -> dict[str, Any]:
-    """The JSON object in the request's body; an empty body is an empty object, as in Docker."""
+    """Read the request body as a JSON object. As in Docker, an empty body is an empty object."""
     data = await request.read()
     content_type = request.headers.get("Content-Type", "")
     if not data and not content_type:
@@ -46,18 +42,17 @@ async def read_object(request: web.Request) -> dict[str, Any]:
 
 
 async def read_large_object(request: web.Request, limit: int) -> dict[str, Any]:
-    """The JSON object in a body of at most `limit` bytes, for requests that may exceed MAX_BODY."""
+    """Read a JSON object of up to `limit` bytes, for requests that may exceed MAX_BODY_BYTES."""
     data = bytearray()
     async for chunk in request.content.iter_any():
         data += chunk
         if len(data) > limit:
-            raise HttpError(413, f"the request's body is too large: it is limited to {limit >> 20} MiB")
+            raise HttpError(413, f"request body too large: the limit is {limit >> 20} MiB")
     return parse_object(bytes(data) or b"{}")
 
 
 def parse_object(data: bytes) -> dict[str, Any]:
-    """Decode a JSON object. Refuses what cannot be stored: NaN, numbers beyond 64 bits, broken Unicode, and
-    what is nested deeper than anybody means it."""
+    """Decode a JSON object, rejecting NaN, numbers beyond 64 bits, invalid Unicode and excessive nesting."""
     try:
         value = json.loads(
             data.decode("utf-8-sig"),
@@ -77,7 +72,7 @@ def parse_object(data: bytes) -> dict[str, Any]:
     try:
         json.dumps(value, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        raise HttpError(400, "invalid JSON: a string holds half of a surrogate pair") from None
+        raise HttpError(400, "invalid JSON: a string contains an unpaired surrogate") from None
     return value
 
 
@@ -88,7 +83,7 @@ def _reject_constant(name: str) -> Any:
 def _parse_int(text: str) -> int:
     number = int(text) if len(text) <= 20 else _UINT64_MAX + 1
     if not _INT64_MIN <= number <= _UINT64_MAX:
-        raise ValueError(f"the number {text[:24]} does not fit into 64 bits")
+        raise ValueError(f"the number {text[:24]} does not fit in 64 bits")
     return number
 
 
@@ -100,7 +95,7 @@ def _parse_float(text: str) -> float:
 
 
 def _check_depth(value: Any) -> None:
-    """Level by level, without recursion."""
+    """Check the nesting depth against MAX_DEPTH, without recursion."""
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         inner: list[Any] = []
@@ -120,7 +115,7 @@ def _too_deep_error() -> HttpError:
 
 
 def convert(kind: type[T], raw: dict[str, Any]) -> T:
-    """A typed request out of a decoded object; 400 with the path of what is wrong."""
+    """Convert a decoded object to `kind`. Raises HttpError 400 with the path of the invalid field."""
     try:
         return msgspec.convert({key: item for key, item in raw.items() if item is not None}, kind)
     except msgspec.ValidationError as error:
@@ -128,7 +123,7 @@ def convert(kind: type[T], raw: dict[str, Any]) -> T:
 
 
 def version_index(request: web.Request, noun: str) -> int:
-    """The `version` parameter that an update must carry."""
+    """Parse the `version` parameter that updates require."""
     text = request.query.get("version", "")
     if not (text.isascii() and text.isdigit()):
         problem = "invalid syntax"
@@ -141,7 +136,7 @@ def version_index(request: web.Request, noun: str) -> int:
 
 
 def strict_flag(request: web.Request, name: str) -> bool:
-    """A boolean parameter; 400 where it is neither true nor false."""
+    """Parse a boolean parameter. Raises HttpError 400 for an invalid value."""
     text = request.query.get(name, "")
     if text in _TRUE:
         return True
@@ -151,17 +146,17 @@ def strict_flag(request: web.Request, name: str) -> bool:
 
 
 def loose_flag(request: web.Request, name: str) -> bool:
-    """A boolean parameter as Docker reads most of them: anything but "", 0, no, false and none is true."""
+    """Parse a boolean parameter as Docker usually does: anything but "", 0, no, false and none is true."""
     return request.query.get(name, "").strip().lower() not in {"", "0", "no", "false", "none"}
 
 
 def registry_auth(request: web.Request) -> str:
-    """The X-Registry-Auth header as sent ("" for none), checked to be base64 of a JSON object."""
+    """Return the validated X-Registry-Auth header, or "" if it is absent."""
     return validate_auth(request.headers.get(AUTH_HEADER, ""))
 
 
 def validate_auth(text: str) -> str:
-    """A value of that header, unchanged. Raises HttpError."""
+    """Check that `text` is empty or a base64url JSON object, and return it unchanged. Raises HttpError."""
     if not text:
         return ""
     error = HttpError(400, f"invalid {AUTH_HEADER} header: it must be base64url of a JSON object")

@@ -1,9 +1,7 @@
-"""Which handler serves a request: by its method and path, with or without a version before it.
+"""Request routing by method and path, with an optional API version prefix.
 
-What belongs here: finding it. What does not: the endpoints (the nouns' files), whether a version is supported
-(resources/system.py), what of the API is ours (proxy/passthrough.py).
-
-Aiohttp's own router tries the patterns of all paths with a version one after the other, and clients name one.
+aiohttp's router is not used because it tries every versioned pattern in sequence, and clients normally send a
+version.
 """
 
 from __future__ import annotations
@@ -22,25 +20,27 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 class Request(web.Request):
-    """A request with what stood in its path where its route has a {name}, and `version` where there was one.
-    Aiohttp's own `match_info` is such a mapping that knows its routers, too."""
+    """A request whose `match_info` is a plain dict of the path parameters, plus `version` if present.
 
-    match_info: dict[str, str] = None  # type: ignore[assignment]  # no handler is called without
+    aiohttp's own `match_info` is a similar mapping that also refers to its routers.
+    """
+
+    match_info: dict[str, str] = None  # type: ignore[assignment]  # set before any handler runs
 
 
 class Router:
-    """The table of all endpoints."""
+    """Routing table for all endpoints."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self.all = tuple(routes)
         self._index: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
-        """Method, words of the path and handler, by the path's first word and how many there are."""
+        """(method, path segments, handler) by first segment and number of segments."""
         for method, path, handler in self.all:
             segments = path[1:].split("/")
             self._index[segments[0], len(segments)].append((method, segments, handler))
 
     async def serve(self, request: Request) -> web.StreamResponse:
-        """The answer of whoever serves such requests. Raises HTTPNotFound and HTTPMethodNotAllowed."""
+        """Dispatch the request to its handler. Raises HTTPNotFound or HTTPMethodNotAllowed."""
         segments = [unquote(segment) for segment in request.rel_url.raw_path[1:].split("/")]
         version = _VERSION.fullmatch(segments[0])
         if version is not None:
@@ -52,7 +52,7 @@ class Router:
                 continue
             if method == request.method:
                 request.match_info = params if version is None else params | {"version": version[1]}
-                if "Expect" in request.headers:  # a client that asks before it sends what is large
+                if "Expect" in request.headers:  # the client waits for 100 Continue before sending the body
                     await request.writer.write(_CONTINUE)
                 return await handler(request)
             allowed.add(method)
@@ -60,7 +60,7 @@ class Router:
 
 
 def _match_pattern(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
-    """What stands where the pattern has a {name}; None where the rest differs."""
+    """Return the values of the pattern's {name} segments, or None if the path does not match."""
     params = {}
     for expected, segment in zip(pattern, segments, strict=True):
         if expected[0] == "{" and segment:

@@ -1,7 +1,4 @@
-"""The API server on the node's unix socket: wiring of the front door, the endpoints and their context.
-
-What does not belong here: any endpoint, any decision about requests (proxy/passthrough.py).
-"""
+"""The API server on the node's Unix socket: wires up the connection router, handlers and context."""
 
 from __future__ import annotations
 
@@ -46,26 +43,26 @@ PROBE_TIMEOUT = 0.5
 
 
 class AddressInUseError(OSError):
-    """Another server answers on the socket."""
+    """Another server is listening on the socket."""
 
 
 class _RejectConnection(asyncio.Protocol):
-    """For connections that arrive while the daemon stops."""
+    """Closes connections that arrive during shutdown."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
 
 def engine_path(url: str) -> str:
-    """The path in unix:///path. Raises ValueError for other addresses."""
+    """Return the path of a unix:///path URL. Raises ValueError for other addresses."""
     path = url.removeprefix("unix://")
     if not path.startswith("/"):
-        raise ValueError(f"the Engine's address must be unix:///PATH, not {url!r}")
+        raise ValueError(f"the Engine address must be unix:///PATH, not {url!r}")
     return path
 
 
 class ApiServer:
-    """The node's API. `engine_url` is unix:///PATH of the Engine's socket."""
+    """The node's API server. `engine_url` is the Engine's socket, as unix:///PATH."""
 
     def __init__(
         self,
@@ -86,9 +83,9 @@ class ApiServer:
         self._path: Path | None = None
 
     async def start(self, socket_path: str | Path, *, group: int | None = None) -> None:
-        """Listen on the socket (mode 0660, owned by `group` if given), replacing one that nobody serves.
+        """Listen on the socket (mode 0660, owned by `group` if given), replacing a stale one.
 
-        Raises AddressInUseError where another server answers there, OSError where it cannot listen.
+        Raises AddressInUseError if another server is listening there, or OSError if listening fails.
         """
         path = Path(socket_path)
         _remove_stale_socket(path)
@@ -100,11 +97,11 @@ class ApiServer:
             handler_cancellation=True,
             access_log=None,
             logger=ClientErrorLogAdapter(log),
-            auto_decompress=False,  # as Docker: a compressed body is no JSON
-            max_line_size=MAX_HEAD_BYTES,  # the front door bounds the head as a whole
+            auto_decompress=False,  # as in Docker, a compressed body is invalid JSON
+            max_line_size=MAX_HEAD_BYTES,  # the connection router limits the total head size
             max_field_size=MAX_HEAD_BYTES,
             lingering_time=LINGER_TIMEOUT,
-            keepalive_timeout=0,  # a connection carries one request, which is there
+            keepalive_timeout=0,  # one request per connection, and it has already arrived
             tcp_keepalive=False,
         )
         self._read_only = web.Server(
@@ -122,7 +119,9 @@ class ApiServer:
             self._events.watch(self._context.local.control)
 
     def accept(self, access: str) -> asyncio.BaseProtocol:
-        """The protocol for a connection to a task's socket. Unless `access` is "cluster", it is read-only."""
+        """Return the protocol for a connection to a task's socket. It is read-only unless `access` is
+        "cluster".
+        """
         serve = self._connection_router if access == CLUSTER else self._read_only
         return serve() if serve is not None else _RejectConnection()
 
@@ -149,10 +148,21 @@ class ApiServer:
     def _routes(self) -> list[Route]:
         context = self._context
         handlers = (
-            SwarmApi(context), NodesApi(context), ServicesApi(context), NetworksApi(context), ContainerProxy(context), TasksApi(context),
-            SecretsConfigsApi(context, "secret"), SecretsConfigsApi(context, "config"), StacksApi(context), ProgressApi(context), InfoApi(context),
-            SystemApi(context), LogsApi(context), ExtensionsApi(context),
-        )  # fmt: skip
+            SwarmApi(context),
+            NodesApi(context),
+            ServicesApi(context),
+            NetworksApi(context),
+            ContainerProxy(context),
+            TasksApi(context),
+            SecretsConfigsApi(context, "secret"),
+            SecretsConfigsApi(context, "config"),
+            StacksApi(context),
+            ProgressApi(context),
+            InfoApi(context),
+            SystemApi(context),
+            LogsApi(context),
+            ExtensionsApi(context),
+        )
         routes = [route for handler in handlers for route in handler.routes()]
         routes += EventsApi(self._context, self._events).routes()
         return [
@@ -161,7 +171,7 @@ class ApiServer:
 
 
 def _remove_stale_socket(path: Path) -> None:
-    """Make way for our socket: remove one that nobody serves, refuse where somebody does."""
+    """Remove a stale socket at `path`. Raises AddressInUseError if it is in use or is not a socket."""
     if not path.exists():
         return
     if not path.is_socket():
@@ -173,11 +183,11 @@ def _remove_stale_socket(path: Path) -> None:
         except OSError:
             path.unlink(missing_ok=True)
             return
-    raise AddressInUseError(f"another server answers on {path}: stop it, or choose another path")
+    raise AddressInUseError(f"another server is listening on {path}: stop it, or choose another path")
 
 
 def _listen(path: Path, group: int | None) -> socket.socket:
-    """A listening socket of which nobody outside owner and group ever had a chance to take hold."""
+    """Return a listening socket that is restricted to its owner and group from the moment it is created."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     old_umask = os.umask(0o777 & ~SOCKET_MODE)
     try:

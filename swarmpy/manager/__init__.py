@@ -1,4 +1,4 @@
-"""What a manager does: the one writer, the dispatcher, control, certificates, roles, logs.
+"""Manager services: writer, dispatcher, control plane, certificates, roles and log broker.
 
-Async shells around plan/.
+These run the I/O around the pure planners in `plan`.
 """

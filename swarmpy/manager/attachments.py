@@ -1,8 +1,4 @@
-"""Nodes ask for places of containers that are no tasks: `node.attach` and `node.detach`, on the leader.
-
-What belongs here: turning a node's request into a command. What does not: which networks it means, whether
-it is granted (plan/admission/standalone.py).
-"""
+"""Leader RPCs that attach standalone containers to cluster networks: `node.attach` and `node.detach`."""
 
 from __future__ import annotations
 
@@ -18,29 +14,29 @@ Submit = Callable[[AnyCommand], Awaitable[Result]]
 
 
 class AttachmentService:
-    """`submit` has the leader's writer carry out a command, `world` is the leader's."""
+    """Turns attach and detach requests into commands for the leader's writer."""
 
     def __init__(self, submit: Submit, state: Callable[[], ClusterState]) -> None:
         self._submit, self._state = submit, state
 
     async def attach(self, peer: Peer, body: Body) -> Body:
-        """Places in networks, which may be named by id or name. Raises RefusedError."""
+        """Attach a container to networks given by ID or name. Raises RemoteError."""
         try:
             command = msgspec.convert(dict(body["command"]), AttachContainer)
         except (KeyError, TypeError, ValueError, msgspec.ValidationError) as error:
-            raise RemoteError("InvalidArgument", f"the request is malformed: {error}") from None
-        # For itself, whatever it says.
+            raise RemoteError("InvalidArgument", f"malformed request: {error}") from None
+        # A node may only attach its own containers, so override the node in the request.
         await self._submit(msgspec.structs.replace(command, node=peer.node_id))
         standalone = self._state().standalone_containers.get(command.id)
         if standalone is None:
-            raise RemoteError("Unavailable", "the attachment was removed meanwhile; try again")
+            raise RemoteError("Unavailable", "the network attachment was removed concurrently; try again")
         return {"guest": msgspec.to_builtins(standalone)}
 
     async def detach(self, peer: Peer, body: Body) -> Body:
-        """Give places up; unknown ones are fine. Raises RefusedError."""
+        """Release network attachments, ignoring unknown ones. Raises RemoteError."""
         try:
             command = msgspec.convert(dict(body["command"]), DetachContainer)
         except (KeyError, TypeError, ValueError, msgspec.ValidationError) as error:
-            raise RemoteError("InvalidArgument", f"the request is malformed: {error}") from None
+            raise RemoteError("InvalidArgument", f"malformed request: {error}") from None
         await self._submit(msgspec.structs.replace(command, node=peer.node_id))
         return {}

@@ -1,8 +1,8 @@
-"""ports.Control on any manager: reads proved by the leader, writes carried to the leader, retried safely.
+"""`ControlPlane` for any manager: linearizable reads, and writes forwarded to the leader.
 
-A caller sees no difference between leader and follower. Every command carries a request id, so a retry after
-a lost answer or a change of leader applies once; only when time runs out after a write may have been accepted
-is the outcome reported as unknown. What does not belong here: HTTP (api/), admission (plan/).
+Leaders and followers behave the same to callers. Every command carries a request ID, so a retry after a lost
+response or a leader change is applied once. The outcome is reported as unknown only if the request times out
+after a write may have been accepted.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ from swarmpy.state.snapshot import ClusterState
 T = TypeVar("T")
 
 LEADER_WAIT_TIMEOUT = 10.0
-"""Seconds for which a call looks for a leader before it gives up."""
+"""Seconds that a call waits for a leader before it fails."""
 REQUEST_TIMEOUT = 20.0
-"""Seconds after which any call is answered, whatever machine has gone silent (Swarm: 20 s too)."""
+"""Overall deadline of a call in seconds, even if a node is unresponsive. Swarm also uses 20 s."""
 LEADER_POLL_INTERVAL = 0.05
-"""Seconds between two looks for a leader while nothing else wakes the caller."""
+"""Maximum seconds between checks for a leader."""
 
 NO_LEADER = (
     "The swarm does not have a leader. It's possible that too few managers are online. "
@@ -60,7 +60,7 @@ NO_LEADER = (
 
 
 class ManagerControl:
-    """See the file's charter."""
+    """Serves reads and writes on a manager, retrying across leader changes."""
 
     def __init__(
         self,
@@ -75,14 +75,14 @@ class ManagerControl:
         self._log, self._store, self._writer = log, store, writer
         self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
 
-    # ------------------------------------------------------------ ports.Control
+    # ------------------------------------------------------------ ControlPlane
 
     async def read_state(self) -> ClusterState:
-        """A linearizable read."""
+        """Return the cluster state from a linearizable read."""
         return (await self.read_state_and_managers())[0]
 
     async def submit(self, command: AnyCommand) -> Result:
-        """Have the leader commit the command; returns once this manager has applied it."""
+        """Commit the command through the leader and wait until this manager has applied it."""
         if not command.request_id:
             command = replace(command, request_id=random_id(self._entropy.token))
         maybe_applied = False
@@ -110,67 +110,67 @@ class ManagerControl:
         except (Unavailable, TimeoutError) as error:
             if maybe_applied:
                 raise Ambiguous(
-                    "the outcome is unknown: the leader was lost while it carried the request out; "
-                    "look at the object before trying again"
+                    "the outcome is unknown: the leader was lost while processing the request; inspect "
+                    "the object before trying again"
                 ) from None
             if isinstance(error, Unavailable):
                 raise
-            raise Unavailable(f"{NO_LEADER} (no answer within {REQUEST_TIMEOUT:g} s)") from None
-        # It is carried out: a manager that is cut off from now on must not report a failure. What it shows
-        # next is proved anew by the leader in any case.
+            raise Unavailable(f"{NO_LEADER} (no response within {REQUEST_TIMEOUT:g} s)") from None
+        # The command is committed, so a partition from here on must not be reported as a failure. The next
+        # read is linearizable in any case.
         with suppress(Unavailable):
             await self._wait_applied(result.index)
         return result
 
     async def managers(self) -> ManagersView:
-        """Leader and reachability, as the leader sees them."""
+        """Return the leader and the reachable managers, as seen by the leader."""
         return (await self.read_state_and_managers())[1]
 
     async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
-        """Both, asked at once."""
-        return await self._with_retries(self._linearizable_read)  # which ends within DEADLINE by itself
+        """Return the cluster state and the managers' status from one linearizable read."""
+        return await self._with_retries(self._linearizable_read)  # bounded by REQUEST_TIMEOUT already
 
     async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
-        """This manager's world once its version is above `since`."""
+        """Return the local cluster state once its version exceeds `since`, or after `timeout`."""
         return await self._store.wait_changed(since, timeout=timeout)
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
-        """Call `watcher` at each step of this manager's world."""
+        """Call `watcher` on every change to the local cluster state."""
         return self._store.watch(watcher)
 
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Merged output of tasks."""
+        """Stream the merged logs of `tasks`."""
         return self._broker.read(tasks, query)
 
     def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
-        """Why tasks run where they run or do not."""
+        """Explain why tasks are placed where they are, or why they are not running."""
         result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference))
         return result
 
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
-        """Have the nodes look at their networks."""
+        """Run network diagnostics on the nodes."""
         return await self._diagnostics.diagnose(self.read_state, networks)
 
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
-        """How far each node follows a network."""
+        """Return each node's sync status for a network."""
         return await self._diagnostics.sync_status(network_id)
 
-    # ------------------------------------------------------------ served to other managers
+    # ------------------------------------------------------------ RPCs for other managers
 
     async def serve_submit(self, _peer: Peer, body: Body) -> Body:
-        """`control.submit`: a follower passes a command on."""
+        """Serve `control.submit`: commit a command forwarded by a follower."""
         try:
             command = decode_command(bytes(body["command"]))
             result = await self._writer.submit(command)
         except (KeyError, TypeError, codec.CodecError) as error:
             raise RemoteError(
                 "InvalidArgument",
-                f"the leader runs swarmpy {__version__}, which does not know this request: upgrade it first "
-                f"({error})",
+                f"the leader runs swarmpy {__version__}, which does not support this request: upgrade "
+                f"the leader first ({error})",
             ) from None
         return {"result": codec.encode(result)}
 
-    # ------------------------------------------------------------ one attempt
+    # ------------------------------------------------------------ reads and retries
 
     def _is_removed(self) -> bool:
         return self._log.status().role is RaftRole.REMOVED
@@ -188,7 +188,9 @@ class ManagerControl:
         try:
             await self._log.wait_applied(index)
         except RaftError:
-            raise Unavailable("this manager lags behind the leader; try again or ask another one") from None
+            raise Unavailable(
+                "this manager lags behind the leader; try again or use another manager"
+            ) from None
 
     async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
         loop = asyncio.get_running_loop()
@@ -209,25 +211,25 @@ class ManagerControl:
                 or self._log.catch_up_error
                 or (NOT_RAFT_MEMBER if self._is_removed() else None)
             )
-            if fatal_reason is not None:  # who asks hears why at once: it needs hands, not patience
+            if fatal_reason is not None:  # needs operator action, so retrying cannot help
                 raise Unavailable(fatal_reason)
             if loop.time() > deadline:
                 raise failure
             await self._wait_status_change()
 
     async def _wait_status_change(self) -> None:
-        """Wait until the log's view changes, but not long."""
+        """Wait up to LEADER_POLL_INTERVAL for the Raft status to change."""
         try:
             async with asyncio.timeout(LEADER_POLL_INTERVAL):
                 await self._log.wait_status(self._log.status())
         except TimeoutError:
             return
-        except RaftError:  # this manager's log stopped; it may run again soon
+        except RaftError:  # the local Raft log stopped and may restart soon
             await asyncio.sleep(LEADER_POLL_INTERVAL)
 
 
 def _from_remote_error(remote_error: RemoteError) -> ClusterError:
-    """What another manager's refusal means here: one that leads no more is only asked too late."""
+    """Convert another manager's error to a ClusterError. NotLeader becomes the retryable Unavailable."""
     if remote_error.code == "NotLeader":
         return Unavailable(NO_LEADER)
     return error_from_name(remote_error.code, remote_error.message)

@@ -1,9 +1,8 @@
-"""The doctor: has the nodes' networks examined, and says what is wrong with them.
+"""Cluster-wide network diagnostics (`net doctor`).
 
-The manager that was asked opens an examination and has the leader pass it to the agents over their sessions;
-each agent looks, mends, and calls the asking manager with its report (`net.report`). It also tells what the
-leader knows of how far each node follows a network (`net.told`).
-What does not belong here: judging (plan/network/diagnostics), looking (agent/network/diagnostics).
+The requesting manager starts a run, which the leader forwards to the agents over their sessions. Each agent
+inspects and repairs its networks, then sends a report directly to the requesting manager (`net.report`). The
+leader also serves each node's sync status for a network (`net.told`).
 """
 
 from __future__ import annotations
@@ -30,15 +29,15 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 FORWARD_TIMEOUT = 5.0
-"""Seconds within which a leader must pass an examination on."""
+"""Seconds within which the leader must forward a diagnostics request."""
 RETRY_INTERVAL = 0.2
 REPORT_TIMEOUT = 14.0
-"""Seconds within which agents must report: they look for 5 at most, try for 3 and deliver in 5."""
+"""Seconds to wait for reports. An agent takes up to 5 s to inspect, 3 s to probe and 5 s to deliver."""
 
 
 @dataclass(slots=True)
 class _DiagnosticRun:
-    """One examination under way."""
+    """A diagnostics run in progress."""
 
     pending: set[str]
     reports: dict[str, NodeReport] = field(default_factory=dict)
@@ -46,7 +45,7 @@ class _DiagnosticRun:
 
 
 class NetworkDiagnostics:
-    """Both halves: the asking manager's and the leader's, who has the agents' sessions."""
+    """Runs diagnostics on the requesting manager, and forwards requests to agents on the leader."""
 
     def __init__(
         self, entropy: Entropy, address: Callable[[], str], call_leader: CallLeader, notifier: AgentNotifier
@@ -55,13 +54,14 @@ class NetworkDiagnostics:
         self._call_leader, self._notifier = call_leader, notifier
         self._runs: dict[str, _DiagnosticRun] = {}
 
-    # ------------------------------------------------------------ the asking manager's half
+    # ------------------------------------------------------------ requesting manager
 
     async def diagnose(
         self, read_state: Callable[[], Awaitable[ClusterState]], networks: tuple[str, ...]
     ) -> Diagnosis:
-        """Examine these networks on the nodes that carry them; all on all nodes where none is named. `read`
-        gives the world. Raises Refusal."""
+        """Diagnose `networks` on the nodes that use them, or all networks on all nodes if it is empty. Raises
+        ClusterError.
+        """
         before = await read_state()
         unknown = [network for network in networks if network not in before.networks]
         if unknown:
@@ -86,7 +86,7 @@ class NetworkDiagnostics:
         )
 
     async def _request_reports(self, run_id: str, run: _DiagnosticRun, networks: tuple[str, ...]) -> set[str]:
-        """Have a leader ask the agents; returns the nodes that it did not reach."""
+        """Request reports through the leader, and return the nodes that it could not reach."""
         body = {"examination": run_id, "address": self._address(), "nodes": sorted(run.pending),
                 "networks": list(networks)}  # fmt: skip
         try:
@@ -96,50 +96,50 @@ class NetworkDiagnostics:
                         reply = await self._call_leader("net.examine", body)
                         return {str(item) for item in reply.get("missing", ())}
                     except (TransportError, RemoteError) as error:
-                        logger.info("the examination is not passed on yet: %s", error)
+                        logger.info("diagnostics request not forwarded to leader, retrying: error=%s", error)
                     await asyncio.sleep(RETRY_INTERVAL)
         except TimeoutError:
-            raise Unavailable("there is no leader that could ask the nodes; try again") from None
+            raise Unavailable("cannot run network diagnostics: no leader is available; try again") from None
 
     @staticmethod
     async def _wait_for_reports(run: _DiagnosticRun, state: ClusterState, unreachable: set[str]) -> None:
-        """Wait for all reports, but not for machines that others do not hear either."""
+        """Wait for all reports, except from nodes that the leader or their peers cannot reach."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT):
                 while run.pending - unreachable - _unreachable_peers(run, state):
                     run.report_received.clear()
                     await run.report_received.wait()
         except TimeoutError:
-            logger.info("no report from %s", ", ".join(sorted(run.pending)))
+            logger.info("diagnostics reports timed out: nodes=%s", ", ".join(sorted(run.pending)))
 
     async def serve_report(self, peer: Peer, body: Body) -> Body:
-        """`net.report`: an agent says what it found."""
+        """Serve `net.report`: accept an agent's report."""
         run = self._runs.get(str(body.get("examination", "")))
         if run is None or peer.node_id not in run.pending:
-            raise RemoteError("NotFound", "nobody waits for that report")
+            raise RemoteError("NotFound", "no diagnostics run is waiting for this report")
         try:
             report = codec.decode(NodeReport, bytes(body["report"]))
         except (KeyError, TypeError, codec.CodecError) as error:
-            raise RemoteError("InvalidArgument", f"the report is malformed: {error}") from None
+            raise RemoteError("InvalidArgument", f"malformed report: {error}") from None
         if report.node_id != peer.node_id:
-            raise RemoteError("PermissionDenied", "a node may only report of itself")
+            raise RemoteError("PermissionDenied", "a node may only submit its own report")
         run.pending.discard(peer.node_id)
         run.reports[peer.node_id] = report
         run.report_received.set()
         return {}
 
     async def sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
-        """How far each node follows the network, by node id. Raises Unavailable."""
+        """Return the network's sync status by node ID. Raises Unavailable."""
         try:
             reply = await self._call_leader("net.told", {"network": network_id})
         except (TransportError, RemoteError) as error:
-            raise Unavailable(f"the leader does not say how far the nodes are: {error}") from None
+            raise Unavailable(f"cannot get the network sync status from the leader: {error}") from None
         return msgspec.convert(reply["nodes"], dict[str, NetworkSyncStatus])
 
-    # ------------------------------------------------------------ the leader's half
+    # ------------------------------------------------------------ leader
 
     async def serve_diagnose(self, _peer: Peer, body: Body) -> Body:
-        """`net.examine`: pass it to the agents; answers who is missing."""
+        """Serve `net.examine`: forward the request to the agents and return the unreachable nodes."""
         message = m.DiagnoseRequest(
             request_id=str(body["examination"]), address=str(body["address"]),
             networks=tuple(str(item) for item in body["networks"]),
@@ -147,7 +147,7 @@ class NetworkDiagnostics:
         return {"missing": await self._notifier.notify({str(node): message for node in body["nodes"]})}
 
     async def serve_sync_status(self, _peer: Peer, body: Body) -> Body:
-        """`net.told`: what sessions were told of a network."""
+        """Serve `net.told`: return each session's table digest and applied version for a network."""
         network_id = str(body["network"])
         statuses = {
             node: {
@@ -161,6 +161,6 @@ class NetworkDiagnostics:
 
 
 def _unreachable_peers(run: _DiagnosticRun, state: ClusterState) -> set[str]:
-    """The nodes that the probes of a node that reported do not hear."""
+    """Return the IDs of nodes that any report so far lists as unreachable."""
     lost = {address for report in run.reports.values() for address in report.unreachable}
     return {node.id for node in state.nodes if node.vtep in lost}

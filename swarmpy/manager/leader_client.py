@@ -1,8 +1,4 @@
-"""The way from any manager to the leader, which may be this manager itself.
-
-What belongs here: who leads, and one call to it. What does not: asking again (whoever calls), nodes that do
-not know who leads (node/leader_client.py).
-"""
+"""RPC client from any manager to the leader, which may be this manager. Callers handle retries."""
 
 from __future__ import annotations
 
@@ -27,18 +23,20 @@ CallLeader = Callable[[str, Body], Awaitable[Body]]
 
 
 class LeaderClient:
-    """`seat` is this manager's id in the log, `own()` its address; `calls` is what it serves, by method."""
+    """Calls the current leader. `member_id` and `own_address()` identify this manager, and `handlers` are its
+    own RPC handlers by method.
+    """
 
     def __init__(
         self,
-        seat: str,
+        member_id: str,
         own_address: Callable[[], str],
         log: ReplicatedLog,
         transport: RpcTransport,
         handlers: Mapping[str, CallHandler],
     ) -> None:
         self._member_id, self._own_address, self._log, self._transport, self._handlers = (
-            seat,
+            member_id,
             own_address,
             log,
             transport,
@@ -46,29 +44,29 @@ class LeaderClient:
         )
 
     def address(self) -> str:
-        """Where the leader is dialled; "" while there is none."""
+        """Return the leader's address, or "" if there is no leader."""
         status = self._log.status()
         if status.leader == self._member_id:
-            return self._own_address()  # the log may still have another one
+            return self._own_address()  # the address in the Raft log may be out of date
         return next((member.address for member in status.members if member.id == status.leader), "")
 
     async def call(self, method: str, body: Body, *, timeout: float = 5.0) -> Body:
-        """Call the leader. Raises RefusedError or WireError.
+        """Call the leader. Raises RemoteError or TransportError.
 
-        A machine that lost its power answers nothing: one that is the leader no more is not waited for, or
-        every call would wait its time out although the others have long elected another.
+        The call is abandoned as soon as another leader is elected. Otherwise every call to a powered-off
+        leader would wait for its full timeout.
         """
         if self._log.status().leader == self._member_id:
             return await self._call_local(method, body)
         address = self.address()
         if not address:
-            raise RemoteError("NotLeader", "there is no leader at the moment")
+            raise RemoteError("NotLeader", "the cluster currently has no leader")
         call = asyncio.ensure_future(self._transport.call(address, method, body, timeout=timeout))
         leader_changed = asyncio.ensure_future(self._wait_leader_change(address))
         try:
             await asyncio.wait({call, leader_changed}, return_when=asyncio.FIRST_COMPLETED)
             if not call.done():
-                raise TransportError(f"the leader at {address} was lost")
+                raise TransportError(f"the manager at {address} is no longer the leader")
             return call.result()
         finally:
             call.cancel()
@@ -78,11 +76,11 @@ class LeaderClient:
     async def _call_local(self, method: str, body: Body) -> Body:
         try:
             return await self._handlers[method](Peer(node_id_of(self._member_id), "manager", "", ""), body)
-        except ClusterError as error:  # as the wire says it to others
+        except ClusterError as error:  # same conversion as the transport does for remote callers
             raise RemoteError(type(error).__name__, error.message) from None
 
     async def _wait_leader_change(self, address: str) -> None:
-        """Return once another member leads, or the log stops."""
+        """Return when another member becomes leader or the Raft log stops."""
         status = self._log.status()
         with suppress(RaftError):
             while self.address() in ("", address):

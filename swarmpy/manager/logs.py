@@ -1,9 +1,8 @@
-"""The log broker: brings the output of tasks from their nodes to the manager that was asked.
+"""Log broker: streams task logs from their nodes to the requesting manager.
 
-The manager that was asked opens a subscription and has the leader pass it to the nodes' agents over their
-sessions; each agent then dials the asking manager and streams the frames (`logs.publish`). A slow reader
-slows the agents down; nothing is buffered without bound. Nodes that cannot be reached are named.
-What does not belong here: reading a container's output (agent/), framing for HTTP clients (api/).
+The requesting manager opens a subscription, which the leader forwards to the agents over their sessions. Each
+agent then connects to the requesting manager and streams frames (`logs.publish`). Buffers are bounded, so a
+slow reader applies backpressure to the agents. Unreachable nodes are reported in the stream.
 """
 
 from __future__ import annotations
@@ -34,37 +33,37 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 MAX_BUFFERED_FRAMES = 256
-"""Frames held per subscription before agents are slowed down."""
+"""Frames buffered per subscription before agents are blocked."""
 SUBSCRIBE_TIMEOUT = 10.0
-"""Seconds within which the leader must pass a subscription on, and agents that were asked must dial back."""
+"""Seconds allowed for the leader to forward a subscription, and again for the agents to connect back."""
 RETRY_INTERVAL = 0.2
-"""Seconds between attempts to have a leader pass a subscription on."""
+"""Seconds between attempts to forward a subscription to the leader."""
 
 
 @dataclass(slots=True)
 class _Subscription:
-    """One reader. `waiting` are nodes that have not finished; the queue ends with None."""
+    """One reader's subscription. `pending` holds the unfinished nodes; None in `frames` marks the end."""
 
     nodes: dict[str, tuple[str, ...]]
     frames: asyncio.Queue[TaskLogFrame | None]
     pending: set[str] = field(default_factory=set)
     connected: set[str] = field(default_factory=set)
     closed: bool = False
-    """Whether nobody reads any more."""
+    """Whether the reader has gone."""
     complete: set[str] = field(default_factory=set)
-    """Nodes that said that they have sent everything."""
+    """Nodes that sent the end-of-stream marker."""
     channels: set[Channel] = field(default_factory=set)
 
     def close(self) -> None:
-        """Nobody reads any more: what waits for room goes on, and finds its channel closed."""
+        """Mark the subscription closed and unblock any publishers waiting for queue space."""
         self.closed = True
         self._drain_if_closed()
 
     async def put(self, frame: TaskLogFrame | None) -> None:
-        """Hand the reader a frame, waiting for room while there is a reader."""
+        """Queue a frame, waiting for space unless the subscription is closed."""
         if not self.closed:
             await self.frames.put(frame)
-            self._drain_if_closed()  # the reader may have left meanwhile, and others wait for this place, too
+            self._drain_if_closed()  # if closed meanwhile, unblock the next waiting publisher
 
     def _drain_if_closed(self) -> None:
         while self.closed and not self.frames.empty():
@@ -72,7 +71,7 @@ class _Subscription:
 
 
 class LogBroker:
-    """Both halves: the reader's (any manager) and the leader's (passing subscriptions to sessions)."""
+    """Serves log readers on any manager, and forwards subscriptions to agents on the leader."""
 
     def __init__(
         self,
@@ -87,10 +86,12 @@ class LogBroker:
         self._subscriptions: dict[str, _Subscription] = {}
         self._background: set[asyncio.Future[Any]] = set()
 
-    # ------------------------------------------------------------ the reader's half
+    # ------------------------------------------------------------ requesting manager
 
     async def read(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Frames of all tasks as they come; ends when every node has answered (or never, following)."""
+        """Yield the tasks' log frames as they arrive, until every node has finished or indefinitely if
+        following.
+        """
         state = self._store.state
         nodes: dict[str, list[str]] = {}
         for task_id in tasks:
@@ -114,7 +115,7 @@ class LogBroker:
             subscription.close()
             channels = [channel.close() for channel in subscription.channels]
             await asyncio.gather(*channels, return_exceptions=True)
-            # In the background: whoever reads must not wait for a leader's machine that is gone.
+            # Unsubscribe in the background, so that the reader does not wait for a dead leader.
             self._spawn(self._unsubscribe({"done": key, "nodes": sorted(nodes)}))
 
     def _spawn(self, work: Awaitable[None]) -> asyncio.Future[None]:
@@ -128,7 +129,7 @@ class LogBroker:
             await self._call_leader("logs.subscribe", body)
 
     async def _request_logs(self, key: str, subscription: _Subscription, query: LogQuery) -> None:
-        """Have the agents asked, and name those that do not answer."""
+        """Forward the subscription to the agents, and report the nodes that do not connect back."""
         body = {
             "subscription": key,
             "address": self._address(),
@@ -151,7 +152,7 @@ class LogBroker:
             await self._mark_unavailable(subscription, node)
 
     async def _forward_to_leader(self, body: Body) -> set[str] | None:
-        """Have a leader ask the agents, waiting a while for one: who is missing; None without a leader."""
+        """Send the subscription to the leader and return the unreachable nodes, or None on timeout."""
         try:
             async with asyncio.timeout(SUBSCRIBE_TIMEOUT):
                 while True:
@@ -159,13 +160,13 @@ class LogBroker:
                         reply = await self._call_leader("logs.subscribe", body)
                         return {str(node) for node in reply.get("missing", ())}
                     except (TransportError, RemoteError) as error:
-                        logger.info("log subscription not passed on yet: %s", error)
+                        logger.info("log subscription not forwarded to leader, retrying: error=%s", error)
                     await asyncio.sleep(RETRY_INTERVAL)
         except TimeoutError:
             return None
 
     async def _mark_unavailable(self, subscription: _Subscription, node: str) -> None:
-        subscription.connected.add(node)  # a follower asks it anew: what came late would come twice
+        subscription.connected.add(node)  # reject late output: a following reader resubscribes
         problem = f"node {node} is not available"
         for task_id in subscription.nodes.get(node, ()):
             service = self._service_of(task_id)
@@ -181,13 +182,13 @@ class LogBroker:
                 await subscription.put(None)
 
     async def serve_publish(self, channel: Channel, hello: Body) -> None:
-        """`logs.publish`: an agent delivers."""
+        """Serve `logs.publish`: receive log frames from an agent."""
         subscription = self._subscriptions.get(str(hello.get("subscription", "")))
         node = channel.peer.node_id
         if subscription is None or node not in subscription.nodes:
-            raise RemoteError("NotFound", "nobody reads that subscription")
+            raise RemoteError("NotFound", "log subscription not found")
         if node in subscription.connected:
-            raise RemoteError("AlreadyExists", "this node has delivered to that subscription")
+            raise RemoteError("AlreadyExists", "this node has already published to the log subscription")
         subscription.channels.add(channel)
         subscription.connected.add(node)
         allowed = set(subscription.nodes[node])
@@ -200,16 +201,18 @@ class LogBroker:
                 if frame is not None:
                     await subscription.put(frame)
         except TransportError:
-            logger.debug("node %s has sent its logs", node)
+            logger.debug("log stream ended: node=%s", node)
         finally:
             subscription.channels.discard(channel)
             if node in subscription.complete:
                 await self._mark_finished(subscription, node)
-            else:  # it broke off in the middle: what is missing must not look like the end
+            else:  # report a broken stream, so that truncated logs do not look complete
                 await self._mark_unavailable(subscription, node)
 
     def _parse_frame(self, node: str, body: Body, allowed: set[str]) -> TaskLogFrame | None:
-        """A frame of a task that was asked for; None for anything else (such as the marks of an end)."""
+        """Return the frame if it belongs to a requested task, or None for anything else, such as an end
+        marker.
+        """
         task_id, data, problem = body.get("task"), body.get("data", b""), str(body.get("problem", ""))
         if task_id not in allowed or not isinstance(data, bytes) or not (data or problem):
             return None
@@ -227,10 +230,12 @@ class LogBroker:
         task = self._store.state.tasks.get(task_id)
         return task.service_id if task else ""
 
-    # ------------------------------------------------------------ the leader's half
+    # ------------------------------------------------------------ leader
 
     async def serve_subscribe(self, _peer: Peer, body: Body) -> Body:
-        """`logs.subscribe`: pass a subscription, or its end, to the agents; answers who is missing."""
+        """Serve `logs.subscribe`: forward a subscription or its end to the agents, and return unreachable
+        nodes.
+        """
         if "done" in body:
             done = m.LogsUnsubscribe(subscription=str(body["done"]))
             await self._notifier.notify({str(node): done for node in body.get("nodes", ())})

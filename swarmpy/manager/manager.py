@@ -1,8 +1,4 @@
-"""A manager: the log, the world, and, while it leads, the services of the leader.
-
-What belongs here: putting the manager's shells together, serving their calls on the wire, following the
-leadership. What does not: any of their work; joining and leaving clusters (node/).
-"""
+"""Manager assembly: wires up the manager's services, serves their RPCs and follows Raft leadership."""
 
 from __future__ import annotations
 
@@ -47,25 +43,30 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 LEADER_RETRY_INTERVAL = 0.2
-"""Seconds before the leader's services are taken up again after one of them failed."""
+"""Seconds before the leader services are restarted after one of them fails."""
 LOG_RESTART_INTERVAL = 2.0
-"""Seconds between attempts to start a log that stopped by itself."""
+"""Seconds between attempts to restart a Raft log that stopped on an error."""
 CORRUPT_LOG_RESTART_INTERVAL = 30.0
-"""The same for a log that is damaged: it reads all of it each time, and only people can mend it."""
+"""Restart interval for a corrupt log. Each attempt reads the whole log, and only an operator can repair
+it.
+"""
 
 INIT_INCOMPLETE = (
-    "This swarm was never begun: the daemon ended in the middle of 'swarm init'. Leave with --force, then "
-    "begin it again."
+    "Swarm initialization is incomplete: the daemon stopped during 'swarm init'. Leave with --force, "
+    "then run it again."
 )
 
 
 class Manager:
-    """`seat` is this manager's id in the log, `address()` (HOST:PORT) how others dial it; `store` is the
-    machine that `log` drives. `on_stalled` is told why it has stopped at an entry that it cannot read."""
+    """A manager's Raft log, store and leader services.
+
+    `member_id` is its Raft member ID, `address()` its advertised HOST:PORT, and `store` the state machine of
+    `log`. `on_stalled` is called with the reason when the manager stalls at an entry that it cannot read.
+    """
 
     def __init__(
         self,
-        seat: str,
+        member_id: str,
         address: Callable[[], str],
         log: ReplicatedLog,
         store: Store,
@@ -77,13 +78,13 @@ class Manager:
         self._on_stalled = on_stalled
         self._log, self._store, self._transport = log, store, transport
         self._handlers: dict[str, CallHandler] = {}
-        self.leader = LeaderClient(seat, address, log, transport, self._handlers)
+        self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
         self._writer = Writer(log, store, clock)
         submit = self._writer.submit
         prober = TcpProber(transport, submit, self._state, self._writer.now)
         self._dispatcher = Dispatcher(submit, self._state, clock, log, prober)
-        self._reachability = ReachabilityChecker(seat, log, transport)
-        self._roles = RoleManager(seat, log, store, self._reachability, submit)
+        self._reachability = ReachabilityChecker(member_id, log, transport)
+        self._roles = RoleManager(member_id, log, store, self._reachability, submit)
         self._certificates = CertificateService(submit, self._state, clock)
         self._attachments = AttachmentService(submit, self._state)
         notifier = AgentNotifier(lambda: self._dispatcher.sessions)
@@ -96,7 +97,7 @@ class Manager:
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
         self._had_leader = False
-        """Whether anybody led since this daemon began."""
+        """Whether any leader has been seen since this daemon started."""
 
     @property
     def log(self) -> ReplicatedLog:
@@ -105,17 +106,17 @@ class Manager:
 
     @property
     def problem(self) -> str | None:
-        """Why this manager does not do its part; None where it does."""
+        """The reason this manager is not functioning, or None."""
         init_incomplete = self._resumed and self._writer.ready.is_set() and self._store.state.cluster is None
         return self._log.failure or self._log.catch_up_error or (INIT_INCOMPLETE if init_incomplete else None)
 
     @property
     def store(self) -> Store:
-        """The world on this manager."""
+        """This manager's copy of the cluster state."""
         return self._store
 
     def register(self) -> None:
-        """Serve the manager's methods; must be called before the wire starts listening."""
+        """Register the manager's RPC handlers. Must be called before the transport starts listening."""
 
         def on_call(method: str, handler: CallHandler) -> None:
             self._handlers[method] = handler
@@ -141,8 +142,11 @@ class Manager:
         on_channel("logs.publish", self._broker.serve_publish)
 
     async def start(self, *, retry: bool = False) -> None:
-        """Recover the log and take part. Raises what the log's start raises; `patient` tries again in the
-        background instead, and the log's `failure` says why it does not run yet."""
+        """Recover the Raft log and start the manager.
+
+        Errors from starting the log propagate unless `retry` is set. In that case the start is retried in the
+        background, and the log's `failure` holds the reason.
+        """
         self._resumed = retry
         self._unwatch = self._store.watch(self._dispatcher.on_state_change)
         try:
@@ -153,7 +157,7 @@ class Manager:
         self._task = asyncio.create_task(self._follow_leadership(), name="leadership")
 
     async def force_new_cluster(self) -> None:
-        """Begin anew with this manager as the only one. Raises LogError where there is nothing to keep."""
+        """Restart as the only manager of the cluster. Raises RaftError if there is no state to keep."""
         await self.stop()
         try:
             await self._log.force_new_cluster()
@@ -161,7 +165,7 @@ class Manager:
             await self.start(retry=True)
 
     async def stop(self) -> None:
-        """Stop leading and stop the log."""
+        """Stop the leader services and the Raft log."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -173,12 +177,12 @@ class Manager:
     # ------------------------------------------------------------ leadership
 
     async def _follow_leadership(self) -> None:
-        """Run the leader's services whenever this manager leads, and the log whenever it can run."""
+        """Run the leader services while this manager is the leader, and restart the Raft log if it stops."""
         while True:
             try:
                 await self._follow_log()
             except RaftError as error:
-                logger.warning("this manager does not take part: %s", error)
+                logger.warning("raft log stopped: error=%s", error)
                 self._on_stalled(str(error) if self._log.outdated else "")
                 try:
                     await self._restart_log(str(error))
@@ -186,25 +190,25 @@ class Manager:
                     self._on_stalled("")
 
     async def _follow_log(self) -> None:
-        """Follow the leadership until the log stops. Raises LogError then."""
+        """Follow leadership changes until the Raft log stops, then raise RaftError."""
         while True:
             status = self._log.status()
             while status.role is not RaftRole.LEADER:
                 self._had_leader = self._had_leader or status.leader is not None
                 status = await self._log.wait_status(status)
-            logger.info("leading in term %d", status.term)
+            logger.info("leadership acquired: term=%d", status.term)
             leader_task = asyncio.create_task(
-                self._run_leader_services(first=not self._had_leader), name=f"reign-{status.term}"
+                self._run_leader_services(first=not self._had_leader), name=f"leader-term-{status.term}"
             )
             self._had_leader = True
             try:
                 await self._wait_while_leader(status, leader_task)
-                if leader_task.done():  # it failed while this manager leads: not again in the same instant
+                if leader_task.done():  # failed while still the leader: avoid a tight restart loop
                     await asyncio.sleep(LEADER_RETRY_INTERVAL)
             finally:
                 leader_task.cancel()
                 await asyncio.gather(leader_task, return_exceptions=True)
-                logger.info("no longer leading in term %d", status.term)
+                logger.info("leadership ended: term=%d", status.term)
 
     async def _wait_while_leader(self, status: RaftStatus, leader_task: asyncio.Task[None]) -> None:
         term = status.term
@@ -218,27 +222,27 @@ class Manager:
                 await asyncio.gather(changed, return_exceptions=True)
 
     async def _restart_log(self, last_logged: str) -> None:
-        """Start the log again as soon as that works: a full disk has space again, for instance."""
+        """Retry starting the Raft log until it succeeds, for example once disk space is freed."""
         delay = LOG_RESTART_INTERVAL
         while True:
             await asyncio.sleep(delay)
             if self._log.outdated:
-                continue  # it stores and votes, until it stops for another reason: a full disk, say
+                continue  # an outdated log still stores entries and votes until another error stops it
             try:
                 await self._log.stop()
                 await self._log.start()
-            except Exception as error:  # whatever it is: nobody else starts the log again
+            except Exception as error:  # catch everything: nothing else restarts the log
                 delay = (
                     CORRUPT_LOG_RESTART_INTERVAL if isinstance(error, ValueError) else LOG_RESTART_INTERVAL
                 )
                 if str(error) != last_logged:
                     last_logged = str(error)
                     if isinstance(error, (OSError, ValueError, RaftError, MemoryError)):
-                        logger.warning("the log of this manager cannot be started yet: %s", last_logged)
+                        logger.warning("cannot restart raft log, retrying: error=%s", last_logged)
                     else:
-                        logger.exception("the log of this manager cannot be started yet")
+                        logger.exception("unexpected error restarting raft log, retrying")
             else:
-                logger.info("the log of this manager runs again")
+                logger.info("raft log restarted")
                 return
 
     async def _run_leader_services(self, *, first: bool) -> None:
@@ -248,11 +252,11 @@ class Manager:
                 await self._writer.ready.wait()
                 group.create_task(self._dispatcher.run(), name="dispatcher")
                 group.create_task(self._roles.run(), name="roles")
-                group.create_task(self._reachability.run(), name="reach")
+                group.create_task(self._reachability.run(), name="reachability")
         except* RaftError as errors:
-            logger.info("leadership ended: %s", errors.exceptions[0])
+            logger.info("leader services stopped: reason=%s", errors.exceptions[0])
         except* Exception:
-            logger.exception("a service of the leader failed; leadership is taken up anew")
+            logger.exception("leader service failed, restarting leader services")
 
     # ------------------------------------------------------------ small handlers
 
@@ -265,7 +269,7 @@ class Manager:
         return RemoteError("NotLeader", "this manager is not the leader", {"leader": self.leader.address()})
 
     def _leader_only(self, handler: CallHandler) -> CallHandler:
-        """The handler, for leaders only: others point to the leader."""
+        """Wrap `handler` so that followers return NotLeader with the leader's address."""
 
         async def serve(peer: Peer, body: Body) -> Body:
             error = self._not_leader_error()
@@ -276,11 +280,11 @@ class Manager:
         return serve
 
     def _managers_only(self, handler: CallHandler) -> CallHandler:
-        """The handler, on the leader, for nodes that are managers now.
+        """Wrap `handler` so that it runs only on the leader and only for current managers.
 
-        A certificate says what its node was when it was issued: that of a demoted manager is in time for
-        months. The leader has applied everything that is committed, so it knows better. The log itself is not
-        guarded like this but by its seats: a manager that lags behind must hear the leader to catch up.
+        The certificate is not enough: a demoted manager's stays valid for months. The leader has applied
+        every committed entry, so its state is authoritative. Raft traffic is authorized by membership
+        instead, because a lagging manager must accept the leader's messages to catch up.
         """
 
         async def serve(peer: Peer, body: Body) -> Body:
@@ -288,7 +292,7 @@ class Manager:
             if node is None or node.role is not Role.MANAGER:
                 raise RemoteError(
                     "PermissionDenied",
-                    f"node {peer.node_id} is no manager of this cluster (any more): promote it first",
+                    f"node {peer.node_id} is not a manager of this cluster: promote it first",
                 )
             return await handler(peer, body)
 

@@ -1,7 +1,5 @@
-"""The world on this manager: the state machine that the log drives, and those who watch it.
-
-What belongs here: applying committed entries, saving and loading the world, waking those who wait for a
-change. What does not: deciding anything, talking to the log (writer.py).
+"""The Raft state machine: applies committed entries to the cluster state, snapshots it and notifies
+watchers.
 """
 
 from __future__ import annotations
@@ -16,14 +14,14 @@ from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import load, save
 from swarmpy.state.snapshot import ClusterState, apply
 
-NEWER_VERSION_HINT = f"a newer swarmpy than {__version__} wrote it; install that one here, too"
+NEWER_VERSION_HINT = f"it was written by a newer swarmpy than {__version__}; upgrade this node"
 
 Watcher = Callable[[ClusterState, ClusterState], None]
-"""Called with (old, new) after each accepted batch, in order, within the event loop's turn."""
+"""Called synchronously with (old, new) after each accepted batch, in order."""
 
 
 class Store:
-    """ports.Machine over the immutable Snapshot."""
+    """`StateMachine` implementation over the immutable `ClusterState`."""
 
     def __init__(self) -> None:
         self.state = ClusterState()
@@ -32,21 +30,26 @@ class Store:
         self._change_event: asyncio.Event = asyncio.Event()
 
     def encode_entry(self, batch: Batch) -> bytes:
-        """The batch for the log. Raises CodecError where it could not be read again: once committed, such an
-        entry would stop every manager."""
+        """Encode a batch as a Raft entry.
+
+        Raises CodecError if the result cannot be decoded, because such an entry would stall every manager
+        once committed.
+        """
         entry = codec.encode(batch)
         self._last_encoded = entry, codec.decode(Batch, entry)
         return entry
 
     def apply(self, index: int, entry: bytes) -> bool:
-        """Apply a committed entry; whether it was accepted. A refused one changes nothing, on any replica.
-        Raises UnreadableError."""
+        """Apply a committed entry and return whether it was accepted.
+
+        A rejected entry changes nothing on any replica. Raises UnreadableEntryError.
+        """
         before, cached, self._last_encoded = self.state, self._last_encoded, None
         try:
             batch = cached[1] if cached is not None and cached[0] == entry else codec.decode(Batch, entry)
         except codec.CodecError as error:
             raise UnreadableEntryError(
-                f"this manager cannot read entry {index}: {NEWER_VERSION_HINT} ({error})"
+                f"this manager cannot read Raft entry {index}: {NEWER_VERSION_HINT} ({error})"
             ) from None
         self.state, accepted = apply(before, batch, index)
         if accepted:
@@ -54,17 +57,19 @@ class Store:
         return accepted
 
     def save(self) -> Callable[[], SnapshotData]:
-        """Capture the world now; the returned function encodes it (it shares nothing that changes)."""
+        """Capture the current state and return a function that encodes it. The captured state is
+        immutable.
+        """
         state = self.state
         return lambda: save(state)
 
     def load(self, snapshot: SnapshotData) -> Callable[[], None]:
-        """Decode a saved world; the returned function takes it over. Raises ValueError when it is not one."""
+        """Decode a snapshot and return a function that installs it. Raises ValueError if it is unreadable."""
         try:
             state = load(snapshot)
-        except codec.CodecError as error:  # the log has checked that the bytes are those that were written
+        except codec.CodecError as error:  # not corruption: the log has already verified the bytes
             raise ValueError(
-                f"this manager cannot read its saved state: {NEWER_VERSION_HINT} ({error})"
+                f"this manager cannot read its snapshot: {NEWER_VERSION_HINT} ({error})"
             ) from None
 
         def install() -> None:
@@ -74,12 +79,12 @@ class Store:
         return install
 
     def watch(self, watcher: Watcher) -> Callable[[], None]:
-        """Call `watcher` after each change; returns what ends that."""
+        """Call `watcher` after each change. Return a function that unsubscribes it."""
         self._watchers.append(watcher)
         return lambda: self._watchers.remove(watcher)
 
     async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
-        """The world as soon as its version is above `since`, or as it is after `timeout` seconds."""
+        """Return the cluster state once its version exceeds `since`, or after `timeout` seconds."""
         try:
             async with asyncio.timeout(timeout):
                 while self.state.version <= since:

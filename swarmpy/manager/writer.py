@@ -1,8 +1,8 @@
-"""The one writer: while this manager leads, everything that changes the world goes through here.
+"""Single writer: on the leader, every change to the cluster state goes through this loop.
 
-It drains commands, admits them one after the other on a draft of the world, plans once, and proposes one
-batch; what arrives meanwhile goes into the next batch. Answers, refusals included, go out once the world they
-were decided on is committed. What does not belong here: judgement (plan/), retries for callers (control.py).
+Each iteration drains the command queue, admits the commands in order against a draft, plans once and proposes
+one batch. Commands that arrive meanwhile go into the next batch. Results, including errors, are returned only
+once the state they were based on is committed.
 """
 
 from __future__ import annotations
@@ -31,25 +31,30 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 MAX_QUEUED_COMMANDS = 4096
-"""Commands that may wait; beyond that callers are told to come back."""
+"""Queue limit. Further commands fail with Unavailable."""
 MAX_BATCH_COMMANDS = 512
-"""Commands admitted into one batch at most, so that one log entry stays small."""
+"""Maximum commands per batch, to keep Raft entries small."""
 MAX_PLANNED_CHANGES = 1000
-"""Planned changes committed in one batch at most: planning is level-triggered, so any first part of a plan
-may be committed and the rest planned again. Bounds a log entry, whatever the size of a service."""
+"""Maximum planned changes per batch, which bounds a Raft entry for any service size. Planning is
+level-triggered, so any prefix of a plan can be committed and the rest planned again.
+"""
 MAX_ENTRY_BYTES = 1_200_000
-"""Bytes of changes in one batch, so that a log entry (1,500,000 at most) has room for what is around them.
-What does not fit waits for the next batch; one command's changes that never would are refused."""
+"""Maximum bytes of changes per batch, leaving headroom below the 1,500,000-byte Raft entry limit. Excess
+changes wait for the next batch; a single command that exceeds the limit is rejected.
+"""
 PLAN_TIME_SLICE = 0.01
-"""Seconds for which the leader plans in one go."""
+"""Seconds of planning before yielding to the event loop."""
 SECOND = 1_000_000_000
 
 T = TypeVar("T")
 
 
 class ClusterTime:
-    """Time for decisions: starts at the later of this node's wall clock and the world's time, then follows
-    the monotonic clock, so that no clock jump and no change of leader ever moves it back."""
+    """The planners' clock, which never moves back across wall clock jumps or leader changes.
+
+    It starts at the later of the local wall clock and the cluster state's time, then follows the monotonic
+    clock.
+    """
 
     def __init__(self, clock: Clock, state: ClusterState) -> None:
         self._clock = clock
@@ -57,7 +62,7 @@ class ClusterTime:
         self._start = clock.monotonic()
 
     def now(self) -> int:
-        """Nanoseconds since the epoch, never decreasing."""
+        """Return nanoseconds since the epoch. The value never decreases."""
         return self._base + int((self._clock.monotonic() - self._start) * SECOND)
 
 
@@ -69,17 +74,17 @@ class _PendingCommand:
 
 @dataclass(slots=True)
 class _DraftBatch:
-    """A batch being put together."""
+    """A batch under construction."""
 
     state: ClusterState
     changes: list[Change] = field(default_factory=list)
     requests: list[RequestRecord] = field(default_factory=list)
     outcomes: list[tuple[_PendingCommand, Result | ClusterError]] = field(default_factory=list)
     total_bytes: int = 0
-    """Bytes of the changes."""
+    """Encoded size of `changes`."""
 
     def find_request(self, request_id: str) -> RequestRecord | None:
-        """The earlier request with this id, committed or in this batch."""
+        """Return an earlier request with this ID, either committed or in this batch."""
         if not request_id:
             return None
         committed = self.state.requests.get(request_id)
@@ -87,7 +92,7 @@ class _DraftBatch:
 
 
 class Writer:
-    """Runs while this manager leads; see the file's charter."""
+    """Admits, plans and commits changes while this manager is the leader."""
 
     def __init__(
         self, log: ReplicatedLog, store: Store, clock: Clock, planner: Callable[[], Planner] = Planner
@@ -101,24 +106,26 @@ class Writer:
         self._time = ClusterTime(clock, store.state)
 
     def now(self) -> int:
-        """The time by which this manager decides while it leads, in ns since the epoch."""
+        """Return the cluster time in ns since the epoch."""
         return self._time.now()
 
     async def submit(self, command: AnyCommand) -> Result:
-        """Admit and commit a command. Raises Refusal; Unavailable where this manager does not lead."""
+        """Admit and commit a command. Raises ClusterError, which is Unavailable if this is not the leader."""
         if not self._accepting:
             raise Unavailable("this manager is not the leader")
         if len(self._queue) >= MAX_QUEUED_COMMANDS:
-            raise Unavailable("the leader has too much to do at the moment; try again")
+            raise Unavailable("the leader is overloaded; try again")
         pending = _PendingCommand(command, asyncio.get_running_loop().create_future())
         self._queue.append(pending)
         self._arrived.set()
         return await pending.future
 
     async def lead(self, *, first: bool = False) -> None:
-        """Write until leadership is lost or the task is cancelled. Raises LogError when it is lost. `first`:
-        nobody led since this daemon began."""
-        await self._log.read_index()  # proves the leadership and applies all that was committed before it
+        """Run the write loop until cancelled. Raises RaftError when leadership is lost.
+
+        `first` means that no leader has been seen since this daemon started.
+        """
+        await self._log.read_index()  # confirms leadership and applies all earlier commits
         self._time = ClusterTime(self._clock, self._store.state)
         planner = self._new_planner()
         try:
@@ -137,7 +144,7 @@ class Writer:
             _reject_all(pending, Unavailable("this manager is no longer the leader"))
 
     async def _begin_term(self, *, first: bool) -> None:
-        """What comes before all else of a term, in as many entries as it takes: see liveness.begin_term."""
+        """Commit the changes from `liveness.begin_term` before any others, in as many entries as needed."""
         started = self.now()
         while changes := take_fitting(
             begin_term(started, self._store.state, cold_start=first), MAX_ENTRY_BYTES, min_count=1
@@ -146,7 +153,7 @@ class Writer:
             await self._log.propose(self._store.encode_entry(batch))
 
     async def _drain(self, wake_at: int | None) -> list[_PendingCommand]:
-        """Commands to admit now; none when it is time to plan again."""
+        """Wait for commands and return the next batch of them, or an empty list at `wake_at`."""
         if not self._queue:
             self._arrived.clear()
             delay = None if wake_at is None else max(0.0, (wake_at - self.now()) / SECOND)
@@ -159,10 +166,10 @@ class Writer:
         return commands
 
     async def _commit_batch(self, planner: Planner, commands: list[_PendingCommand]) -> int | None:
-        """Admit, plan, commit, answer. Returns when to wake."""
+        """Admit `commands`, plan, commit and resolve the results. Return the next wake-up time."""
         base, now = self._store.state, self.now()
         draft = _DraftBatch(base)
-        failure: ClusterError = Unavailable("the leader stopped before it made the change; try again")
+        failure: ClusterError = Unavailable("the leader stopped before proposing the change; try again")
         try:
             commands = await self._run_in_slices(self._admit_all(now, draft, commands))
             steps = planner.plan_steps(now, draft.state)
@@ -173,7 +180,7 @@ class Writer:
             changes = coalesce(base, [*draft.changes, *planned])
             wake_at = now if len(plan.changes) > len(planned) else plan.wake_at
             if not changes and not draft.requests:
-                if draft.outcomes:  # a refusal tells of the world: another leader may have a newer one
+                if draft.outcomes:  # errors expose state too, so confirm that no newer leader exists
                     await self._log.read_index()
                 _resolve_all(draft, base.version)
                 return wake_at
@@ -181,12 +188,12 @@ class Writer:
             entry = self._store.encode_entry(batch)
             failure = Ambiguous("the leader stopped or changed while the change was being committed")
             index, accepted = await self._log.propose(entry)
-        except BaseException as error:  # whatever it was: nobody waits for an answer that never comes
-            if isinstance(error, NotLeaderError):  # it was not proposed
+        except BaseException as error:  # never leave a caller waiting
+            if isinstance(error, NotLeaderError):  # the entry was not proposed
                 failure = Unavailable("this manager is no longer the leader")
             _reject_all(commands, failure)
             raise
-        if not accepted:  # another leader's entry came between: decide anew on the world as it is now
+        if not accepted:  # another leader's entry intervened: admit again against the new state
             self._queue[:0] = commands
             return now
         _resolve_all(draft, index)
@@ -195,7 +202,7 @@ class Writer:
     def _admit_all(
         self, now: int, draft: _DraftBatch, commands: list[_PendingCommand]
     ) -> Generator[None, None, list[_PendingCommand]]:
-        """Admit as many of them as fit one entry, and return these; the others are next."""
+        """Admit and return as many commands as fit in one entry. Requeue the rest at the front."""
         status = self._log.status()
         reachable = status.reachable | {status.leader}
         voters = {node_id_of(member.id): member.id in reachable for member in status.members if member.voter}
@@ -207,8 +214,10 @@ class Writer:
         return commands
 
     async def _run_in_slices(self, steps: Generator[None, None, T]) -> T:
-        """Go through them to their result, and let everything else that runs here have its turn: a leader
-        that plans for seconds without a word is taken for dead."""
+        """Run a generator to completion, yielding to the event loop every PLAN_TIME_SLICE.
+
+        A leader that blocks the loop for seconds would be considered dead.
+        """
         since, work = self._clock.monotonic(), IncrementalWork(steps)
         for _ in work:
             if self._clock.monotonic() - since >= PLAN_TIME_SLICE:
@@ -219,7 +228,9 @@ class Writer:
     def _admit(
         self, now: int, draft: _DraftBatch, pending: _PendingCommand, voters: Mapping[str, bool]
     ) -> bool:
-        """Put a command's changes and answer into the draft; False where they fit the next one only."""
+        """Add a command's changes and result to the draft. Return False if they must wait for the next
+        batch.
+        """
         command = pending.command
         earlier = draft.find_request(command.request_id)
         if earlier is not None:
@@ -232,15 +243,17 @@ class Writer:
                 return False
             if nbytes > MAX_ENTRY_BYTES:
                 raise InvalidArgument(
-                    f"the change has {nbytes} bytes, and {MAX_ENTRY_BYTES} are the most that one change may have: make "
-                    "it smaller"
+                    f"the change is too large: {nbytes} bytes, and the limit is {MAX_ENTRY_BYTES}; "
+                    "reduce its size"
                 )
         except ClusterError as error:
             draft.outcomes.append((pending, error))
             return True
         except Exception:
-            logger.exception("admission of %s failed", type(command).__name__)
-            draft.outcomes.append((pending, Internal("the leader failed on this request; see its log")))
+            logger.exception("command admission failed: command=%s", type(command).__name__)
+            draft.outcomes.append(
+                (pending, Internal("internal error on the leader; see its log for details"))
+            )
             return True
         draft.outcomes.append((pending, result))
         draft.total_bytes += nbytes
@@ -257,7 +270,9 @@ def _encoded_size(change: Change) -> int:
 
 
 def take_fitting(changes: Sequence[Change], budget: int, *, min_count: int) -> list[Change]:
-    """The first of the planned changes: as many as fit, and `least` in any case."""
+    """Return the longest prefix of `changes` that fits in `budget` bytes, but at least `min_count`
+    changes.
+    """
     selected: list[Change] = []
     for change in changes[:MAX_PLANNED_CHANGES]:
         budget -= _encoded_size(change)

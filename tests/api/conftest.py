@@ -1,4 +1,4 @@
-"""A real ApiServer on a unix socket over a cluster in memory and a small Engine."""
+"""A real ApiServer on a Unix socket, backed by an in-memory cluster and a fake Engine."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Rig:
     clock: FakeClock = field(default_factory=FakeClock)
 
     async def call(self, method: str, path: str, body: object = None, **more: Any) -> tuple[int, Any]:
-        """Status and decoded body (text where it is not JSON)."""
+        """Return the status and the decoded body, or its text if it is not JSON."""
         if body is not None:
             more["json"] = body
         async with self.session.request(method, f"http://docker{path}", **more) as reply:
@@ -53,7 +53,7 @@ class Rig:
 
 @pytest.fixture
 async def rig() -> AsyncIterator[Rig]:
-    # Not tmp_path: a unix socket's path may have 107 characters at most.
+    # Not tmp_path: a Unix socket path is limited to 107 characters.
     directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
     engine = FakeEngine(directory / "engine.sock")
     await engine.start()

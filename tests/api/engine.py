@@ -1,4 +1,4 @@
-"""A very small Engine on a unix socket, written on bare streams so that it can misbehave like a real one."""
+"""A minimal fake Engine on a Unix socket. It uses raw streams so that it can misbehave like a real one."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ class FakeEngine:
         self.events: asyncio.Queue[bytes] = asyncio.Queue()
         self.hung_up = asyncio.Event()
         self.networks: dict[str, dict[str, object]] = {}
-        """What it has of networks, by name."""
+        """Networks by name."""
         self.refusing = False
-        """Whether it makes no container."""
+        """Whether container creation fails."""
         self.slow = 0.0
-        """Seconds that it takes to make one."""
+        """Seconds that container creation takes."""
         self.connected: dict[str, object] = {}
         self.labels: dict[str, str] = {}
-        """Of its one container."""
+        """Labels of its only container."""
         self.api = "1.41"
         self._server: asyncio.AbstractServer | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -134,7 +134,7 @@ class FakeEngine:
         while data := await reader.read(65536):
             writer.write(data.upper())
             await writer.drain()
-        writer.write(b"the end")  # after the client's half close
+        writer.write(b"the end")  # after the client's half-close
         await writer.drain()
 
     async def _wait(self, reader, writer, _target, _head) -> None:  # type: ignore[no-untyped-def]

@@ -1,6 +1,6 @@
-"""A cluster in memory for the API's tests: real admission, real planning, no log and no nodes.
+"""An in-memory cluster for API tests, with real admission and planning but no Raft log or nodes.
 
-Tasks run as soon as they are assigned. What does not belong here: anything that a test asserts.
+Tasks run as soon as they are assigned.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def make_node(number: int, role: Role, certificate: str) -> Node:
 
 
 class FakeControl:
-    """ports.Control without a log: commands are admitted and planned at once."""
+    """A `ControlPlane` without a Raft log: commands are admitted and planned immediately."""
 
     def __init__(self) -> None:
         authority = ca.CertificateAuthority.create(START)
@@ -105,7 +105,7 @@ class FakeControl:
             network.initial_ingress(cluster, START),
             *(make_node(n, Role.MANAGER if n == 1 else Role.WORKER, "pem") for n in (1, 2, 3)),
         ]
-        # A moment earlier: giving the nodes their addresses in the mesh's network takes one step of time.
+        # Start one step early, because allocating the nodes' ingress addresses takes one step.
         self.current = ClusterState().with_changes([Put(item) for item in items], 1, START - STEP)
         self.reachable = frozenset({"node1".ljust(25, "0")})
         self.broken: ClusterError | None = None
@@ -135,7 +135,7 @@ class FakeControl:
         return lambda: self._watchers.remove(watcher)
 
     def settle(self) -> None:
-        """Plan, run what is assigned, end what is unwanted, until nothing changes."""
+        """Plan, start assigned tasks and stop undesired ones until nothing changes."""
         for _ in range(100):
             planned = list(reconcile.plan(self.current.at, self.current).changes)
             if planned:
@@ -153,7 +153,7 @@ class FakeControl:
         return self.current
 
     def stop_unwanted(self) -> None:
-        """All tasks that are to stop have stopped."""
+        """Mark all stopping tasks as stopped."""
         unwanted = [task for task in self.current.tasks if task.desired > TaskState.RUNNING]
         self.evolve([Put(replace(item, status=TaskStatus(state=TaskState.SHUTDOWN))) for item in unwanted])
         self.evolve(list(reconcile.plan(self.current.at, self.current).changes))
@@ -200,7 +200,7 @@ class FakeControl:
             self._readers.notify_all()
 
     async def readers(self, number: int) -> None:
-        """Wait until so many streams of logs are open."""
+        """Wait until `number` log streams are open."""
         async with self._readers:
             await self._readers.wait_for(lambda: self._reading == number)
 
@@ -232,7 +232,7 @@ def _agent(task: Task) -> Task | None:
 
 
 class FakeLocal:
-    """ports.LocalNode: a manager, until told otherwise."""
+    """A `LocalNode` that is a manager until `become` is called."""
 
     def __init__(self, control: FakeControl | None) -> None:
         self.control_plane = control
@@ -243,7 +243,7 @@ class FakeLocal:
         self.calls: list[object] = []
         self.expected: set[str] = set()
         self.engine_networks: dict[str, Any] | None = None
-        """The Engine's, where what is attached is to be seen."""
+        """The fake Engine's networks, to which attached networks are added."""
         self.error: ClusterError | None = None
 
     def become(self, state: str, *, manager: bool = False) -> None:

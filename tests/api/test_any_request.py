@@ -1,5 +1,8 @@
-"""Generated requests over every route that we serve: a status that Docker's clients know, JSON in every answer,
-no defect of ours, no secret, and refused requests change nothing."""
+"""Generated requests for every route.
+
+Each response has a status that Docker clients know and a JSON body, and contains no internal error or secret.
+Rejected requests change nothing.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ from tests.fuzz.bytes_ import JSON_BYTES, JSON_TEXTS
 
 KNOWN = {200, 201, 400, 403, 404, 405, 409, 501, 503}
 DOCKERS_500 = ("update out of sequence", "filter: '", "code = Unknown")
-"""What Docker itself answers with 500."""
+"""Errors for which Docker also returns 500."""
 
 
 class House:
-    """A server for many requests, and the cluster behind it."""
+    """A server and its cluster, shared by many requests."""
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
@@ -48,7 +51,7 @@ class House:
         self.routes = sorted([*found, *((method, "/v{version}" + path) for method, path in found)])
 
     def fresh(self) -> FakeControl:
-        """A cluster with one service, for the next request."""
+        """Reset to a cluster with one service for the next request."""
         control = FakeControl()
         self.local.control_plane = control
         self.local.shown = FakeLocal(None).shown
@@ -113,7 +116,7 @@ PARAMETERS = st.lists(
 
 @st.composite
 def bodies(draw: st.DrawFn) -> bytes:
-    """A good body with some of its parts replaced, or anything."""
+    """Generate a valid body with some parts replaced, or an arbitrary one."""
     if draw(st.booleans()):
         return draw(JSON_BYTES)
     good: dict[str, Any] = draw(

@@ -1,4 +1,4 @@
-"""Bytes that no honest client sends: Docker's statuses, no defect of ours, nothing changed, no traceback."""
+"""Malformed requests get Docker's statuses, change nothing, and cause no internal error or traceback."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def create(**parts: object) -> bytes:
 
 
 def created_with(field: bytes) -> bytes:
-    """A good service with one more field, as bytes that json.dumps would not write."""
+    """Return a valid service request with one extra raw field that json.dumps would not produce."""
     return create()[:-1] + b", " + field + b"}"
 
 
@@ -46,7 +46,7 @@ def query(value: object) -> str:
 
 
 async def ask(rig: Rig, data: bytes) -> tuple[int, str]:
-    """Status and text of the answer to these bytes."""
+    """Send `data` and return the response status and text."""
     reader, writer = await asyncio.open_unix_connection(str(rig.socket))
     try:
         writer.write(data)
@@ -138,7 +138,7 @@ async def test_bad_bytes(rig: Rig, caplog: pytest.LogCaptureFixture, name: str) 
     assert [record for record in caplog.records if record.exc_info] == []
 
 
-async def test_ten_levels_a_long_token_and_a_long_filter_are_welcome(rig: Rig) -> None:
+async def test_deep_nesting_long_token_and_long_filter_are_accepted(rig: Rig) -> None:
     token = base64.urlsafe_b64encode(json.dumps({"identitytoken": "t" * 20_000}).encode())
     spec = created_with(b'"Unknown": ' + b"[" * 90 + b"]" * 90)
     status, text = await ask(rig, post("/services/create", spec, b"X-Registry-Auth: " + token))
@@ -149,7 +149,7 @@ async def test_ten_levels_a_long_token_and_a_long_filter_are_welcome(rig: Rig) -
     assert status == 200, text
 
 
-async def test_of_a_repeated_key_the_last_counts(rig: Rig) -> None:
+async def test_last_duplicate_key_wins(rig: Rig) -> None:
     status, text = await ask(rig, post("/services/create", created_with(b'"Name": "last"')))
     assert status == 201, text
     status, found = await rig.call("GET", "/services/last")
@@ -157,7 +157,7 @@ async def test_of_a_repeated_key_the_last_counts(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("declared", [True, False], ids=["declared", "in chunks"])
-async def test_a_hundred_mebibytes(rig: Rig, declared: bool) -> None:
+async def test_100_mib_body_is_rejected(rig: Rig, declared: bool) -> None:
     size, piece = 100 * 1024 * 1024, bytes(1024 * 1024)
     how = b"Content-Length: %d" % size if declared else b"Transfer-Encoding: chunked"
     reader, writer = await asyncio.open_unix_connection(str(rig.socket))
@@ -171,7 +171,7 @@ async def test_a_hundred_mebibytes(rig: Rig, declared: bool) -> None:
             await asyncio.wait_for(writer.drain(), 5)
             sent += len(piece)
     except ConnectionError:
-        pass  # answered and hung up before the end, as it should
+        pass  # expected: the server responded and closed before the upload ended
     answer = await asyncio.wait_for(answering, 5)
     held = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
@@ -182,8 +182,8 @@ async def test_a_hundred_mebibytes(rig: Rig, declared: bool) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_slow_heads_do_not_keep_others_out(rig: Rig) -> None:
-    """Hundreds of connections that never finish their request; an honest one is answered at once."""
+async def test_slow_heads_do_not_block_other_clients(rig: Rig) -> None:
+    """With hundreds of unfinished requests open, a normal request is still served immediately."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     number = min(400, (soft - 200) // 2)
     slow = [await asyncio.open_unix_connection(str(rig.socket)) for _ in range(number)]

@@ -1,4 +1,4 @@
-"""The docker CLI itself, as people use it, against the real server."""
+"""The docker CLI against the real API server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.docker_cli
 
 
 async def docker(rig: Rig, *words: str, code: int = 0) -> str:
-    """Run the CLI; its output, both streams."""
+    """Run the CLI and return its stdout and stderr."""
     program = shutil.which("docker")
     assert program, "the docker CLI is not installed: install docker.io"
     environment = {
@@ -48,7 +48,7 @@ async def test_nodes(rig: Rig) -> None:
     assert "is not down and can't be removed" in await docker(rig, "node", "rm", "host2", code=1)
 
 
-async def test_life_of_a_service(rig: Rig) -> None:
+async def test_service_lifecycle(rig: Rig) -> None:
     made = await docker(
         rig,
         "service",
@@ -93,7 +93,7 @@ async def test_create_waits_until_it_has_converged(rig: Rig) -> None:
     assert "converged" in said
 
 
-async def test_refusals_are_shown(rig: Rig) -> None:
+async def test_errors_are_shown(rig: Rig) -> None:
     for words, text in (
         (("--publish", "80:80", "--endpoint-mode", "dnsrr"), "can't be used with dnsrr mode"),
         (("--network", "nope"), "network nope not found"),
@@ -165,5 +165,5 @@ async def test_logs(rig: Rig) -> None:
     assert "incomplete log stream" in await docker(rig, "service", "logs", "web", code=1)
 
 
-async def test_the_rest_is_the_engines(rig: Rig) -> None:
+async def test_other_commands_reach_engine(rig: Rig) -> None:
     assert "1.41" in await docker(rig, "version")

@@ -1,4 +1,4 @@
-"""Which handler a request comes to, and clients that ask before they send."""
+"""Request routing and `Expect: 100-continue`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.api.conftest import SPEC, Rig
         ("GET", "/v1.41/services/w%65b", 200, "web"),
         ("GET", "/services/a%2Fb", 404, "service a/b not found"),
         ("GET", "/services/create", 404, "service create not found"),
-        ("PUT", "/services/web", 405, "method PUT is not allowed here"),
+        ("PUT", "/services/web", 405, "method PUT is not allowed for this path"),
         ("GET", "/services/", 404, "page not found"),
         ("GET", "/services/web/update/more", 404, "page not found"),
         ("GET", "/v1.41/swarm/nothing", 404, "page not found"),
@@ -34,8 +34,8 @@ async def test_paths(rig: Rig, method: str, path: str, status: int, said: str) -
     assert (int(head.split()[1]), answer.get("message") or answer["Spec"]["Name"]) == (status, said)
 
 
-async def test_a_client_that_asks_before_it_sends(rig: Rig) -> None:
-    """As curl does with what is large."""
+async def test_expect_100_continue(rig: Rig) -> None:
+    """curl sends this header for large bodies."""
     body = json.dumps(SPEC).encode()
     reader, writer = await asyncio.open_unix_connection(str(rig.socket))
     writer.write(

@@ -1,4 +1,4 @@
-"""The API versions that clients may ask for are ours, and those of the Engine that is there now."""
+"""Supported API versions are swarmpy's plus those of the current Engine."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from swarmpy.api.proxy.engine_client import (
 from tests.api.conftest import Rig
 
 
-async def test_an_engine_that_was_upgraded_is_asked_again(rig: Rig) -> None:
-    """Clients such as docker-py learn its version from the Engine itself, and ask us for that one."""
+async def test_versions_are_refreshed_after_engine_upgrade(rig: Rig) -> None:
+    """Clients such as docker-py get the version directly from the Engine and then use it with swarmpy."""
     assert (await rig.call("GET", "/v1.60/nodes"))[0] == 400
     rig.engine.api = "1.60"
     assert (await rig.call("GET", "/v1.60/nodes"))[0] == 200
@@ -27,10 +27,8 @@ async def test_an_engine_that_was_upgraded_is_asked_again(rig: Rig) -> None:
 
 @pytest.mark.parametrize("path", ["info", "networks", "events?since=1&until=2"])
 @pytest.mark.parametrize(("asked", "forwarded"), [("/v1.52", "/v1.41"), ("/v1.40", "/v1.40"), ("", "")])
-async def test_the_engine_is_asked_in_the_clients_version_or_its_own_newest(
-    rig: Rig, path, asked, forwarded
-) -> None:
-    """docker 29.0 to 29.2 do not speak the version of Engine 20.10, and `node ls` asks for /info."""
+async def test_engine_request_version_is_capped(rig: Rig, path, asked, forwarded) -> None:
+    """docker 29.0 to 29.2 do not support the API version of Engine 20.10, and `node ls` requests /info."""
     async with rig.session.get(f"http://d{asked}/{path}") as reply:
         assert reply.status == 200
         name = path.partition("?")[0]
@@ -43,14 +41,14 @@ async def until(condition) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_an_engine_that_hangs_holds_up_the_clusters_requests_once() -> None:
+async def test_hung_engine_delays_cluster_requests_only_once() -> None:
     class Hanging(EngineClient):
         asked = 0
 
         async def request(self, *_words: Any, **_more: Any) -> EngineResponse:
             self.asked += 1
             await asyncio.sleep(0.05)
-            raise EngineUnavailableError("it did not answer in time")
+            raise EngineUnavailableError("request timed out")
 
     engine = Hanging("/nowhere")
     found = await asyncio.gather(*(engine.versions() for _ in range(10)))

@@ -1,1 +1,1 @@
-"""FAULTS: a real cluster on its bad days, judged from outside: `python -m tests.faults`."""
+"""Fault injection against a real cluster, checked by external clients: `python -m tests.faults`."""

@@ -1,16 +1,15 @@
-"""A cluster's bad days: faults in a lab of 3 managers and 2 workers, with clients outside of it that keep account.
+"""Fault injection in a lab of 3 managers and 2 workers, checked by external clients.
 
-python -m tests.faults --seed 1 --budget 1800                every fault, in turn, until the time is spent (seconds)
-python -m tests.faults --rounds 2                            every fault at least twice, as long as that takes
-python -m tests.faults --only daemon --budget 600            the cases or families whose name holds "daemon"
-python -m tests.faults --kills 200                           exactly so many kills of daemons, Engines and machines
-python -m tests.faults --only daemon-leader --kills 50       the same of one kind
-python -m tests.faults --list                                which cases there are
-python -m tests.faults --results FILE --write                keep outcomes in FILE, and put the table of all that it
-                                                             holds into docs/reference/reliability.md
+    python -m tests.faults --seed 1 --budget 1800             run all faults until the budget (s) is spent
+    python -m tests.faults --rounds 2                         run every fault at least twice
+    python -m tests.faults --only daemon --budget 600         cases or families whose name contains "daemon"
+    python -m tests.faults --kills 200                        exactly 200 kills of daemons, Engines and nodes
+    python -m tests.faults --only daemon-leader --kills 50    50 kills of one kind
+    python -m tests.faults --list                             list the cases
+    python -m tests.faults --results FILE --write             append outcomes to FILE, and write the table of
+                                                              all of them to docs/reference/reliability.md
 
-Needs root and a Docker Engine, as every lab. Ends with status 0 only if every case came out well, and with 2 where a
-case could not be played at all.
+Requires root and a Docker Engine. Exits with 0 only if every case passed, and with 2 if a case could not run.
 """
 
 from __future__ import annotations
@@ -104,7 +103,7 @@ def _asked() -> argparse.Namespace:
         help="where the daemons' logs of a failed case go (default: %(default)s)",
     )  # fmt: skip
     asked = parser.parse_args()
-    asked.only = asked.only or [""]  # all of them
+    asked.only = asked.only or [""]  # matches every case
     return asked
 
 

@@ -1,7 +1,4 @@
-"""Playing cases one after the other, and judging the cluster after each.
-
-What belongs here: the order of things, and what is owed after every case. What does not: the cases, the table.
-"""
+"""Runs fault cases in sequence and checks the cluster's guarantees after each."""
 
 from __future__ import annotations
 
@@ -26,26 +23,26 @@ from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab
 from tests.e2e.cluster import wait_until
 from tests.e2e.traffic import traffic, wait_for_response
-from tests.faults import disks, upgrades  # noqa: F401 - their cases register themselves
+from tests.faults import disks, upgrades  # noqa: F401 - importing registers their cases
 from tests.faults.cases import CASES, Case
 from tests.faults.harness import LONGEST, PATIENCE, PORT, Containers, Field
 
 RATE = 20.0
-"""Requests a second to the published port, meanwhile."""
+"""Requests per second sent to the published port during a case."""
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """What came of one case. `figures` in seconds."""
+    """The result of one case. `figures` are in seconds."""
 
     case: str
     family: str
     date: str
     commit: str
-    """What was checked out, with "-dirty" where files differed from it; "-" where nobody knows."""
+    """The Git commit, with "-dirty" if there were local changes, or "-" if unknown."""
     load: float
-    """The machine's load average at the end, over a minute."""
+    """The host's 1-minute load average at the end of the case."""
     patience: float
-    """How many times longer than usual everything might take, at most: swarmpy/lab/processes.py."""
+    """The largest timeout scale factor during the case; see swarmpy/lab/processes.py."""
     seconds: float
     problems: list[str]
     figures: dict[str, float] = {}
@@ -53,19 +50,22 @@ class Outcome(msgspec.Struct, kw_only=True):
     acked: int = 0
     reads: int = 0
     keeps: bool = False
-    """No container may be restarted, removed or made, and no request may fail. How many were and did is judged where
-    that was seen: None means that it was not."""
+    """Whether the case must not restart, remove or create containers, or fail requests. The counts below are
+    None if they were not checked.
+    """
     restarts: int | None = None
     requests: int | None = None
     failed: int | None = None
     slowest: float = 0.0
-    """Seconds until the last of the answers that came in time."""
+    """Latency in seconds of the slowest request that did not time out."""
     hopeless: bool = False
-    """The cluster did not come back, or a client is dead: no case can follow."""
+    """The cluster did not recover or a client died, so no further case can run."""
 
 
 def deck(rng: random.Random, only: Sequence[str]) -> list[Case]:
-    """One round: the chosen cases as often as they weigh, shuffled. A word that names a case means that one only."""
+    """Return one shuffled round, with each case repeated by its weight. An exact name selects only that
+    case.
+    """
     chosen = [
         case for case in CASES.values()
         if any(word == case.name if word in CASES else word in case.name or word in case.family for word in only)
@@ -76,13 +76,13 @@ def deck(rng: random.Random, only: Sequence[str]) -> list[Case]:
 
 
 def rounds(rng: random.Random, only: Sequence[str]) -> Iterator[Case]:
-    """One deck after the other, for ever."""
+    """Yield rounds of cases indefinitely."""
     while True:
         yield from deck(rng, only)
 
 
 def killing(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
-    """Of the chosen cases as many as make exactly so many kills. Raises ValueError where that cannot be."""
+    """Select cases that add up to exactly `kills` kills. Raises ValueError if that is impossible."""
     cards: list[Case] = []
     while kills:
         fitting = [entry for entry in deck(rng, only) if 0 < entry.kills <= kills]
@@ -96,13 +96,13 @@ def killing(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
 
 
 def lacks(case: Case) -> str:
-    """What this machine misses for the case, as a sentence; "" for nothing."""
+    """Return a message naming the programs that the case needs and this host lacks, or ""."""
     missing = [name for name in case.needs if shutil.which(name) is None]
     return f"{' '.join(missing)} is not installed: apt-get install {' '.join(missing)}" if missing else ""
 
 
 def play(case: Case, field: Field) -> Outcome:
-    """Play one case on a whole cluster, and judge."""
+    """Run one case on a healthy cluster and check the result."""
     field.begin()
     field.recorder.forget()
     started, reads = time.monotonic(), field.recorder.reads()
@@ -117,7 +117,7 @@ def play(case: Case, field: Field) -> Outcome:
             restarts = None if field.away > PATIENCE else differences(before, field.containers())
             if restarts:
                 problems.append(f"{restarts} containers were restarted, removed or made")
-    except Exception as error:  # whatever it is, it is what came of the case
+    except Exception as error:  # any error becomes the case's result
         problems.append(f"{type(error).__name__}: {error}")
         traceback.print_exc()
         hopeless = not rescue(field)
@@ -138,7 +138,7 @@ def play(case: Case, field: Field) -> Outcome:
 
 
 def commit() -> str:
-    """What is checked out here; "-" where git does not say."""
+    """Return the current Git commit, or "-" if it is unknown."""
     command = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty", "--exclude=*"]
     with suppress(OSError, subprocess.CalledProcessError):
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
@@ -146,28 +146,28 @@ def commit() -> str:
 
 
 def unanswered(result: dict[str, Any]) -> list[str]:
-    """What is wrong with the requests of a load generator."""
+    """Return the problems in a load generator's result."""
     if not result.get("sent"):
         return ["no request was sent" if result else "nobody knows what came of the requests"]
     return [f"{result['failed']} requests failed: {result['failures'][:3]}"] if result["failed"] else []
 
 
 def targets(field: Field) -> list[str]:
-    """The published port on every node."""
+    """Return the published port's address on every node."""
     return [f"{field.lab.node(name).address}:{PORT}" for name in field.members]
 
 
 def differences(before: Containers, after: Containers) -> int:
-    """How many containers are not what they were."""
+    """Count the containers that differ between `before` and `after`."""
     return sum(len(set(before[name].items()) ^ set(after[name].items())) for name in before)
 
 
 def rescue(field: Field) -> bool:
-    """After a case that broke off: mend what it left broken. Whether the cluster is whole again."""
+    """Undo the faults of an aborted case. Return whether the cluster is healthy again."""
     try:
         for name in field.members:
             for what in nodes.PROGRAMS:
-                with suppress(LabError):  # it does not run
+                with suppress(LabError):  # not running
                     labs.thaw(field.lab, field.lab.node(name), what)
         field.heal()
         field.cluster.start_all()
@@ -181,7 +181,7 @@ def rescue(field: Field) -> bool:
 def campaign(
     field: Field, cases: Iterable[Case], *, budget: float, logs: Path, tell: Callable[[str], None]
 ) -> Iterator[Outcome]:
-    """These cases, until the budget (seconds) is spent, or one is hopeless."""
+    """Run `cases` until `budget` seconds have passed or the cluster fails to recover."""
     begin(field)
     end = time.monotonic() + budget
     for case in cases:
@@ -198,14 +198,14 @@ def campaign(
 
 
 def begin(field: Field) -> None:
-    """Make the services that cases watch, and see them served."""
+    """Create the monitored services and wait until they respond."""
     field.prepare()
     for target in targets(field):
         wait_for_response(field.cluster, "c1", target)
 
 
 def describe(outcome: Outcome) -> str:
-    """One line for the log."""
+    """Format an outcome for the log."""
     figures = ", ".join(f"{what} {seconds:.2f} s" for what, seconds in outcome.figures.items())
     line = f"{outcome.case}: {figures}; {outcome.acked} writes, {outcome.reads} reads"
     if outcome.keeps:
@@ -215,7 +215,7 @@ def describe(outcome: Outcome) -> str:
 
 
 def keep_logs(lab: Lab, directory: Path) -> None:
-    """The daemons' logs, for whoever looks for the cause."""
+    """Copy the daemon logs to `directory` for debugging."""
     directory.mkdir(parents=True, exist_ok=True)
     for node in lab.members:
         log = nodes.log_path(lab, node, "daemon")
@@ -225,5 +225,5 @@ def keep_logs(lab: Lab, directory: Path) -> None:
 
 
 def named(outcomes: Sequence[Outcome]) -> list[str]:
-    """All problems, each with its case."""
+    """Return all problems, each prefixed with its case name."""
     return [f"{outcome.case}: {text}" for outcome in outcomes for text in outcome.problems]

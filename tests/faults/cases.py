@@ -1,8 +1,4 @@
-"""The faults, a case each: what is done to the cluster, and what undoes it.
-
-What belongs here: faults of processes, machines, cables and identities. What does not: disks and clocks
-(disks.py), what is checked after each case (campaign.py).
-"""
+"""Fault cases for processes, nodes, networks and identities. Each injects a fault and then undoes it."""
 
 from __future__ import annotations
 
@@ -18,9 +14,14 @@ from tests.faults.harness import LONGEST, PATIENCE, Field
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`keeps`: no container may be restarted, removed or made, and no request to the published port may fail.
-    `weight`: how many times in a round of the campaign. `needs`: programs that this machine must have.
-    `kills`: how many daemons, Engines or machines it kills, its preparations aside."""
+    """A fault case.
+
+    - `keeps`: no container may be restarted, removed or created, and no request to the published port may
+      fail.
+    - `weight`: runs per campaign round.
+    - `needs`: programs required on this host.
+    - `kills`: daemons, Engines or nodes killed, excluding setup.
+    """
 
     name: str
     family: str
@@ -52,7 +53,7 @@ def case(
     return register
 
 
-# ---------------------------------------------------------------- processes and machines
+# ---------------------------------------------------------------- processes and nodes
 
 
 def _daemons(field: Field, *names: str) -> None:
@@ -91,12 +92,12 @@ def daemon_all(field: Field) -> None:
 
 @case("daemon-slow", "kill -9 of daemons", keeps=True, kills=1)
 def daemon_slow(field: Field) -> None:
-    """It stays away for longer than a machine may be silent."""
+    """The daemon stays down for longer than the heartbeat timeout."""
     name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     field.nap(4.6, 5)
     down = field.rows()[name]["Status"]["State"] == "down"
-    if down and time.monotonic() - field.struck_at < PATIENCE:  # a later answer says nothing
+    if down and time.monotonic() - field.struck_at < PATIENCE:  # a later response is inconclusive
         field.problems.append(f"{name} is down, though its machine answers")
     field.start([name], "daemon")
     field.await_write()
@@ -104,7 +105,7 @@ def daemon_slow(field: Field) -> None:
 
 @case("daemon-restarts", "restarts, one node after the other", keeps=True)
 def daemon_restarts(field: Field) -> None:
-    """Told to end, then started, on every node. With another version: upgrades.py."""
+    """Restart every daemon gracefully, one at a time."""
     for name in field.rng.sample(field.members, len(field.members)):
         field.strike(name)
         field.restart(name)
@@ -147,7 +148,7 @@ def node_worker(field: Field) -> None:
 @case("node-all", "whole machines killed", kills=5)
 def node_all(field: Field) -> None:
     field.kill(field.members, "node")
-    field.start(field.members, "node")  # each is back once there is a leader
+    field.start(field.members, "node")  # each is ready once there is a leader
     field.await_write("from starting them to the first write", field.mended_at)
 
 
@@ -179,13 +180,13 @@ def stop_worker(field: Field) -> None:
 
 @case("stop-long", "daemons stopped and continued")
 def stop_long(field: Field) -> None:
-    """For so long that its node is lost, though the machine answers."""
+    """Stop the daemon until its node is marked down, although it answers TCP probes."""
     _frozen(field, field.rng.choice(field.members), 11, 15)
 
 
 @case("stop-engine", "Engines stopped and continued", keeps=True)
 def stop_engine(field: Field) -> None:
-    """It answers nothing, and nothing of it is gone."""
+    """The Engine is unresponsive but loses no state."""
     name = field.rng.choice(field.members)
     node = field.lab.node(name)
     field.strike(name)
@@ -199,13 +200,13 @@ def stop_engine(field: Field) -> None:
     field.count("Engines stopped and continued")
 
 
-# ---------------------------------------------------------------- cables
+# ---------------------------------------------------------------- network
 
 
 def _cut(field: Field, near: list[str], far: list[str], *, one_way: bool = False, last: float = 6) -> None:
     with frames_lost(field):
         field.cut(near, far, one_way=one_way)
-        field.strike(*near)  # now: some write would be acknowledged while the cables are being cut
+        field.strike(*near)  # only now: writes may be acknowledged while the partition is set up
         field.nap(1, last)
         field.await_write()
     field.heal()
@@ -214,13 +215,13 @@ def _cut(field: Field, near: list[str], far: list[str], *, one_way: bool = False
 
 @case("cut-leader", "partitions")
 def cut_leader(field: Field) -> None:
-    """The leader alone on one side."""
+    """Isolate the leader."""
     _cut(field, [field.leader()], [])
 
 
 @case("cut-minority", "partitions")
 def cut_minority(field: Field) -> None:
-    """The leader and a worker on one side."""
+    """Partition the leader and a worker from the rest."""
     _cut(field, [field.leader(), field.worker()], [])
 
 
@@ -231,13 +232,13 @@ def cut_follower(field: Field) -> None:
 
 @case("cut-bridge", "partitions")
 def cut_bridge(field: Field) -> None:
-    """The leader and one manager do not hear each other; the third hears both."""
+    """Partition the leader from one manager. The third manager reaches both."""
     _cut(field, [field.leader()], [field.follower()])
 
 
 @case("cut-workers", "partitions")
 def cut_workers(field: Field) -> None:
-    """Both workers are cut off for so long that they count as lost."""
+    """Partition both workers until they are marked down."""
     field.settle(field.cluster.workers[0])
     field.strike(*field.cluster.workers)
     with frames_lost(field):
@@ -250,7 +251,7 @@ def cut_workers(field: Field) -> None:
 
 @case("cut-all", "partitions")
 def cut_all(field: Field) -> None:
-    """Nobody hears anybody: there is no leader, and no write."""
+    """Isolate every node, so that there is no leader and no write succeeds."""
     field.strike(*field.members)
     with frames_lost(field):
         for name in field.members:
@@ -263,21 +264,21 @@ def cut_all(field: Field) -> None:
 
 @case("cut-deaf", "one-way partitions")
 def cut_deaf(field: Field) -> None:
-    """The leader hears nobody, and is heard."""
+    """The leader can send but not receive."""
     leader = field.leader()
     _cut(field, field.others(leader), [leader], one_way=True)
 
 
 @case("cut-dumb", "one-way partitions")
 def cut_dumb(field: Field) -> None:
-    """The leader hears everybody, and is not heard."""
+    """The leader can receive but not send."""
     leader = field.leader()
     _cut(field, [leader], field.others(leader), one_way=True)
 
 
 @case("cut-one-way-bridge", "one-way partitions")
 def cut_one_way_bridge(field: Field) -> None:
-    """One manager does not hear the leader."""
+    """One manager receives nothing from the leader."""
     _cut(field, [field.leader()], [field.follower()], one_way=True)
 
 
@@ -301,7 +302,7 @@ def _all_ready(field: Field) -> bool:
 
 @case("loss-5", "packet loss", keeps=False)
 def loss_5(field: Field) -> None:
-    """One frame of twenty lost on each cable: no node may be taken for lost."""
+    """With 5% frame loss on each link, no node may be marked down."""
     _lossy(field, 2.5, 10)
 
 
@@ -314,7 +315,7 @@ def loss_20(field: Field) -> None:
 
 
 def _steal(field: Field, thief: str, owner: str) -> None:
-    """The thief's daemon runs with a copy of all that the owner's has on its disk, beside the owner."""
+    """Run `thief`'s daemon with a copy of `owner`'s state directory while `owner` keeps running."""
     state, kept = field.home(thief), field.home(thief).with_name("kept")
     field.end(thief)
     kept.mkdir()
@@ -352,7 +353,7 @@ def stolen_worker(field: Field) -> None:
 
 @case("stolen-manager", "stolen identities")
 def stolen_manager(field: Field) -> None:
-    """A worker's machine runs with a copy of a manager, its journal and its seat included."""
+    """Run a worker with a copy of a manager's state, including its journal and Raft member ID."""
     _steal(field, field.worker(), field.follower())
 
 

@@ -1,7 +1,4 @@
-"""Cases in which a node's disk is full, slow, failing or damaged, or its clock jumps.
-
-What belongs here: faults of what a node keeps and of its time. What does not: all others (cases.py).
-"""
+"""Fault cases for full, slow, failing and corrupt disks, and for clock jumps."""
 
 from __future__ import annotations
 
@@ -26,9 +23,9 @@ from tests.faults.harness import LONGEST, Field, undone
 STATE = "/var/lib/swarmpy"
 OWN = "/run/small"
 ROOM = 6
-"""Megabytes that the small disk has beside twice what the node keeps: each start writes its journal anew."""
+"""Megabytes on the small disk beyond twice the node's state. Each start rewrites the journal."""
 FAKETIME = "*/faketime/libfaketimeMT.so.1"
-"""Below /usr/lib, whatever the processor."""
+"""Glob below /usr/lib that matches any architecture."""
 
 
 def _in(field: Field, name: str, script: str) -> str:
@@ -39,7 +36,7 @@ def _in(field: Field, name: str, script: str) -> str:
 
 @contextmanager
 def small_disk(field: Field, name: str) -> Iterator[None]:
-    """The node's state lies on a file system of a few megabytes of its own."""
+    """Move the node's state to a separate file system of a few megabytes."""
     field.end(name)
     kept = int(_in(field, name, f"du -sm {STATE}").split()[0])
     _in(field, name, f"mkdir {OWN} && mount -t tmpfs -o size={2 * kept + ROOM}m small {OWN}"
@@ -63,7 +60,7 @@ def _fill(field: Field, name: str) -> None:
 
 
 def _says(field: Field, name: str, *words: str) -> bool:
-    """Whether the node says of itself that something is wrong, in such words."""
+    """Return whether the node reports an error that contains one of `words`."""
     said = field.info(name)
     return said["LocalNodeState"] == "error" and any(word in said["Error"] for word in words)
 
@@ -76,7 +73,7 @@ def _full(field: Field, name: str, *, leads: bool) -> None:
         _fill(field, name)
         wait_until(lambda: _says(field, name, "disk is full"), LONGEST, f"{name} says that its disk is full")
         field.await_write(since=time.monotonic())
-        # The journal's last page may have room for some writes more: what counts is how long there was none.
+        # The journal's last page may fit a few more writes, so measure the longest pause.
         field.figures["next write"] = field.recorder.longest_pause(field.struck_at)
         field.nap(0, 3)
         field.repair()
@@ -101,7 +98,7 @@ def disk_full_follower(field: Field) -> None:
 
 @contextmanager
 def traced(field: Field, name: str, injection: str) -> Iterator[None]:
-    """What the kernel answers the daemon's syncs is tampered with."""
+    """Inject `injection` into the daemon's sync calls with strace."""
     notes = field.lab.folder / "strace"
     process = nodes.find_program(field.lab, field.lab.node(name), "daemon")
     assert process is not None
@@ -144,7 +141,7 @@ def disk_slow_follower(field: Field) -> None:
 
 @case("disk-fails", "failing disks", keeps=True, needs=("strace",))
 def disk_fails(field: Field) -> None:
-    """The leader's syncs fail with an input/output error."""
+    """The leader's syncs fail with EIO."""
     name = field.leader()
     with traced(field, name, "error=EIO"):
         field.strike(name)
@@ -155,12 +152,14 @@ def disk_fails(field: Field) -> None:
     field.count("disks failed")
 
 
-# ---------------------------------------------------------------- damage
+# ---------------------------------------------------------------- corruption
 
 
 def damage(data: bytes, rng: random.Random) -> bytes:
-    """Some bits flipped, or a part zeroed. In the first half, so that a journal's last write, of which nobody
-    can tell a damaged one from one that was never finished, is left alone."""
+    """Flip a bit or zero a range in the first half of `data`.
+
+    This spares a journal's last write, where corruption cannot be distinguished from a torn write.
+    """
     spoilt = bytearray(data)
     place = rng.randrange(len(data) // 2)
     if rng.random() < 0.5 or not any(data[place : place + 512]):
@@ -173,7 +172,7 @@ def damage(data: bytes, rng: random.Random) -> bytes:
 
 
 def _spoil(field: Field, name: str, pattern: str) -> tuple[Path, bytes]:
-    """Damage the newest file of the pattern; (which, what was in it)."""
+    """Corrupt the newest file that matches `pattern`. Return its path and original content."""
     path = max(field.home(name).glob(pattern))
     whole = path.read_bytes()
     path.write_bytes(damage(whole, field.rng))
@@ -181,8 +180,10 @@ def _spoil(field: Field, name: str, pattern: str) -> tuple[Path, bytes]:
 
 
 def _corrupt(field: Field, pattern: str, *, works: bool = True) -> None:
-    """A follower's file is damaged while its daemon is down: it says so, and serves nothing. Put back, it takes
-    part again. `works`: its agent goes on."""
+    """Corrupt a file of a stopped follower, which must then report an error, and recover once it is restored.
+
+    `works` is whether its agent keeps running.
+    """
     name = field.follower()
     field.kill([name], "daemon")
     path, whole = _spoil(field, name, pattern)
@@ -205,14 +206,13 @@ def damaged_journal(field: Field) -> None:
 
 @case("damaged-key", "damaged files")
 def damaged_key(field: Field) -> None:
-    """Without its identity, or without knowing who it is, a node does nothing at all, its agent neither: it
-    counts as lost."""
+    """Without its identity or node record, a node runs nothing, not even its agent, and is marked down."""
     _corrupt(field, "pki/identity.sealed", works=False)
 
 
 @case("damaged-data-key", "damaged files")
 def damaged_data_key(field: Field) -> None:
-    """The key that opens all the others."""
+    """Corrupt the key that encrypts all the others."""
     _corrupt(field, KEY_FILE, works=False)
 
 
@@ -223,7 +223,7 @@ def damaged_record(field: Field) -> None:
 
 @case("damaged-snapshot", "damaged files", keeps=True)
 def damaged_snapshot(field: Field) -> None:
-    """Where there is none yet, one is made first: of so many bytes there is one soon."""
+    """Force a snapshot with large writes if there is none yet, then corrupt it."""
     client = docker.APIClient(base_url=field.cluster.socket(field.follower(), "SWARMPY_HOST"), timeout=60)
 
     def there() -> bool:
@@ -242,7 +242,7 @@ def damaged_snapshot(field: Field) -> None:
 
 @case("damaged-journal-new-seat", "damaged files", keeps=True)
 def damaged_journal_new_seat(field: Field) -> None:
-    """Nobody has the old file: the node is demoted and promoted again."""
+    """Recover without a backup of the file, by demoting and promoting the node."""
     name = field.follower()
     field.kill([name], "daemon")
     _spoil(field, name, "raft/journal/*.log")
@@ -263,7 +263,7 @@ def damaged_journal_new_seat(field: Field) -> None:
 
 @case("damaged-agent", "damaged files", keeps=True)
 def damaged_agent(field: Field) -> None:
-    """What an agent remembers is a memory only: containers are known by their labels."""
+    """The agent's files are only a cache: containers are identified by their labels."""
     name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     for pattern in ("agent/tasks", "agent/networks"):
@@ -279,8 +279,10 @@ def damaged_agent(field: Field) -> None:
 
 @case("clock", "clocks that jump", keeps=True, needs=("faketime",))
 def clock(field: Field) -> None:
-    """The clocks of the leader and of another node jump by up to an hour, forth or back, and back again. Their
-    daemons see another time by libfaketime; namespaces cannot move a clock."""
+    """Step the clocks of the leader and another node by up to an hour in either direction, then restore them.
+
+    This uses libfaketime, because namespaces cannot offset the wall clock.
+    """
     library = next(Path("/usr/lib").glob(FAKETIME))
     leader = field.leader()
     names = [field.rng.choice(field.others(leader)), leader]
@@ -295,11 +297,11 @@ def clock(field: Field) -> None:
             _set(times[name], 0)
             field.end(name)
             under = ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={times[name]}"]
-            # It reads the file at most once a second: at each look at the clock, that alone would stall a daemon.
+            # Read the file at most once a second; reading it on every clock call would stall the daemon.
             under += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
             field.start([name], "daemon", under=under)
             wait_until(field.whole, LONGEST, f"{name} runs with a clock of its own")
-        while field.leader() not in names:  # whoever led lost its office when it was started anew
+        while field.leader() not in names:  # the restart moved leadership
             field.restart(field.leader())
             wait_until(field.whole, LONGEST, "the cluster is whole")
         leader = field.leader()
@@ -314,7 +316,7 @@ def clock(field: Field) -> None:
 
 
 def _move_clocks(field: Field, times: dict[str, Path], seconds: int) -> None:
-    """Set them, and wait until each daemon sees another time."""
+    """Set the clock offsets and wait until each daemon reports the new time."""
     for path in times.values():
         _set(path, seconds)
     wait_until(lambda: all(abs(ahead(field, name) - seconds) < 5 for name in times), 20, "the clocks move")

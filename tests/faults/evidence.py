@@ -1,8 +1,4 @@
-"""What shows that a fault happened: a case whose fault did nothing would pass, and mean nothing.
-
-What belongs here: questions to a clock, to the switch and to a tracer's notes. What does not: the faults (cases.py,
-disks.py), what the cluster made of them (harness.py).
-"""
+"""Checks that an injected fault took effect. Without them, a fault that did nothing would pass."""
 
 from __future__ import annotations
 
@@ -28,14 +24,14 @@ chain came {{ type filter hook forward priority -1; counter; }}
 chain went {{ type filter hook forward priority 1; counter; }}
 }}
 """
-"""Frames before and after the rules by which the lab's switch loses some (swarmpy/lab/network.py)."""
+"""Counts frames before and after the lab switch's drop rules (swarmpy/lab/network.py)."""
 TAMPERED = re.compile(r"\((?:DELAYED|INJECTED)\)")
-"""How strace marks a call that it tampered with."""
+"""strace's marker for a delayed or failed call."""
 
 
 @contextmanager
 def frames_lost(field: Field) -> Iterator[None]:
-    """The switch must lose frames for the length of the block."""
+    """Assert that the switch drops frames during the block."""
     _nft(field, COUNTERS)
     yield
     came, went = (int(item) for item in re.findall(r"packets (\d+)", _nft(field, f"list {TABLE}")))
@@ -49,14 +45,14 @@ def _nft(field: Field, text: str) -> str:
 
 
 def ahead(field: Field, name: str) -> float:
-    """Seconds by which a daemon's clock is ahead of this machine's: its answers bear a date."""
+    """Return the seconds by which a daemon's clock is ahead of this host's, from its Date header."""
     with closing(docker.APIClient(base_url=f"unix://{field.socket(name)}", timeout=20)) as client:
         date = client.get(f"{client.base_url}/_ping").headers["Date"]
     return parsedate_to_datetime(date).timestamp() - time.time()
 
 
 def syncs_hit(field: Field, notes: Path) -> None:
-    """By a tracer's notes, it must have delayed or failed a sync."""
+    """Assert that the strace output in `notes` shows a delayed or failed sync."""
     hit = len(TAMPERED.findall(notes.read_text()))
     assert hit, "no sync was delayed, and none failed"
     field.count("syncs delayed or failed", hit)

@@ -1,7 +1,4 @@
-"""The field on which cases are played: a cluster, its clients, what a case may do to it and what is to be seen.
-
-What belongs here: striking, waiting, looking. What does not: which faults there are (cases.py, disks.py).
-"""
+"""Harness for fault cases: a cluster and its clients, with helpers to inject faults, wait and inspect."""
 
 from __future__ import annotations
 
@@ -27,41 +24,42 @@ REPLICAS = 5
 PORT = 8080
 WATCHED = (STEADY, EVERY)
 LONGEST = 60.0
-"""Seconds within which anything must come out."""
+"""Default timeout for waits, in seconds."""
 PATIENCE = 9.0
-"""Seconds: a node that the cluster does not hear of for longer may count as lost though its machine answers (10 s after its
-last beat, of which there is one a second), and then its replicas run elsewhere. On a machine with far too much to do a
-daemon takes as long to start; containers are not judged then."""
+"""Seconds without heartbeats after which a node may be marked down although it answers TCP probes (10 s after
+the last heartbeat, at one per second). On an overloaded host a daemon can take this long to start; its
+replicas then move, so containers are not checked.
+"""
 EXCUSED = 30.0
-"""Seconds for which a daemon may be away that said that it will be back."""
+"""Seconds for which a daemon may be down after a graceful shutdown."""
 Containers = dict[str, dict[str, str]]
-"""By node: id -> when it was started, and how often anew."""
+"""Start time and restart count, by node and container ID."""
 
 
 class Field:
-    """A cluster of a lab with load from outside."""
+    """A lab cluster under external load."""
 
     def __init__(self, cluster: Cluster, recorder: Recorder, rng: random.Random) -> None:
         self.cluster, self.recorder, self.rng = cluster, recorder, rng
         self.lab = cluster.lab
         self.members = cluster.managers + cluster.workers
         self.struck_at = self.felt_at = 0.0
-        """When the fault's command was given, and when it was carried out."""
+        """When fault injection started, and when it completed."""
         self.struck: list[str] = []
         self.mended_at = 0.0
-        """When the fault's end began, or that of its last part."""
+        """When the repair of the fault, or of its last part, started."""
         self.figures: dict[str, float] = {}
-        """What the case measured, in seconds."""
+        """The case's measurements, in seconds."""
         self.counts: dict[str, int] = {}
-        """What it did, by name."""
+        """Counts of injected faults, by name."""
         self.problems: list[str] = []
         self.away = 0.0
-        """How long a node's daemon or Engine was away, at most: see PATIENCE."""
+        """The longest downtime of a daemon or Engine, in seconds; see MAX_DOWNTIME."""
         self._gone: dict[str, float] = {}
         self._pulses = 0
 
     def prepare(self) -> None:
-        """The services that must go on, whatever happens."""
+        """Create the services that must survive every fault."""
         self.cluster.create(STEADY, "--replicas", str(REPLICAS), "-p", f"{PORT}:80")
         self.cluster.create(EVERY, "--mode", "global")
         self.cluster.create(
@@ -70,42 +68,42 @@ class Field:
         wait_until(self.whole, LONGEST, "the services run")
 
     def begin(self) -> None:
-        """A case begins."""
+        """Reset the measurements for a new case."""
         self.figures, self.counts, self.problems, self.struck = {}, {}, [], []
         self.struck_at = self.felt_at = 0.0
         self.away, self._gone = 0.0, {}
         self.repair()
 
-    # -------------------------------------------------- doing
+    # -------------------------------------------------- faults
 
     def strike(self, *names: str) -> None:
-        """Now it happens, to these nodes."""
+        """Record that a fault on `names` starts now."""
         self.struck += names
         self.struck_at = self.felt_at = time.monotonic()
 
     def repair(self) -> None:
-        """Now the fault's end begins."""
+        """Record that the repair starts now."""
         self.mended_at = time.monotonic()
 
     def count(self, what: str, by: int = 1) -> None:
         self.counts[what] = self.counts.get(what, 0) + by
 
     def kill(self, names: Sequence[str], what: str) -> None:
-        """Strike: kill -9."""
+        """Inject a fault: kill -9 `what` on the nodes."""
         self.strike(*names)
         self.at_once(lambda name: self.end(name, what), names)
         self.felt_at = time.monotonic()
         self.count(f"{what}s killed", len(names))
 
     def end(self, name: str, what: str = "daemon") -> None:
-        """kill -9, as a part of a case."""
+        """Kill `what` on a node without recording the start of a fault."""
         self.leaves(name)
         self.cluster.kill(name, what)
 
     def start(
         self, names: Sequence[str], what: str, *, under: Sequence[str] = (), joins: bool = True
     ) -> None:
-        """Start what was killed; returns once the cluster hears of the nodes again, where they join it."""
+        """Start what was killed. If `joins` is set, wait until the nodes are ready."""
 
         def begin(name: str) -> None:
             labs.start(self.lab, self.lab.node(name), what, wrapper=under)
@@ -117,8 +115,10 @@ class Field:
         self.at_once(begin, names)
 
     def restart(self, name: str, *, under: Sequence[str] = ()) -> None:
-        """Tell a node's daemon to end, as `systemctl restart` does, and start it again: with the same version, or
-        another one (`under`). It says that it will be back, so it may be away for longer than one that is killed."""
+        """Restart a daemon gracefully, like `systemctl restart`, optionally as another version (`under`).
+
+        It announces its shutdown, so it may be down for longer than a killed daemon.
+        """
         node, started = self.lab.node(name), time.monotonic()
         nodes.signal_program(self.lab, node, "daemon", signal.SIGTERM)
         wait_until(lambda: nodes.find_program(self.lab, node, "daemon") is None, 20, f"{name}'s daemon ends")
@@ -127,16 +127,16 @@ class Field:
             self.away = EXCUSED
 
     def restart_daemon(self, name: str) -> None:
-        """kill -9 and start, as a part of a preparation."""
+        """Kill and start a daemon as part of a case's setup."""
         self.end(name)
         self.start([name], "daemon")
 
     def leaves(self, name: str) -> None:
-        """From now on the node's daemon, or its Engine, does nothing."""
+        """Record the start of a daemon's or Engine's downtime."""
         self._gone[name] = time.monotonic()
 
     def returns(self, name: str) -> None:
-        """It is back."""
+        """Record the end of the downtime."""
         self.away = max(self.away, time.monotonic() - self._gone.pop(name, time.monotonic()))
 
     def at_once(self, work: Callable[[str], object], names: Iterable[str]) -> None:
@@ -145,11 +145,11 @@ class Field:
                 job.result()
 
     def nap(self, least: float, most: float) -> None:
-        """Let the fault last."""
+        """Sleep for a random time between `least` and `most` seconds."""
         time.sleep(self.rng.uniform(least, most))
 
     def home(self, name: str) -> Path:
-        """The node's state directory, from outside."""
+        """Return the node's state directory as seen from the host."""
         return self.lab.node_dir(self.lab.node(name)) / "swarmpy"
 
     def freeze(self, name: str) -> None:
@@ -164,7 +164,7 @@ class Field:
         self.returns(name)
 
     def lead(self, name: str) -> None:
-        """Have this manager lead, by killing the leader's daemon until it does."""
+        """Make `name` the leader by killing other leaders until it is elected."""
         while (leader := self.leader()) != name:
             self.end(leader)
             wait_until(lambda old=leader: self.leader() != old, LONGEST, "another manager leads")
@@ -172,7 +172,7 @@ class Field:
             wait_until(self.whole, LONGEST, "the cluster is whole")
 
     def settle(self, name: str) -> None:
-        """See to it that a replica runs on the node: after a loss they gather on the others."""
+        """Ensure that a replica runs on the node. After a failure, replicas stay on the other nodes."""
         key = self.rows()[name]["ID"]
         while key not in {task["NodeID"] for task in self.running(STEADY)}:
             self.cluster.swarmpy("service", "update", "-d", "--force", STEADY, node=self.cluster.managers[0])
@@ -183,12 +183,14 @@ class Field:
     # -------------------------------------------------- waiting
 
     def await_write(self, what: str = "next write", since: float | None = None) -> float:
-        """Wait until a write that began after the strike is acknowledged; notes and returns the seconds. Of several
-        strikes the longest wait is kept."""
+        """Wait until a write that started after the fault is acknowledged. Record and return the seconds.
+
+        With several faults, the longest wait is recorded.
+        """
         begin = self.struck_at if since is None else since
         begun = (
             self.felt_at if since is None else begin
-        )  # what was still acknowledged by the dying is no recovery
+        )  # a write acknowledged during the kill is not a recovery
         wait_until(
             lambda: self.recorder.next_ack(begin, begun) is not None, LONGEST, "a write is acknowledged"
         )
@@ -198,8 +200,9 @@ class Field:
         return took
 
     def await_whole(self) -> float:
-        """Wait until everything is as it was, and the struck node carries out orders; seconds since the fault's end
-        began."""
+        """Wait until the cluster is healthy and the last faulted node runs tasks. Return seconds since the
+        repair.
+        """
         wait_until(self.whole, LONGEST, f"the cluster is whole again ({self.missing()})")
         for name in list(dict.fromkeys(self.struck))[-1:]:
             self.pulse(name)
@@ -207,7 +210,7 @@ class Field:
         return time.monotonic() - self.mended_at
 
     def pulse(self, name: str) -> None:
-        """Have a node start a container: its agent is told what to do, and does it."""
+        """Check that the node's agent works by starting a container on it."""
         self._pulses += 1
         words = [f"PULSE={self._pulses}"]
         spec = self.get(f"/services/{PULSE}")["Spec"]
@@ -230,10 +233,10 @@ class Field:
 
         wait_until(beats, LONGEST, f"{name} starts a container")
 
-    # -------------------------------------------------- looking
+    # -------------------------------------------------- inspection
 
     def get(self, path: str) -> Any:
-        """Ask any manager until one of them answers 200."""
+        """GET `path` from random managers until one returns 200."""
         answers: list[Any] = []
 
         def asks() -> bool:
@@ -249,15 +252,15 @@ class Field:
         return answers[-1]
 
     def rows(self) -> dict[str, dict[str, Any]]:
-        """Nodes by name."""
+        """Return the nodes by name."""
         return {item["Description"]["Hostname"]: item for item in self.get("/nodes")}
 
     def ready(self, name: str) -> bool:
-        """Whether the cluster hears of the node."""
+        """Return whether the node is ready."""
         return bool(self.rows()[name]["Status"]["State"] == "ready")
 
     def leader(self) -> str:
-        """Its name; waits for one."""
+        """Wait for a leader and return its name."""
         found: list[str] = []
 
         def leads() -> bool:
@@ -268,7 +271,7 @@ class Field:
         return found[0]
 
     def follower(self) -> str:
-        """Some manager that does not lead."""
+        """Return a random manager other than the leader."""
         leader = self.leader()
         return self.rng.choice([name for name in self.cluster.managers if name != leader])
 
@@ -276,23 +279,23 @@ class Field:
         return self.rng.choice(self.cluster.workers)
 
     def others(self, *names: str) -> list[str]:
-        """All members but these."""
+        """Return all members except `names`."""
         return [name for name in self.members if name not in names]
 
     def info(self, name: str) -> dict[str, Any]:
-        """What a node says of itself (`swarmpy info`)."""
+        """Return the node's own status, as in `swarmpy info`."""
         return dict(self.recorder.ask(self.socket(name), "GET", "/info", timeout=10)[1]["Swarm"])
 
     def socket(self, name: str) -> Path:
         return nodes.swarmpy_socket(self.lab, self.lab.node(name))
 
     def running(self, service: str) -> list[dict[str, Any]]:
-        """Tasks of a service that shall run and do."""
+        """Return the service's tasks whose desired and observed state is running."""
         asked = quote(json.dumps({"service": [service], "desired-state": ["running"]}))
         return [task for task in self.get(f"/tasks?filters={asked}") if task["Status"]["State"] == "running"]
 
     def missing(self) -> str:
-        """What keeps the cluster from being whole; "" where nothing does."""
+        """Return the reason the cluster is not healthy, or ""."""
         rows = self.rows()
         for name in self.members:
             row = rows.get(name, {})
@@ -314,11 +317,13 @@ class Field:
         return "" if there == REPLICAS + len(self.members) else f"{there} containers run"
 
     def whole(self) -> bool:
-        """Every node is ready, every manager reachable, and exactly the right containers run."""
+        """Return whether all nodes are ready, all managers are reachable and exactly the expected containers
+        run.
+        """
         return not self.missing()
 
     def containers(self) -> Containers:
-        """The watched services' running containers, as the Engines know them."""
+        """Return the monitored services' running containers, as reported by the Engines."""
         found: Containers = {}
         for name in self.members:
             engine = nodes.engine_socket(self.lab, self.lab.node(name))
@@ -331,7 +336,7 @@ class Field:
         return found
 
     def await_elsewhere(self, dead: str, seconds: float = LONGEST) -> float:
-        """Wait until all replicas run on other nodes; notes the seconds since the strike."""
+        """Wait until all replicas run on other nodes, and record the seconds since the fault."""
         key = self.rows()[dead]["ID"]
 
         def moved() -> bool:
@@ -343,7 +348,7 @@ class Field:
         return self.figures["replicas elsewhere"]
 
     def watch(self, seconds: float, sight: Callable[[], object], what: str) -> None:
-        """For so long, `sight` must hold at every look."""
+        """Record a problem unless `sight()` stays true for `seconds`."""
         end = time.monotonic() + seconds
         while (started := time.monotonic()) < end:
             if not sight():
@@ -351,7 +356,7 @@ class Field:
                 return
             time.sleep(poll_delay(0.2, started))
 
-    # -------------------------------------------------- cables
+    # -------------------------------------------------- network
 
     def cut(self, near: Sequence[str], far: Sequence[str] = (), *, one_way: bool = False) -> None:
         labs.partition(self.lab, near, far, one_way=one_way)
@@ -363,7 +368,7 @@ class Field:
 
 @contextmanager
 def undone(undo: Callable[[], object]) -> Iterator[None]:
-    """Undo something after the block, whatever came of it. Not for who is interrupted: the lab goes as it is."""
+    """Call `undo` after the block, even on error. On an interrupt it is skipped, as the lab is destroyed."""
     try:
         yield
     except Exception:

@@ -1,12 +1,11 @@
-"""A cluster on a machine with far too much to do: does it keep its leader?
+"""Checks that a cluster keeps its leader on a heavily overloaded host.
 
-python -m tests.faults.overload --minutes 30 --hogs 24 --seeds 1401     needs root and a Docker Engine, as every lab
+    python -m tests.faults.overload --minutes 30 --hogs 24 --seeds 1401
 
-Services of five tasks are created and removed all the time, in a lab of 3 managers and 2 workers, with the campaign's
-clients beside (recorder.py), while so many processes want the processor without end. They play whole-cluster seeds of
-the simulator from the given one on, so that the heat is of use. Ends with status 0 only if no manager was elected in
-all that time, no client saw anything wrong, and no seed was broken.
-What belongs here: the load, and reading off what came of it. What does not: faults (cases.py), verdicts (registers.py).
+Services of five tasks are continuously created and removed in a lab of 3 managers and 2 workers, alongside
+the fault campaign's clients and `--hogs` CPU-bound processes. The hogs do useful work: they run simulator
+seeds, starting at `--seeds`. Exits with 0 only if there was no election, no client saw a violation and no
+seed failed. Requires root and a Docker Engine.
 """
 
 from __future__ import annotations
@@ -35,21 +34,24 @@ from tests.faults.recorder import Recorder
 from tests.faults.report import percentile
 from tests.report import RELIABILITY, Report, flag
 
-ELECTED = ": leading in term"
-"""What a manager's log says when it takes office."""
+ELECTED = ": leadership acquired: term="
+"""The log line of a manager that becomes the leader."""
 TASKS = 5
 LONG = 300.0
-"""Seconds within which five tasks run, and are gone, whatever else the machine does."""
+"""Timeout in seconds for five tasks to start or stop under any load."""
 LOOK = 10.0
-"""Seconds between two looks at the machine's load."""
+"""Seconds between load average samples."""
 STRETCH = 5
-"""Seeds that a process plays: it takes as long to begin as half a seed."""
+"""Seeds per process. Starting a process takes about half as long as one seed."""
 
 
 @dataclass
 class Hogs:
-    """Processes that want the processor all the time, playing one seed after the other. They run on the cluster's
-    nodes, as their users' work does: the kernel shares among machines first, and these would lose to one hog."""
+    """CPU-bound processes that run simulator seeds.
+
+    They run inside the cluster's nodes, like user workloads. The kernel shares CPU between cgroups first, so
+    a hog outside them would compete with a whole node.
+    """
 
     cluster: Cluster
     count: int
@@ -106,7 +108,7 @@ class Hogs:
 
 
 def elections(cluster: Cluster) -> list[str]:
-    """What the managers' logs say of them so far."""
+    """Return the election lines in the managers' logs so far."""
     logs = {name: nodes.log_path(cluster.lab, cluster.lab.node(name), "daemon") for name in cluster.managers}
     return [
         f"{name}: {line.strip()}"
@@ -118,7 +120,7 @@ def elections(cluster: Cluster) -> list[str]:
 
 @contextlib.contextmanager
 def watching_load(samples: list[float]) -> Iterator[None]:
-    """The machine's load average over one minute, again and again."""
+    """Sample the host's 1-minute load average during the block."""
     over = threading.Event()
 
     def looks() -> None:
@@ -135,8 +137,7 @@ def watching_load(samples: list[float]) -> Iterator[None]:
 
 
 def churn(cluster: Cluster, end: float, figures: list[tuple[float, float]]) -> None:
-    """Create and remove services until then; notes the seconds until each one's tasks ran, and until nothing was
-    left of it."""
+    """Create and remove services until `end`, recording the seconds that each takes to start and to stop."""
     for number in itertools.count():
         if time.monotonic() > end:
             return
@@ -146,17 +147,17 @@ def churn(cluster: Cluster, end: float, figures: list[tuple[float, float]]) -> N
         cluster.wait_running(name, TASKS, seconds=LONG)
         ran = time.monotonic()
         cluster.swarmpy("service", "rm", name, seconds=LONG)
-        wait_until(lambda: not left_of(cluster, name), LONG, f"the containers of {name} are gone")  # noqa: B023 - at once
+        wait_until(lambda: not left_of(cluster, name), LONG, f"the containers of {name} are gone")  # noqa: B023 - called immediately
         figures.append((ran - started, time.monotonic() - ran))
 
 
 def left_of(cluster: Cluster, service: str) -> list[str]:
-    """Nodes on which a container of the service runs."""
+    """Return the nodes that run a container of the service."""
     return [name for name in cluster.managers + cluster.workers if cluster.container_ids(service, name)]
 
 
 def spread(what: str, values: Iterable[float]) -> str:
-    """A row of median, p99 where there are enough for one, and largest."""
+    """Format a table row with the median, the p99 if there are enough samples, and the maximum."""
     known = sorted(values)
     if not known:
         return f"| {what} | never | never | never |"
@@ -165,7 +166,7 @@ def spread(what: str, values: Iterable[float]) -> str:
 
 
 def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report) -> bool:
-    """The whole of it; whether all was well."""
+    """Run the overload test and return whether it passed."""
     sockets = [
         Path(cluster.socket(name, "SWARMPY_HOST").removeprefix("unix://")) for name in cluster.managers
     ]
@@ -178,7 +179,7 @@ def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report)
         with Hogs(cluster, hogs, first) as seeds, watching_load(samples):
             try:
                 churn(cluster, time.monotonic() + 60 * minutes, figures)
-            except AssertionError as error:  # what was awaited did not come
+            except AssertionError as error:  # a wait timed out
                 problems.append(str(error))
         new = [line for line in elections(cluster) if line not in before]
         problems += recorder.problems()

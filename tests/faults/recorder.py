@@ -1,10 +1,8 @@
-"""Clients outside the cluster: they write, read and remember, whatever happens to it.
+"""External clients that continuously write and read, and record the results.
 
-What belongs here: requests with a client's manners (a write is repeated with the same request id at another
-manager until it is answered), and when they were answered. What does not: verdicts (registers.py), faults.
-
-The clients are threads of this process. They reach the managers by their API sockets, which no fault of the
-network touches: what they see is the cluster's own doing.
+A write is retried on other managers with the same request ID until it gets a response. The clients are
+threads in this process and use the managers' API sockets, which network faults do not affect, so every
+failure they see is the cluster's.
 """
 
 from __future__ import annotations
@@ -27,9 +25,9 @@ from tests.faults.registers import Book, Register
 REGISTERS = 3
 READERS = 3
 KEPT = 10
-"""Objects of the book that are there at any time."""
+"""Number of tracked services that exist at any time."""
 TIMEOUT = 3.0
-"""Seconds after which a client gives an answer up and asks another manager."""
+"""Seconds after which a client abandons a request and tries another manager."""
 PAUSE = 0.01
 IMAGE = "registry:5000/web:1"
 API = "/v1.41"
@@ -39,11 +37,11 @@ FAILURES = (OSError, http.client.HTTPException)
 
 
 class Unanswered(Exception):
-    """No manager said how it came out."""
+    """No manager returned a definite result."""
 
 
 class Recorder:
-    """All clients together. `sockets`: the managers' APIs."""
+    """Runs all clients against the managers' API `sockets`."""
 
     def __init__(self, sockets: Sequence[Path], seed: int) -> None:
         self._sockets = list(sockets)
@@ -53,11 +51,13 @@ class Recorder:
         self.registers = [Register(f"register-{number}") for number in range(REGISTERS)]
         self.book = Book()
         self.acks: list[tuple[float, float]] = []
-        """(began, was acknowledged) of each write."""
+        """(start time, acknowledgement time) of each write."""
         self.refused: list[str] = []
-        """Answers that no client should ever get."""
+        """Responses that no client should ever get."""
         self.timeout = 1.0
-        """The largest `patience` since `forget`: clients ask all the time, so that none is missed."""
+        """The largest `timeout_scale()` since `forget`, sampled on every request so that no peak is
+        missed.
+        """
         self._threads = [
             threading.Thread(target=self._lives, args=(work, *args), name=f"client-{work.__name__}")
             for work, *args in self._clients()
@@ -68,7 +68,7 @@ class Recorder:
         return [*writers, *[(self._reads, number) for number in range(READERS)], (self._keeps_book,)]
 
     def begin(self) -> None:
-        """Make the registers, and start all clients."""
+        """Create the registers and start all clients."""
         for register in self.registers:
             spec = {"Name": register.name, "Labels": {"value": "0"}, **NO_TASKS}
             self.insist("POST", "/services/create", spec, f"make-{register.name}", good=(201, 409))
@@ -81,41 +81,42 @@ class Recorder:
         for thread in self._threads:
             thread.join()
 
-    # -------------------------------------------------- what happened
+    # -------------------------------------------------- results
 
     def next_ack(self, since: float, begun: float = 0.0) -> float | None:
-        """Seconds from `since` until the first acknowledgement of a write that began after it, and after `begun`."""
+        """Return the seconds from `since` to the first ack of a write that started after `since` and
+        `begun`.
+        """
         with self._lock:
             return next((ended - since for started, ended in self.acks if started >= max(since, begun)), None)
 
     def longest_pause(self, since: float) -> float:
-        """The longest time since then in which no write was acknowledged, up to the last one that was."""
+        """Return the longest gap without an acknowledged write between `since` and the last one."""
         with self._lock:
             moments = [since, *(ended for _, ended in self.acks if ended >= since)]
         return max((later - one for one, later in pairwise(moments)), default=0.0)
 
     def acked(self) -> int:
-        """Writes acknowledged since `forget`."""
+        """Return the number of writes acknowledged since `forget`."""
         with self._lock:
             return len(self.acks)
 
     def forget(self) -> None:
-        """When writes were acknowledged matters no more."""
+        """Reset the recorded acknowledgements."""
         with self._lock:
             self.acks.clear()
         self.timeout = 1.0
 
     def reads(self) -> int:
-        """Reads answered so far."""
+        """Return the number of completed reads."""
         return sum(register.reads for register in self.registers)
 
     def dead(self) -> list[str]:
-        """Clients that ended before they were told to, at a failure or without an answer: what they would have seen from
-        then on, nobody saw."""
+        """Return the clients that exited early on an error or timeout, leaving later behavior unchecked."""
         return [thread.name for thread in self._threads if not thread.is_alive()]
 
     def problems(self) -> list[str]:
-        """All that went wrong since this was last asked; asks each manager for everything once more."""
+        """Read everything from each manager once more, and return all problems since the last call."""
         for place, socket in enumerate(self._sockets):
             for register in self.registers:
                 self._read(register, socket, f"m{place + 1} at the end")
@@ -148,7 +149,7 @@ class Recorder:
         request: str = "",
         timeout: float = TIMEOUT,
     ) -> tuple[int, Any]:
-        """One request to one manager. Raises what is in FAILURES."""
+        """Send one request to one manager. Raises the exceptions in FAILURES."""
         self.timeout = max(self.timeout, timeout_scale())
         headers = {"Content-Type": "application/json"} | (
             {"X-Swarmpy-Request-Id": request} if request else {}
@@ -163,14 +164,16 @@ class Recorder:
             return status, answer.decode(errors="replace")
 
     def anyone(self) -> Path:
-        """Some manager."""
+        """Return a random manager's socket."""
         return self._rng.choice(self._sockets)
 
     def insist(
         self, method: str, path: str, body: Any, request: str, *, good: Sequence[int], seconds: float = 120
     ) -> tuple[int, Any]:
-        """A write, sent again with the same id to one manager after the other until one of them answers it.
-        Raises Unanswered after `seconds` without an answer."""
+        """Retry a write on random managers with the same request ID until one returns a result.
+
+        Raises Unanswered after `seconds`.
+        """
         until = time.monotonic() + seconds
         said: Any = ""
         while time.monotonic() < until and not self._stopped.is_set():
@@ -184,7 +187,7 @@ class Recorder:
             time.sleep(PAUSE)
         raise Unanswered(f"{method} {path}: nobody answered for {seconds:g} s; at last: {said}")
 
-    # -------------------------------------------------- the clients
+    # -------------------------------------------------- clients
 
     def _lives(self, work: Callable[..., None], *args: Any) -> None:
         try:
@@ -192,7 +195,7 @@ class Recorder:
         except Unanswered as error:
             if not self._stopped.is_set():
                 self.refused.append(str(error))
-        except Exception as error:  # the campaign must hear of it, and has no other ear
+        except Exception as error:  # the only way to report it to the campaign
             self.refused.append(f"a client died: {type(error).__name__}: {error}")
             raise
 
@@ -204,7 +207,7 @@ class Recorder:
         value, tries = 1, 0
         while not self._stopped.wait(PAUSE):
             version, spec, held = self._look(register)
-            if held == value and tries:  # the write before was carried out, and its version is over
+            if held == value and tries:  # the previous attempt was applied
                 register.write_acked(value)
                 value, tries = value + 1, 0
                 continue
@@ -221,7 +224,7 @@ class Recorder:
                 self.refused.append(f"{register.name}={value} was refused with {status}: {said}")
 
     def _look(self, register: Register) -> tuple[int, dict[str, Any], int]:
-        """The register as it is: version, spec, value."""
+        """Return the register's current (version, spec, value)."""
         while not self._stopped.is_set():
             if (found := self._read(register, self.anyone(), "its writer")) is not None:
                 return found
@@ -265,7 +268,7 @@ class Recorder:
                 continue
             self.book.removal_begins(old)
             started = time.monotonic()
-            # A repeated removal may find that the first one was carried out: 404 says that it is gone.
+            # A retried removal gets 404 if the first attempt was applied.
             status, said = self.insist("DELETE", f"/services/{old}", None, f"rm-{old}", good=(200, 404))
             if status not in (200, 404):
                 self.refused.append(f"removing {old} was refused with {status}: {said}")

@@ -1,10 +1,8 @@
-"""What a cluster owes its clients, kept from outside of it: no acknowledged write is lost, no read is stale.
+"""External consistency checkers: no acknowledged write is lost and no read is stale.
 
-What belongs here: the two records, and what contradicts them. What does not: clients (recorder.py), clocks.
-
-A register has one writer, which writes 1, 2, 3 and so on, each only when the one before was acknowledged. So the
-order of its values is known, and a history is linearizable exactly when no read returns less than what was
-acknowledged, or read by anybody, before it began, nor more than what was begun before it ended.
+A register has one writer, which writes 1, 2, 3 and so on, each after the previous one is acknowledged. The
+order of values is therefore known. A history is linearizable exactly when no read returns less than what was
+acknowledged or read before it started, or more than what was sent before it ended.
 """
 
 from __future__ import annotations
@@ -15,34 +13,34 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Register:
-    """One register, from its events in the order in which they happened. Safe for several threads."""
+    """Checks one register from its events in real-time order. Thread-safe."""
 
     name: str
     acked: int = 0
     begun: int = 0
     read: int = 0
-    """The largest value that any read that has ended returned."""
+    """The largest value returned by a completed read."""
     reads: int = 0
     problems: list[str] = field(default_factory=list)
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def write_begins(self, value: int) -> None:
-        """Somebody is about to send this value for the first time."""
+        """Record that `value` is about to be sent for the first time."""
         with self.lock:
             self.begun = max(self.begun, value)
 
     def write_acked(self, value: int) -> None:
-        """The cluster said that it is written."""
+        """Record that the write of `value` was acknowledged."""
         with self.lock:
             self.acked = max(self.acked, value)
 
     def read_begins(self) -> tuple[int, int]:
-        """What the read that begins now must not go below: what was acknowledged, and what was read."""
+        """Return the lower bounds for a read that starts now: the last acknowledged and last read values."""
         with self.lock:
             return self.acked, self.read
 
     def read_ends(self, floor: tuple[int, int], value: int, who: str) -> None:
-        """Such a read returned this value."""
+        """Check the `value` returned by a read against its `floor`."""
         acked, read = floor
         with self.lock:
             self.reads += 1
@@ -56,36 +54,38 @@ class Register:
 
 @dataclass(slots=True)
 class Book:
-    """Objects that are made and removed: what must be there, and what must not. Safe for several threads."""
+    """Tracks which created and removed objects must or must not exist. Thread-safe."""
 
     made: set[str] = field(default_factory=set)
-    """Acknowledged, and nobody has begun to remove them."""
+    """Objects whose creation was acknowledged and whose removal has not started."""
     gone: set[str] = field(default_factory=set)
-    """Their removal was acknowledged."""
+    """Objects whose removal was acknowledged."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def create_acked(self, name: str) -> None:
-        """The cluster said that it is made."""
+        """Record that the creation was acknowledged."""
         with self.lock:
             self.made.add(name)
 
     def removal_begins(self, name: str) -> None:
-        """From now on it may be gone."""
+        """Record that the object may be gone from now on."""
         with self.lock:
             self.made.discard(name)
 
     def removal_acked(self, name: str) -> None:
-        """The cluster said that it is gone."""
+        """Record that the removal was acknowledged."""
         with self.lock:
             self.gone.add(name)
 
     def look(self) -> tuple[frozenset[str], frozenset[str]]:
-        """What a list that is asked for now must hold, unless it is being removed by then, and must not."""
+        """Return the names that a list started now must contain, unless removed meanwhile, and must not
+        contain.
+        """
         with self.lock:
             return frozenset(self.made), frozenset(self.gone)
 
     def contradictions(self, before: tuple[frozenset[str], frozenset[str]], listed: set[str]) -> list[str]:
-        """What is wrong with a list that was asked for after `before` was looked up."""
+        """Return the violations in a list that was requested after `before` was taken."""
         made, gone = before
         with self.lock:
             lost = (made & self.made) - listed

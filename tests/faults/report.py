@@ -1,7 +1,4 @@
-"""The table of a campaign.
-
-What belongs here: arithmetic and words. What does not: playing, the page that it is written into (tests/report.py).
-"""
+"""Statistics and the Markdown table for a fault campaign."""
 
 from __future__ import annotations
 
@@ -19,13 +16,13 @@ FAILOVER, ELSEWHERE, DAEMONS = "next write", "replicas elsewhere", "daemons kill
 FAILOVERS = ("daemon-leader", "daemon-leader-and-workers", "node-leader")
 LOSSES = ("node-leader", "node-follower", "node-worker")
 STEPS = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, math.inf)
-"""Seconds up to which failovers are counted together."""
+"""Upper bounds of the failover histogram buckets, in seconds."""
 WIDEST = 40
-"""Characters of the longest bar."""
+"""Width of the longest bar, in characters."""
 CONTRADICTIONS = ("was acknowledged", "was read", "which nobody wrote", "and is not there", "and is there")
-"""What problems say that registers and the book found (registers.py)."""
+"""Matches the problems reported by the consistency checkers in registers.py."""
 RECOVERED = {FAILOVER: FAILOVERS, ELSEWHERE: LOSSES}
-"""What is drawn, and of which cases."""
+"""The figures to chart, and the cases they come from."""
 LABELS = {
     ELSEWHERE: "tasks rescheduled",
     "mended to recovery": "disk repaired to recovery",
@@ -37,12 +34,12 @@ LABELS = {
 
 
 def label(key: str) -> str:
-    """The name under which a timing appears in tables and charts."""
+    """Return the display name of a timing in tables and charts."""
     return LABELS.get(key, key)
 
 
 def load(path: Path) -> list[Outcome]:
-    """Outcomes kept by earlier runs, a line each. Raises ValueError where they say less than today's."""
+    """Load outcomes of earlier runs, one per line. Raises ValueError if they lack current fields."""
     if not path.exists():
         return []
     try:
@@ -52,24 +49,24 @@ def load(path: Path) -> list[Outcome]:
 
 
 def keep(path: Path, outcome: Outcome) -> None:
-    """Append one."""
+    """Append an outcome to the results file."""
     with path.open("ab") as file:
         file.write(msgspec.json.encode(outcome) + b"\n")
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The smallest value that so large a share of all do not exceed."""
+    """Return the nearest-rank percentile for the fraction `share`."""
     ranked = sorted(values)
     return ranked[max(0, math.ceil(share * len(ranked)) - 1)]
 
 
 def spread(values: Sequence[float]) -> str:
-    """Median and largest."""
+    """Format the median and the maximum."""
     return f"{statistics.median(values):.2f} / {max(values):.2f}"
 
 
 def table(outcomes: Sequence[Outcome]) -> str:
-    """The whole section, as Markdown."""
+    """Return the whole report section as Markdown."""
     by_case: dict[str, list[Outcome]] = {}
     for outcome in sorted(outcomes, key=lambda item: (item.family, item.case)):
         by_case.setdefault(outcome.case, []).append(outcome)
@@ -100,7 +97,7 @@ def table(outcomes: Sequence[Outcome]) -> str:
 
 
 def _runs(outcomes: Sequence[Outcome]) -> str:
-    """When, of what and how calmly the cases were played: they may be of many runs."""
+    """Describe the dates, commits and host load of the outcomes, which may come from many runs."""
     days, loads = sorted({outcome.date for outcome in outcomes}), sorted(outcome.load for outcome in outcomes)
     commits = ", ".join(dict.fromkeys(outcome.commit for outcome in outcomes))
     slow = [outcome.patience for outcome in outcomes if outcome.patience != 1]
@@ -114,7 +111,7 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
 
 
 def _judged(values: Iterable[int | None]) -> str:
-    """Their sum, and how many are not known."""
+    """Format the sum and the number of unknown values."""
     seen = list(values)
     known = [item for item in seen if item is not None]
     missing = len(seen) - len(known)
@@ -122,7 +119,7 @@ def _judged(values: Iterable[int | None]) -> str:
 
 
 def recoveries(outcomes: Sequence[Outcome]) -> Figures:
-    """How long the cluster took after kills, for a chart."""
+    """Return the recovery times after kills, for a chart."""
     found: Figures = {}
     for outcome in outcomes:
         for what, cases in RECOVERED.items():
@@ -163,7 +160,7 @@ def _totals(outcomes: Sequence[Outcome]) -> list[str]:
 
 
 def _histogram(outcomes: Sequence[Outcome]) -> list[str]:
-    """How the failovers are spread."""
+    """Format the distribution of failover times."""
     values = _values(outcomes, FAILOVER, FAILOVERS)
     if not values:
         return []
@@ -186,7 +183,7 @@ def _values(outcomes: Sequence[Outcome], what: str, cases: Sequence[str]) -> lis
 
 
 def _combined(outcomes: Sequence[Outcome], what: str, cases: Sequence[str], words: str) -> list[str]:
-    """One line for a figure over several cases."""
+    """Format one line for a figure across several cases."""
     values = _values(outcomes, what, cases)
     if not values:
         return []
@@ -197,7 +194,7 @@ def _combined(outcomes: Sequence[Outcome], what: str, cases: Sequence[str], word
 
 
 def _others(groups: Iterable[Sequence[Outcome]]) -> list[str]:
-    """Figures beside the usual two."""
+    """Format the figures other than the two standard ones."""
     lines = [
         f"- `{group[0].case}`, {label(what)}: {_figures(group, what)} s"
         for group in groups

@@ -1,4 +1,4 @@
-"""Which cases are played, by name, by family, and as many as make so many kills; and what comes of one that breaks off."""
+"""Case selection by name, family and kill count, and handling of aborted cases."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def names(*only: str) -> set[str]:
     return {item.name for item in deck(random.Random(1), only)}
 
 
-def test_a_word_is_a_case_or_what_names_hold() -> None:
+def test_selection_by_exact_name_or_substring() -> None:
     assert names("daemon-leader") == {"daemon-leader"}
     assert names("leader") > {"daemon-leader", "daemon-leader-and-workers", "cut-leader"}
     assert names("partitions") >= {"cut-all", "cut-deaf"}
@@ -32,13 +32,13 @@ def test_a_word_is_a_case_or_what_names_hold() -> None:
 
 @pytest.mark.parametrize("kills", [1, 7, 50, 200])
 @pytest.mark.parametrize("only", ["", "daemon", "daemon-leader"])
-def test_so_many_kills_and_no_more(only: str, kills: int) -> None:
+def test_exact_kill_count(only: str, kills: int) -> None:
     cases = killing(random.Random(kills), [only], kills)
     assert sum(case.kills for case in cases) == kills
     assert all(case.kills for case in cases)
 
 
-def test_what_cannot_be_killed_so_often_is_said() -> None:
+def test_impossible_kill_count_raises() -> None:
     with pytest.raises(ValueError, match="2 more kills"):
         killing(random.Random(1), ["daemon-all"], 7)
     with pytest.raises(ValueError, match="1 more kills"):
@@ -53,11 +53,9 @@ def hopeless(*_: object) -> None:
     raise AssertionError("not within 120 s")
 
 
-def test_a_cluster_that_does_not_come_back_ends_the_campaign(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """Its outcome is kept, its logs too, and no case follows."""
-    lab = SimpleNamespace(members=[], directory=tmp_path)
+def test_unrecovered_cluster_ends_campaign(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """The outcome and logs are saved, and no further case runs."""
+    lab = SimpleNamespace(members=[], folder=tmp_path)
     field = Field(SimpleNamespace(lab=lab, managers=[], workers=[]), Recorder([], 1), random.Random(1))
     monkeypatch.setattr(field.recorder, "dead", list)
     monkeypatch.setattr(Field, "heal", hopeless)
@@ -70,17 +68,17 @@ def test_a_cluster_that_does_not_come_back_ends_the_campaign(
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_clients_that_ended_are_noticed() -> None:
+def test_dead_clients_are_detected() -> None:
     recorder = Recorder([], 1)
     for thread in recorder._threads:
         thread.start()
-        thread.join()  # without a manager to ask, each one dies
+        thread.join()  # without a manager, every client dies
     assert len(recorder.dead()) == 7
 
 
 @pytest.mark.timeout(30)
-def test_requests_are_counted_where_the_case_broke_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The load generator runs here, and not on the node of a lab."""
+def test_requests_are_counted_for_aborted_case(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The load generator runs locally instead of on a lab node."""
     begin = subprocess.Popen
     monkeypatch.setattr(
         subprocess, "Popen", lambda words, **more: begin(words[words.index("--") + 1 :], **more)

@@ -1,4 +1,4 @@
-"""The load generator: which answers that did not come are failures."""
+"""The load generator: which missing responses count as failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 @contextmanager
 def server(*connections: list[bytes]) -> Iterator[str]:
-    """Answers the requests of one connection after the other with these bytes; then resets each."""
+    """Serve each connection in turn with the given responses, then reset it."""
     with closing(socket.create_server(("127.0.0.1", 0))) as listening:
 
         def serves() -> None:
@@ -39,8 +39,8 @@ def server(*connections: list[bytes]) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("begun", "reopened", "failed"), [([], 1, 0), ([GOOD[:5]], 0, 1), ([GOOD[:-1]], 0, 1)]
 )
-def test_only_what_was_not_begun_is_sent_again(begun: list[bytes], reopened: int, failed: int) -> None:
-    """A kept connection is reset before the second answer, in its first line, or in its body."""
+def test_retries_only_if_response_has_not_started(begun: list[bytes], reopened: int, failed: int) -> None:
+    """A keep-alive connection is reset before the second response, in its status line, or in its body."""
     with server([GOOD, *begun], *[[GOOD]] * reopened) as target:
         load = LoadGenerator([target], timeout=5, rate=0, max_requests=2, keep_alive=True)
         load.run_worker()
@@ -48,8 +48,8 @@ def test_only_what_was_not_begun_is_sent_again(begun: list[bytes], reopened: int
 
 
 @pytest.mark.timeout(20)
-def test_an_answer_bit_by_bit_may_not_take_longer_either() -> None:
-    """Each wait for a part of it is short enough."""
+def test_timeout_covers_whole_response() -> None:
+    """Each individual read is shorter than the timeout."""
     with closing(socket.create_server(("127.0.0.1", 0))) as listening:
 
         def serves() -> None:
@@ -65,4 +65,4 @@ def test_an_answer_bit_by_bit_may_not_take_longer_either() -> None:
         load = LoadGenerator([target], timeout=1, rate=0, max_requests=1, keep_alive=False)
         load.run_worker()
         thread.join()
-    assert "answered too late" in load.stats.failures[0]["error"]
+    assert "response exceeded the timeout" in load.stats.failures[0]["error"]

@@ -1,4 +1,4 @@
-"""The records that judge a cluster, against the search that the simulator's clients are judged by."""
+"""The consistency checkers, compared with the simulator's linearizability search."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.faults.registers import Book, Register
 
 
 def judged(ops: list[Op]) -> bool:
-    """Whether the register finds nothing wrong with the history of one writer and several readers."""
+    """Return whether the register accepts a history of one writer and several readers."""
     register = Register("x")
     events = sorted(
         [(op.started_at, True, place) for place, op in enumerate(ops)]
@@ -30,7 +30,7 @@ def judged(ops: list[Op]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Op]:
-    """Writes of 1, 2, 3 one after the other, and reads of whatever at any time; no two events at once."""
+    """Generate sequential writes of 1, 2, 3 and arbitrary reads, with no simultaneous events."""
     writes, reads = draw(st.integers(0, 4)), draw(st.integers(1, 4))
     moments = [float(item) for item in draw(st.permutations(range(2 * (writes + reads))))]
     bounds = sorted(moments[: 2 * writes])
@@ -44,11 +44,11 @@ def histories(draw: st.DrawFn) -> list[Op]:
 
 
 @given(histories())
-def test_the_register_agrees_with_the_search(ops: list[Op]) -> None:
+def test_register_agrees_with_linearizability_search(ops: list[Op]) -> None:
     assert judged(ops) == is_linearizable(ops, 0)
 
 
-def test_a_stale_read_is_named() -> None:
+def test_stale_read_is_reported() -> None:
     register = Register("x")
     register.write_begins(1)
     early = register.read_begins()
@@ -60,7 +60,7 @@ def test_a_stale_read_is_named() -> None:
     assert register.problems == ["x: reader 2 read 0 after 1 was acknowledged"]
 
 
-def test_a_read_may_not_go_back_behind_another_and_not_ahead_of_all_writes() -> None:
+def test_non_monotonic_and_future_reads_are_reported() -> None:
     register = Register("x")
     register.write_begins(1)
     register.read_ends(register.read_begins(), 1, "one")
@@ -69,14 +69,14 @@ def test_a_read_may_not_go_back_behind_another_and_not_ahead_of_all_writes() -> 
     assert register.problems == ["x: two read 0 after 1 was read", "x: three read 7, which nobody wrote"]
 
 
-def test_the_book_names_what_is_lost_and_what_came_back() -> None:
+def test_lost_and_resurrected_objects_are_reported() -> None:
     book = Book()
     for name in ("a", "b", "c"):
         book.create_acked(name)
     book.removal_begins("a")
     book.removal_acked("a")
     before = book.look()
-    book.removal_begins("b")  # while the list is on its way: either is right
+    book.removal_begins("b")  # concurrent with the list, so either result is valid
     assert book.contradictions(before, {"c"}) == []
     assert book.contradictions(before, {"b", "c"}) == []
     assert book.contradictions(before, {"a"}) == [

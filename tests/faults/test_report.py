@@ -1,4 +1,4 @@
-"""The table of a campaign: its arithmetic."""
+"""Statistics in the campaign report."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_the_table_counts_kills_restarts_and_problems() -> None:
     assert "2 containers affected by 2 daemon kills" in text
 
 
-def test_what_was_not_judged_is_no_zero() -> None:
+def test_unchecked_values_are_not_shown_as_zero() -> None:
     broken = outcome("engine", 1.0, keeps=True, problems=["OSError: it broke off"])
     well = outcome("engine", 1.0, keeps=True, restarts=0, requests=50, failed=0)
     assert "| – (1 not checked) | 0 | – (1 not checked) | 0.00 | 1 |" in report.table([broken])
@@ -53,7 +53,7 @@ def test_what_was_not_judged_is_no_zero() -> None:
     assert "or the case was aborted: 1." in text
 
 
-def test_the_table_says_of_which_runs_it_is() -> None:
+def test_table_describes_its_runs() -> None:
     runs = [
         outcome("engine", 1.0),
         outcome("engine", 1.0, date="2026-12-24", commit="def", load=30.0, patience=1.4),
@@ -64,7 +64,7 @@ def test_the_table_says_of_which_runs_it_is() -> None:
     )
 
 
-def test_failovers_are_counted_by_how_long_they_took() -> None:
+def test_failover_histogram() -> None:
     kills = [outcome("daemon-leader", seconds) for seconds in (0.25, 0.3, 0.4, 0.5, 0.8)]
     lines = report.table(kills).splitlines()
     assert [line.replace("█", "") for line in lines if "█" in line or "| 0 |" in line][-4:] == [
@@ -75,7 +75,7 @@ def test_failovers_are_counted_by_how_long_they_took() -> None:
     ]
 
 
-def test_what_was_lost_is_counted() -> None:
+def test_lost_writes_are_counted() -> None:
     lost = outcome("daemon-leader", 0.5, acked=9, reads=8)
     lost.problems += [
         "register-1: reader 2 read 3 after 4 was acknowledged",
@@ -84,7 +84,7 @@ def test_what_was_lost_is_counted() -> None:
     assert "- 9 acknowledged writes and 8 reads: 2 were lost, stale or never written." in report.table([lost])
 
 
-def test_outcomes_are_kept(tmp_path: Path) -> None:
+def test_outcomes_are_saved(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     report.keep(kept, outcome("engine", 1.0))
     report.keep(kept, outcome("engine", 2.0))

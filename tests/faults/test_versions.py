@@ -1,4 +1,4 @@
-"""The next version can be made of this one, and the two understand each other as far as they promise."""
+"""The synthetic next version can be built from this one, and the two are as compatible as promised."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.faults.versions import MARK, make_next
 SAYS = """
 import json, sys
 from swarmpy import __version__
-from swarmpy.model.objects import Description, Node, Service
+from swarmpy.model.objects import Node, NodeDescription, Service
 from swarmpy.model import codec
 from swarmpy.model.network_tables import NetworkTable, digest
 from swarmpy.state.changes import Batch, Put
@@ -26,14 +26,14 @@ from swarmpy.state.changes import Batch, Put
 def entry(item):
     return codec.encode(Batch(based_on=0, at=1, changes=(Put(item),))).hex()
 
-node = Node(id="n", description=Description(hostname="h", mood="fine"))
+node = Node(id="n", description=NodeDescription(hostname="h", mood="fine"))
 plain, new = (Service(id="s", name="s", spec="{}", motto=motto) for motto in ("", "onwards"))
 told = codec.decode(NetworkTable, bytes.fromhex(sys.argv[1]))
 print(json.dumps([__version__, entry(node), entry(plain), entry(new), digest(told)]))
 """
 
 
-def test_only_what_is_new_cannot_be_read(tmp_path: Path) -> None:
+def test_only_entries_using_new_features_are_unreadable(tmp_path: Path) -> None:
     env = {"PYTHONPATH": str(make_next(tmp_path))}
     place = Endpoint(id="t", name="t", node_id="n", vtep="", mac="", addresses=())
     table = NetworkTable(id="n", name="n", vni=1, mtu=1450, subnets=(), gateways=(), endpoints=(place,))
@@ -45,6 +45,6 @@ def test_only_what_is_new_cannot_be_read(tmp_path: Path) -> None:
     assert Store().apply(1, bytes.fromhex(node))
     assert store.apply(1, bytes.fromhex(plain))
     assert store.state.services["s"].name == "s"
-    with pytest.raises(UnreadableEntryError, match=r"a newer swarmpy than .* wrote it"):
+    with pytest.raises(UnreadableEntryError, match=r"written by a newer swarmpy than"):
         store.apply(2, bytes.fromhex(new))
     assert held == digest(table), "every node of the other version would be taken for one that lags behind"

@@ -1,8 +1,4 @@
-"""Cases in which nodes get another version of swarmpy, one after the other, and the present one again.
-
-What belongs here: the order of things, as docs/how-to/upgrade.md has it, and what must hold on the way. What does
-not: in what the versions differ (versions.py).
-"""
+"""Fault cases for rolling upgrades and downgrades, following docs/how-to/upgrade.md."""
 
 from __future__ import annotations
 
@@ -19,13 +15,13 @@ from tests.faults.versions import MARK, NEWS, make_next
 
 FAMILY = "upgrades and downgrades"
 REFUSED = "a newer swarmpy"
-"""What a manager says that cannot read what a later version wrote."""
+"""Part of the error of a manager that cannot read an entry from a newer version."""
 PRESENT: tuple[str, ...] = ()
 
 
 @contextmanager
 def next_version(field: Field) -> Iterator[tuple[str, ...]]:
-    """Words that start a daemon of the next version. Whatever comes of it, all nodes run the present one afterwards."""
+    """Yield the command prefix that runs the next version. All nodes are downgraded again afterwards."""
     directory = field.lab.folder / "next"
     if not directory.exists():
         make_next(directory)
@@ -39,12 +35,12 @@ def next_version(field: Field) -> Iterator[tuple[str, ...]]:
 
 
 def versions(field: Field) -> dict[str, str]:
-    """What each node runs, as the cluster shows it."""
+    """Return each node's version as reported by the cluster."""
     return {name: row["Description"]["SwarmpyVersion"] for name, row in field.rows().items()}
 
 
 def _install(field: Field, version: Sequence[str], *, but: str = "") -> None:
-    """Give all nodes that version that do not have it: workers, then managers, the one that leads last."""
+    """Install `version` on all nodes that lack it: workers, then managers, with the leader last."""
     runs, wanted, leader = versions(field), _name(version), field.leader()
     workers, managers = (field.rng.sample(some, len(some))
                          for some in (field.cluster.workers, field.cluster.managers))  # fmt: skip
@@ -67,7 +63,7 @@ def _replace(field: Field, name: str, version: Sequence[str]) -> None:
 
 @case("upgrade", FAMILY, keeps=True)
 def upgrade(field: Field) -> None:
-    """Node by node to the next version, and back. Half-way, nodes of both carry out orders."""
+    """Upgrade node by node, then downgrade. Halfway, nodes of both versions must run tasks."""
     with next_version(field) as version:
         first, last = field.cluster.workers[0], field.leader()
         _replace(field, first, version)
@@ -81,7 +77,7 @@ def upgrade(field: Field) -> None:
 
 @case("upgrade-some", FAMILY, keeps=True)
 def upgrade_some(field: Field) -> None:
-    """Only a worker and the manager that leads, and back: versions are mixed all the time."""
+    """Upgrade only a worker and the leader, then downgrade, so that versions stay mixed throughout."""
     with next_version(field) as version:
         for name in (field.worker(), field.leader()):
             _replace(field, name, version)
@@ -90,12 +86,14 @@ def upgrade_some(field: Field) -> None:
 
 @case("upgrade-used-early", FAMILY, keeps=True)
 def upgrade_used_early(field: Field) -> None:
-    """Somebody asks for what is new while a manager is not upgraded: that one says so, and the others go on. Nor
-    can a manager go back before it is gone again."""
+    """Use a new feature before one manager is upgraded. It must report the error while the others continue.
+
+    A manager cannot be downgraded either until the feature is no longer in use.
+    """
     with next_version(field) as version:
         late = field.follower()
         _install(field, version, but=late)
-        while field.leader() == late:  # which would not know what is asked for
+        while field.leader() == late:  # an old leader would not know the feature
             field.restart(late)
         field.strike(late)
         _ask_for_news(field)
@@ -110,28 +108,28 @@ def upgrade_used_early(field: Field) -> None:
 
 
 def _refuses(field: Field, name: str) -> None:
-    """The manager says that it is too old, and the others go on without it."""
+    """Wait until the manager reports that it is too old and the others commit writes without it."""
     wait_until(lambda: REFUSED in field.info(name)["Error"], LONGEST, f"{name} says that it is too old")
     field.await_write()
 
 
 def _ask_for_news(field: Field) -> None:
     spec = {"Name": NEWS, "Labels": {NEWS: "onwards"}, **NO_TASKS}
-    # By its id the service is found again where the answer to the first try was lost with the leader.
+    # The request ID makes the retry idempotent if the first response is lost with the leader.
     request = f"{NEWS}-{time.time_ns()}"
     status, said = field.recorder.insist("POST", "/services/create", spec, request, good=(201,))
     assert status == 201, said
 
 
 def _forget_news(field: Field) -> None:
-    """Remove what only the next version can read, and wait until no manager would read it again."""
+    """Remove the service that only the next version can read, and wait until snapshots cover its removal."""
     status, said = field.recorder.insist("DELETE", f"/services/{NEWS}", None, "", good=(200, 404))
     if status == 404:
         return
     assert status == 200, said
     gone = time.monotonic()
     wait_until(lambda: field.recorder.next_ack(gone) is not None, LONGEST, "a later write is acknowledged")
-    last = max(item["Version"]["Index"] for item in field.get("/services"))  # that of the later write
+    last = max(item["Version"]["Index"] for item in field.get("/services"))  # the version of the later write
 
     def saved() -> bool:
         images = {name: field.home(name).glob("raft/snapshot/*.img") for name in field.cluster.managers}

@@ -1,7 +1,4 @@
-"""Another version of swarmpy: a copy of this one with what a next one usually brings.
-
-What belongs here: the differences, and making the copy. What does not: who runs it, and when (upgrades.py).
-"""
+"""Builds a synthetic next version of swarmpy: a copy of this one with the changes typical of a release."""
 
 from __future__ import annotations
 
@@ -12,59 +9,69 @@ import swarmpy
 
 HERE = Path(swarmpy.__file__).parent
 MARK = "next-"
-"""How its version begins."""
+"""Prefix of its version string."""
 NEWS = "motto"
-"""The label of a service by which somebody asks for what only the next version has."""
+"""The service label that enables a feature that only the next version has."""
 
 _VIPS = "    vips: tuple[Vip, ...] = ()\n"
-_PORTS = "        ports=published.resolve(world, command.id, spec.ports, ()),\n"
-_BEAT = "                await channel.send(m.to_body(m.Beat("
-_BEATEN = "                self._tell_of_lost(session, message.lost)\n"
-_UP, _DOWN = "Up = Beat |", "Down = (\n"
+_PORTS = "        ports=ports.resolve(state, command.id, spec.ports, ()),\n"
+_HEARTBEAT = "                await channel.send(\n                    m.to_body(\n                        m.Heartbeat("
+_ON_HEARTBEAT = "                self._log_unreachable_peers(session, message.unreachable)\n"
+_UP, _DOWN = "AgentMessage = Heartbeat |", "LeaderMessage = (\n"
 _MESSAGE = 'class {0}(msgspec.Struct, frozen=True, tag="{0}"):\n    mood: str = "fine"\n\n\n'
-_REMOVED, _INDEX = '    "removed": {"term": _natural},\n', '    "index": Core.on_index,\n'
+_REMOVED, _INDEX = '    "removed": {"term": _is_uint},\n', '    "index": Core.on_index,\n'
 _CONNECTED = "        self._SyncObj__onNodeConnected(node)\n"
 
 EDITS = (
     ("__init__.py", '__version__ = "', f'__version__ = "{MARK}'),
-    # Nodes say more of themselves, which every leader writes down.
+    # A new node description field, which every leader commits.
     (
         "model/objects.py",
         '    swarmpy_version: str = ""\n',
         '    swarmpy_version: str = ""\n    mood: str = ""\n',
     ),
     ("agent/description.py", "swarmpy_version=__version__,", 'swarmpy_version=__version__, mood="fine",'),
-    # Services have something new, if somebody asks for it: then earlier versions cannot read them.
+    # A new opt-in service field. Older versions cannot read services that use it.
     ("model/objects.py", _VIPS, f'{_VIPS}    {NEWS}: str = ""\n'),
     ("plan/admission/service.py", _PORTS, f'{_PORTS}        {NEWS}=spec.labels.get("{NEWS}", ""),\n'),
-    # What nodes are told of networks may say more, too; nobody asks for that.
+    # New network table fields, which are never set.
     (
         "model/network_tables.py",
         "    serving: bool = False\n",
         "    serving: bool = False\n    weight: int = 0\n",
     ),
     ("model/network_tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
-    # Agents, leaders and members of the log have new things to say, with every beat and every connection.
-    ("model/messages.py", _UP, f"{_MESSAGE.format('Yawn')}Up = Yawn | Beat |"),
+    # New agent, leader and Raft messages, sent with every heartbeat and connection.
+    ("model/messages.py", _UP, f"{_MESSAGE.format('Yawn')}AgentMessage = Yawn | Heartbeat |"),
     ("model/messages.py", _DOWN, f"{_MESSAGE.format('Wink')}{_DOWN}    Wink |\n"),
-    ("agent/session.py", _BEAT, f"                await channel.send(m.to_body(m.Yawn()))\n{_BEAT}"),
-    ("manager/dispatcher/dispatcher.py", _BEATEN, f"                await session.send(m.Wink())\n{_BEATEN}"),
-    ("adapters/raft/consensus/messages.py", _REMOVED, f'{_REMOVED}    "yawn": {{"term": _natural}},\n'),
+    (
+        "agent/session.py",
+        _HEARTBEAT,
+        f"                await channel.send(m.to_body(m.Yawn()))\n{_HEARTBEAT}",
+    ),
+    (
+        "manager/dispatcher/dispatcher.py",
+        _ON_HEARTBEAT,
+        f"                await session.send(m.Wink())\n{_ON_HEARTBEAT}",
+    ),
+    ("adapters/raft/consensus/messages.py", _REMOVED, f'{_REMOVED}    "yawn": {{"term": _is_uint}},\n'),
     ("adapters/raft/consensus/core.py", _INDEX, f'{_INDEX}    "yawn": lambda *_: None,\n'),
     (
         "adapters/raft/consensus/core.py",
         _CONNECTED,
         f'{_CONNECTED}        self.send(node, "yawn", term=self.term)\n',
     ),
-    # Snapshots are taken sooner, so that the way back need not wait for ten thousand writes.
+    # Snapshot sooner, so that a downgrade need not wait for 10,000 writes.
     ("adapters/raft/settings.py", "snapshot_entries: int = 10_000", "snapshot_entries: int = 200"),
 )
-"""File, what stands there once, and what takes its place."""
+"""(file, text that occurs exactly once in it, replacement)."""
 
 
 def make_next(directory: Path) -> Path:
-    """Make the next version in the folder; what PYTHONPATH has to be for it. Raises ValueError where this one has
-    changed so that a difference has no place any more."""
+    """Build the next version in `directory` and return its PYTHONPATH.
+
+    Raises ValueError if an edit no longer matches the source.
+    """
     shutil.copytree(HERE, directory / "swarmpy", ignore=shutil.ignore_patterns("__pycache__"))
     for name, old, new in EDITS:
         path = directory / "swarmpy" / name

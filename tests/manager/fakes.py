@@ -1,4 +1,4 @@
-"""A log of one member in memory, and channels in memory: what the manager's shells need of the world."""
+"""In-memory fakes for the manager's tests: a single-member Raft log and channels."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from swarmpy.ports import (
 
 
 class LocalLog:
-    """ports.Log with one member that always leads, until `depose`."""
+    """A `ReplicatedLog` with one member, which is the leader until `depose` is called."""
 
     failure: str | None = None
     catch_up_error: str | None = None
@@ -91,14 +91,14 @@ class LocalLog:
         self.members = [member for member in self.members if member.id != member_id]
 
     async def force_new_cluster(self) -> None:
-        """Nothing is lost."""
+        """Do nothing: the log already has one member."""
 
     async def transfer_leadership(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
         self.depose()
 
 
 class Pipe:
-    """One end of a channel in memory."""
+    """One end of an in-memory channel."""
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
@@ -126,7 +126,7 @@ class Pipe:
 
 
 def pipe(client: Peer, server: Peer) -> tuple[Pipe, Pipe]:
-    """(what the client holds, what the server holds)."""
+    """Return the (client, server) ends of a channel."""
     near, far = Pipe(server), Pipe(client)
     near.other, far.other = far, near
     return near, far

@@ -1,4 +1,4 @@
-"""The control plane on a follower: reads by index, writes carried to the leader, retried safely."""
+"""The control plane on a follower: read-index reads, forwarded writes and idempotent retries."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ COMMAND = CreateService(id="s", spec="{}")
 
 
 class FollowerLog(LocalLog):
-    """Never leads, knows who does."""
+    """A follower's log with a known leader."""
 
     def status(self) -> RaftStatus:
         members = (RaftMember("m1", "m1:2377"), RaftMember("m2", "m2:2377"))
@@ -50,7 +50,7 @@ class FollowerLog(LocalLog):
 
 
 class LeaderWire:
-    """The wire as the follower uses it: each call is answered by the next of `answers`."""
+    """A transport that responds to each call with the next of `answers`."""
 
     def __init__(self, *answers: Body | Exception) -> None:
         self.answers = list(answers)
@@ -67,7 +67,7 @@ class LeaderWire:
 
 
 class Dice:
-    """Entropy that counts."""
+    """Deterministic entropy based on a counter."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -81,7 +81,7 @@ class Dice:
 
 
 def control_over(log: LocalLog, store: Store, transport: object) -> ManagerControl:
-    """What m1 serves, where others lead."""
+    """Return the control plane of follower m1."""
     leader = LeaderClient("m1", lambda: "m1:2377", log, transport, {})  # type: ignore[arg-type]  # only calls are made
     doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
     broker = LogBroker(store, Dice(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
@@ -96,7 +96,7 @@ def follower(transport: LeaderWire) -> ManagerControl:
 DONE = {"result": codec.encode(Result(id="s", index=9))}
 
 
-async def test_a_read_is_as_far_as_the_leader_says_and_brings_the_managers() -> None:
+async def test_read_waits_for_read_index_and_returns_managers() -> None:
     state, managers = await follower(LeaderWire({})).read_state_and_managers()
     assert state.version == 0
     assert managers == ManagersView("m2", frozenset({"m2", "m3"}))
@@ -106,19 +106,19 @@ async def test_a_read_is_as_far_as_the_leader_says_and_brings_the_managers() -> 
     "trouble",
     [
         RemoteError("NotLeader", "this manager is not the leader", {"leader": ""}),
-        RemoteError("Unavailable", "the leader has too much to do"),
+        RemoteError("Unavailable", "the leader is overloaded"),
         RemoteError("Ambiguous", "the leader changed"),
         TransportError("broken"),
     ],
 )
-async def test_a_write_is_retried_under_one_request_id(trouble: Exception) -> None:
+async def test_write_is_retried_with_same_request_id(trouble: Exception) -> None:
     transport = LeaderWire(trouble, DONE)
     assert (await follower(transport).submit(COMMAND)).id == "s"
     assert len({command.request_id for command in transport.commands}) == 1
     assert len(transport.commands) == 2
 
 
-async def test_a_refusal_for_good_is_not_retried() -> None:
+async def test_permanent_error_is_not_retried() -> None:
     transport = LeaderWire(RemoteError("AlreadyExists", "name conflicts"), DONE)
     with pytest.raises(AlreadyExists, match="name conflicts"):
         await follower(transport).submit(COMMAND)
@@ -132,14 +132,16 @@ async def quickly(monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -
 
 
 @pytest.mark.parametrize("lost", [TransportError("broken"), RemoteError("Ambiguous", "the leader stopped")])
-async def test_a_lost_answer_is_reported_as_unknown(lost: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where what is heard last is that there is no leader."""
+async def test_lost_response_is_reported_as_ambiguous(
+    lost: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This holds even if the last attempt fails with NotLeader."""
     control = follower(LeaderWire(lost, RemoteError("NotLeader", "this manager is not the leader")))
     with pytest.raises(Ambiguous, match="outcome is unknown"):
         await quickly(monkeypatch, lambda: control.submit(COMMAND))
 
 
-async def test_without_a_leader_reads_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_read_without_leader_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     class LostLog(FollowerLog):
         async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
             raise NotLeaderError(None)
@@ -150,8 +152,8 @@ async def test_without_a_leader_reads_say_so(monkeypatch: pytest.MonkeyPatch) ->
         await quickly(monkeypatch, control.read_state)
 
 
-async def test_who_waits_hears_at_once_why_this_managers_log_stops() -> None:
-    """A full disk, say: `info` waited ten seconds for what needs somebody to make room."""
+async def test_raft_log_failure_is_reported_immediately() -> None:
+    """A failure such as a full disk needs an operator, so `info` must not retry for 10 s."""
     reason = "the log of this manager is stopped because its disk is full"
 
     class FailingLog(FollowerLog):

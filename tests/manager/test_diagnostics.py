@@ -1,4 +1,4 @@
-"""The doctor between the nodes, in virtual time: who reports, who is named, and how long it may take."""
+"""Network diagnostics across nodes in virtual time: reports, missing nodes and timeouts."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.plan.network.test_diagnostics import ALL, NETWORK, Ward
 
 
 class Clinic:
-    """A doctor who is the leader too, over nodes that answer as a test says."""
+    """Diagnostics on the leader, with nodes whose responses the test controls."""
 
     def __init__(self) -> None:
         self.ward = Ward()
-        self.doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # tells agents itself
+        self.doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # acts as its own notifier
         self.sessions: Callable[[], dict[str, Session]] = dict
         self.missing: list[str] = []
         self.mute: set[str] = set()
@@ -65,7 +65,7 @@ class Clinic:
         return await self.doctor.diagnose(read, networks)
 
 
-def test_all_report_and_all_is_well() -> None:
+def test_healthy_when_all_nodes_report() -> None:
     async def work() -> None:
         clinic = Clinic()
         found = await clinic.examine(NETWORK)
@@ -78,7 +78,7 @@ def test_all_report_and_all_is_well() -> None:
     assert in_virtual_time(work) < 3
 
 
-def test_nodes_without_a_session_are_named_at_once_and_silent_ones_after_a_while() -> None:
+def test_missing_nodes_are_listed_at_once_and_unresponsive_after_timeout() -> None:
     async def missing() -> None:
         clinic = Clinic()
         clinic.missing = ["node-b"]
@@ -98,14 +98,14 @@ def test_nodes_without_a_session_are_named_at_once_and_silent_ones_after_a_while
     assert REPORT_TIMEOUT <= in_virtual_time(mute) < REPORT_TIMEOUT + 1
 
 
-def test_a_machine_that_its_peers_do_not_hear_is_not_waited_for() -> None:
+def test_does_not_wait_for_node_unreachable_by_peers() -> None:
     async def work() -> None:
         clinic = Clinic()
         clinic.mute = {"node-c"}
         whole = clinic.ward.report
 
         def report(node_id: str, **fields: object) -> NodeReport:
-            return whole(node_id, lost=("192.0.2.3",), **fields)
+            return whole(node_id, unreachable=("192.0.2.3",), **fields)
 
         clinic.ward.report = report  # type: ignore[method-assign]
         found = await clinic.examine(NETWORK)
@@ -114,7 +114,7 @@ def test_a_machine_that_its_peers_do_not_hear_is_not_waited_for() -> None:
     assert in_virtual_time(work) < 3
 
 
-def test_a_leader_that_comes_soon_is_waited_for_and_none_is_said() -> None:
+def test_waits_for_leader_then_fails() -> None:
     async def soon() -> None:
         clinic = Clinic()
         clinic.leaderless = 5
@@ -125,15 +125,15 @@ def test_a_leader_that_comes_soon_is_waited_for_and_none_is_said() -> None:
     async def never() -> None:
         clinic = Clinic()
         clinic.leaderless = 10**9
-        with pytest.raises(Unavailable, match="no leader that could ask"):
+        with pytest.raises(Unavailable, match="no leader is available"):
             await clinic.examine(NETWORK)
-        with pytest.raises(Unavailable, match="does not say how far"):
+        with pytest.raises(Unavailable, match="cannot get the network sync status"):
             await clinic.doctor.sync_status(NETWORK)
 
     assert in_virtual_time(never) <= FORWARD_TIMEOUT + 1
 
 
-def test_an_unknown_network_is_refused() -> None:
+def test_unknown_network_is_rejected() -> None:
     async def work() -> None:
         with pytest.raises(NotFound, match="network nope not found"):
             await Clinic().examine("nope")
@@ -141,7 +141,7 @@ def test_an_unknown_network_is_refused() -> None:
     in_virtual_time(work)
 
 
-def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused() -> None:
+def test_unexpected_mismatched_or_malformed_reports_are_rejected() -> None:
     async def work() -> None:
         clinic = Clinic()
         clinic.mute = {"node-b", "node-c"}
@@ -150,10 +150,10 @@ def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused
         key = clinic.told[0].request_id
         report = clinic.ward.report("node-b")
         for node, case, text, reason in (
-            ("node-b", "other", codec.encode(report), "nobody waits"),
-            ("node-a", key, codec.encode(clinic.ward.report("node-a")), "nobody waits"),
-            ("node-z", key, codec.encode(report), "nobody waits"),
-            ("node-c", key, codec.encode(report), "only report of itself"),
+            ("node-b", "other", codec.encode(report), "no diagnostics run"),
+            ("node-a", key, codec.encode(clinic.ward.report("node-a")), "no diagnostics run"),
+            ("node-z", key, codec.encode(report), "no diagnostics run"),
+            ("node-c", key, codec.encode(report), "only submit its own report"),
             ("node-b", key, b"\xc1garbage", "malformed"),
         ):
             body = {"node_id": node, "examination": case, "report": text}
@@ -166,7 +166,7 @@ def test_reports_that_nobody_waits_for_are_for_others_or_are_garbage_are_refused
     in_virtual_time(work)
 
 
-def test_how_far_each_node_is_comes_from_its_session() -> None:
+def test_sync_status_comes_from_sessions() -> None:
     async def work() -> None:
         clinic = Clinic()
         state = clinic.ward.state

@@ -1,5 +1,7 @@
-"""Changes that do not fit one entry of the log: they are made in parts or refused with a sentence, and never end
-the leader's reign. A plan that can never be committed would be a cluster that nobody leads."""
+"""Changes that exceed one Raft entry are split or rejected with an error, and never end the leader's term.
+
+A plan that could never be committed would leave the cluster without a working leader.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +46,11 @@ async def all_placed(running: Running, service: str, count: int) -> None:
             await running.store.wait_changed(running.store.state.version, timeout=5)
 
 
-async def test_many_tasks_of_a_large_template(running: Running) -> None:
+async def test_many_tasks_with_large_template(running: Running) -> None:
     await running.writer.submit(CreateService(id="s", spec=text("web", 50, 60_000)))
     await all_placed(running, "s", 50)
     assert sum(map(len, running.log.entries)) > 2 * MOST
-    # And so is what is decided later: all of them are renewed at once.
+    # The same holds for later plans: replace all tasks at once.
     service = running.store.state.services["s"]
     spec = json.loads(service.spec) | {"UpdateConfig": {"Parallelism": 0}}
     spec["TaskTemplate"]["ForceUpdate"] = 1
@@ -67,21 +69,19 @@ async def test_many_large_commands_at_once(running: Running) -> None:
     assert [answer.id for answer in answers] == names
 
 
-async def test_one_change_that_fits_no_entry_is_refused(running: Running) -> None:
+async def test_oversized_change_is_rejected(running: Running) -> None:
     node = running.store.state.nodes["m1"]
     spec = json.dumps({"Role": "manager", "Availability": "active", "Labels": {"a": "x" * MOST}})
     with pytest.raises(InvalidArgument) as refused:
         await running.writer.submit(UpdateNode(node="m1", version=node.version, spec=spec))
-    assert (
-        "bytes, and 1200000 are the most that one change may have: make it smaller" in refused.value.message
-    )
+    assert "bytes, and the limit is 1200000; reduce its size" in refused.value.message
 
 
-async def test_a_service_is_small_enough_to_be_changed(running: Running) -> None:
+async def test_service_size_limit_leaves_room_for_updates(running: Running) -> None:
     with pytest.raises(InvalidArgument) as refused:
         await running.writer.submit(CreateService(id="s", spec=text("web", 1, 300_000)))
     assert refused.value.message.endswith(
-        "bytes, and 262144 are the most that a service may have, as each of its tasks carries it: put what is large "
+        "bytes, but the limit is 262144 because every task stores a copy: move large data "
         "into the image or a volume"
     )
     await running.writer.submit(CreateService(id="s", spec=text("web", 1, 250_000)))
@@ -91,7 +91,7 @@ async def test_a_service_is_small_enough_to_be_changed(running: Running) -> None
     await all_placed(running, "s", 2)
 
 
-async def test_a_report_on_many_large_tasks(running: Running) -> None:
+async def test_report_on_many_large_tasks(running: Running) -> None:
     await running.writer.submit(CreateService(id="s", spec=text("web", 50, 60_000)))
     await all_placed(running, "s", 50)
     state = running.store.state

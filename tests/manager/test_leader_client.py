@@ -1,4 +1,4 @@
-"""Calls to the leader, which may be lost while it is asked."""
+"""Calls to a leader that is lost during the call."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.manager.test_writer import StepClock
 
 
 class ElectingLog(FollowerLog):
-    """A follower of m2, until it hears that m3 leads."""
+    """Follows m2 until m3 is elected."""
 
     leader = "m2"
 
@@ -33,14 +33,14 @@ class ElectingLog(FollowerLog):
 
 
 class HalfDead(BlackHole):
-    """The machine of m2 answers nothing any more."""
+    """A transport on which m2 is unresponsive."""
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
         return {} if address == "m3:2377" else await super().call(address, method, body, timeout=timeout)
 
 
-def test_the_doctor_asks_the_next_leader_as_soon_as_there_is_one() -> None:
-    """It waited for the dead one until its patience was over, then said that there was no leader."""
+def test_diagnostics_switch_to_new_leader_immediately() -> None:
+    """Waiting for the dead leader would use up the timeout and report that there is no leader."""
 
     async def examine() -> None:
         store = Store()

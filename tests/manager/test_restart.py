@@ -1,4 +1,4 @@
-"""A log that stopped is started again, for as long as that takes."""
+"""A stopped Raft log is restarted until it succeeds."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, run_virtual
 
 
-async def test_a_lack_of_memory_or_threads_ends_no_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_restart_retries_after_memory_or_thread_exhaustion(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "LOG_RESTART_INTERVAL", 0.0)
     errors: list[BaseException] = [OSError("full"), MemoryError(), RuntimeError("can't start new thread")]
 
@@ -32,8 +32,8 @@ async def test_a_lack_of_memory_or_threads_ends_no_attempts(monkeypatch: pytest.
     assert not errors
 
 
-def test_a_manager_that_cannot_read_the_log_comes_back_after_its_disk_was_full() -> None:
-    """It stored and voted until then, and never again, though it said that it would."""
+def test_outdated_manager_recovers_from_full_disk() -> None:
+    """A manager that cannot read an entry must resume storing and voting once disk space is freed."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()

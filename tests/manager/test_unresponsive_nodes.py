@@ -1,4 +1,4 @@
-"""Machines that answer nothing, in virtual time: every call ends in time, and logs name who is missing."""
+"""Unresponsive nodes in virtual time: every call has a deadline, and log streams list missing nodes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ EVER = 10_000.0
 
 
 def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
-    """Run it; how many virtual seconds it took."""
+    """Run `work` and return the elapsed virtual seconds."""
     loop = SimLoop()
     try:
         started = loop.time()
@@ -48,7 +48,7 @@ def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
 
 
 async def over(jobs: Iterable[asyncio.Future[Any]]) -> None:
-    """End what goes on in the background."""
+    """Stop the background jobs."""
     jobs = list(jobs)
     for job in jobs:
         job.cancel()
@@ -56,7 +56,7 @@ async def over(jobs: Iterable[asyncio.Future[Any]]) -> None:
 
 
 class BlackHole:
-    """The wire to a machine whose power is gone: nothing comes back, not even a reset."""
+    """A transport to a powered-off host: no response, not even a reset."""
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
         try:
@@ -68,7 +68,7 @@ class BlackHole:
 
 
 class DeafLog(FollowerLog):
-    """Believes in its leader for ever."""
+    """A follower's log that never detects the loss of its leader."""
 
     answers = applies = True
 
@@ -94,8 +94,8 @@ def deaf(transport: object, *, answers: bool = True, applies: bool = True) -> Ma
     return control_over(log, store, transport)
 
 
-@pytest.mark.parametrize("call", ["world", "managers"])
-def test_reads_through_a_silent_leader_end(call: str) -> None:
+@pytest.mark.parametrize("call", ["read_state", "managers"])
+def test_read_via_unresponsive_leader_times_out(call: str) -> None:
     async def read() -> None:
         with pytest.raises(Unavailable, match="does not have a leader"):
             await getattr(deaf(BlackHole(), answers=False), call)()
@@ -103,7 +103,7 @@ def test_reads_through_a_silent_leader_end(call: str) -> None:
     assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
 
-def test_a_write_through_a_silent_leader_ends_as_unknown() -> None:
+def test_write_via_unresponsive_leader_is_ambiguous() -> None:
     async def write() -> None:
         with pytest.raises(Ambiguous, match="outcome is unknown"):
             await deaf(BlackHole()).submit(COMMAND)
@@ -111,7 +111,7 @@ def test_a_write_through_a_silent_leader_ends_as_unknown() -> None:
     assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
 
 
-def test_a_read_that_never_arrives_here_ends() -> None:
+def test_read_on_lagging_follower_times_out() -> None:
     async def read() -> None:
         with pytest.raises(Unavailable, match="lags behind"):
             await deaf(BlackHole(), applies=False).read_state()
@@ -119,7 +119,7 @@ def test_a_read_that_never_arrives_here_ends() -> None:
     assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
 
-def test_a_write_that_is_carried_out_is_no_failure_though_this_manager_is_cut_off() -> None:
+def test_committed_write_succeeds_despite_partition() -> None:
     class Wire:
         async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
             return DONE
@@ -134,7 +134,7 @@ def test_a_write_that_is_carried_out_is_no_failure_though_this_manager_is_cut_of
 
 
 def placed(*nodes: str) -> Store:
-    """A world with a task per node, named after it."""
+    """Return a store with one task per node, named after the node."""
     store = Store()
     tasks = [Put(Task(id=f"t-{node}", service_id="s", service_name="web", node_id=node)) for node in nodes]
     store.state = store.state.with_changes(tasks, 1, 1)
@@ -150,7 +150,7 @@ def problems(frames: list[TaskLogFrame]) -> list[str]:
     return sorted(frame.problem for frame in frames if frame.problem)
 
 
-def test_logs_through_a_silent_leader_end_and_name_every_node() -> None:
+def test_logs_via_unresponsive_leader_report_every_node() -> None:
     async def read() -> None:
         hole = BlackHole()
         broker = LogBroker(
@@ -191,13 +191,13 @@ def test_logs_wait_for_the_next_leader() -> None:
 
 
 class Stuck(Pipe):
-    """A session to a machine that takes nothing any more, and whose end nobody has noticed yet."""
+    """A session to a dead host that has not been detected yet. Sends block."""
 
     async def send(self, body: Body) -> None:
         await asyncio.sleep(EVER)
 
 
-def test_silent_nodes_do_not_hold_the_others_logs_up() -> None:
+def test_unresponsive_nodes_do_not_block_other_logs() -> None:
     async def read() -> None:
         store = placed("a", "b", "c", "d")
         held: dict[str, Session] = {}
@@ -230,14 +230,14 @@ def test_silent_nodes_do_not_hold_the_others_logs_up() -> None:
         await working
         assert problems(frames) == [f"node {node} is not available" for node in "abc"]
         assert [frame.data for frame in frames if frame.data] == [b"hello\n"]
-        await over(broker._background)  # it unsubscribes
+        await over(broker._background)  # the unsubscribe
         await over(messenger._in_flight)
 
     assert in_virtual_time(read) <= SEND_TIMEOUT + 1
 
 
 @pytest.mark.parametrize("says_end", [True, False])
-def test_a_node_that_breaks_off_is_named(says_end: bool) -> None:
+def test_truncated_log_stream_is_reported(says_end: bool) -> None:
     async def read() -> None:
         asked: asyncio.Queue[Body] = asyncio.Queue()
 
@@ -263,8 +263,8 @@ def test_a_node_that_breaks_off_is_named(says_end: bool) -> None:
     assert in_virtual_time(read) < 2
 
 
-def test_a_reader_that_leaves_holds_up_none_of_many_nodes() -> None:
-    """Each node's frame in waiting took a place that became free, and nobody made room again."""
+def test_closing_reader_unblocks_all_publishers() -> None:
+    """Each blocked publisher fills the freed queue slot, so the queue must be drained again after each."""
 
     async def read() -> None:
         subscription = manager_logs._Subscription({}, asyncio.Queue(manager_logs.MAX_BUFFERED_FRAMES))

@@ -1,4 +1,4 @@
-"""The one writer: batches, answers, retries, and losing the leadership."""
+"""The writer: batching, results, retries and loss of leadership."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SPEC = (
 
 
 class StepClock:
-    """A clock that only moves when told."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.wall, self.mono = 1_000, 0.0
@@ -39,7 +39,7 @@ class StepClock:
 
 
 class Running:
-    """A writer that leads, over a log in memory."""
+    """A leading writer over an in-memory log."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -75,7 +75,7 @@ def create(name: str, replicas: int = 3, **more: str) -> CreateService:
     return CreateService(id=f"id-{name}", spec=SPEC % (name, replicas), **more)
 
 
-async def test_a_service_reaches_assigned_tasks_in_one_entry(running: Running) -> None:
+async def test_service_tasks_are_assigned_in_one_entry(running: Running) -> None:
     before = len(running.log.entries)
     result = await running.writer.submit(create("web"))
     tasks = running.store.state.tasks_of(result.id)
@@ -85,7 +85,7 @@ async def test_a_service_reaches_assigned_tasks_in_one_entry(running: Running) -
     assert result.index == running.store.state.version
 
 
-async def test_what_arrives_meanwhile_goes_into_one_batch(running: Running) -> None:
+async def test_concurrent_commands_share_one_batch(running: Running) -> None:
     running.log.hold = asyncio.Event()
     first = asyncio.ensure_future(running.writer.submit(create("a")))
     await asyncio.sleep(0)
@@ -97,7 +97,7 @@ async def test_what_arrives_meanwhile_goes_into_one_batch(running: Running) -> N
     assert len(running.log.entries) == before + 2
 
 
-async def test_a_refusal_waits_for_what_it_is_based_on_and_changes_nothing(running: Running) -> None:
+async def test_rejection_waits_for_commit_and_changes_nothing(running: Running) -> None:
     await running.writer.submit(create("web"))
     state = running.store.state
     with pytest.raises(AlreadyExists):
@@ -107,8 +107,8 @@ async def test_a_refusal_waits_for_what_it_is_based_on_and_changes_nothing(runni
     assert running.store.state.services == state.services
 
 
-async def test_a_manager_that_leads_no_more_refuses_nothing_for_good(running: Running) -> None:
-    """What it refuses by the world that it knows, another leader may have changed."""
+async def test_deposed_leader_returns_no_permanent_error(running: Running) -> None:
+    """The state that the rejection is based on may have been changed by a newer leader."""
     await running.writer.submit(create("web"))
 
     async def deposed(*, timeout: float = 5.0) -> int:
@@ -119,7 +119,7 @@ async def test_a_manager_that_leads_no_more_refuses_nothing_for_good(running: Ru
         await running.writer.submit(create("web"))
 
 
-async def test_two_of_one_name_in_one_batch(running: Running) -> None:
+async def test_duplicate_name_in_one_batch(running: Running) -> None:
     one = create("same")
     two = CreateService(id="other", spec=SPEC % ("same", 1))
     answers = await asyncio.gather(
@@ -128,7 +128,7 @@ async def test_two_of_one_name_in_one_batch(running: Running) -> None:
     assert [type(answer).__name__ for answer in answers] == ["Result", "AlreadyExists"]
 
 
-async def test_a_retried_request_is_carried_out_once(running: Running) -> None:
+async def test_retried_request_is_applied_once(running: Running) -> None:
     command = create("web", request_id="r1")
     first = await running.writer.submit(command)
     again = await running.writer.submit(command)
@@ -137,12 +137,12 @@ async def test_a_retried_request_is_carried_out_once(running: Running) -> None:
     assert both[0].id == both[1].id
 
 
-async def test_stale_versions_are_refused(running: Running) -> None:
+async def test_stale_version_is_rejected(running: Running) -> None:
     with pytest.raises(OutOfSequence):
         await running.writer.submit(UpdateCluster(version=99, spec="{}"))
 
 
-async def test_losing_the_leadership_answers_everyone(running: Running) -> None:
+async def test_leadership_loss_fails_all_pending_commands(running: Running) -> None:
     running.log.hold = asyncio.Event()
     caught = asyncio.ensure_future(running.writer.submit(create("a")))
     await asyncio.sleep(0)
@@ -158,7 +158,7 @@ async def test_losing_the_leadership_answers_everyone(running: Running) -> None:
         await running.writer.submit(create("c"))
 
 
-async def test_an_entry_does_not_grow_with_the_service(running: Running) -> None:
+async def test_entry_size_is_independent_of_service_size(running: Running) -> None:
     await running.writer.submit(
         ObserveNode(node="m1", state=NodeState.READY, description=NodeDescription(hostname="m1", nano_cpus=1))
     )
@@ -169,7 +169,7 @@ async def test_an_entry_does_not_grow_with_the_service(running: Running) -> None
     assert max(sizes) <= MAX_PLANNED_CHANGES + 1
 
 
-async def test_a_batch_on_a_world_that_moved_is_decided_anew(running: Running) -> None:
+async def test_batch_based_on_stale_state_is_readmitted(running: Running) -> None:
     running.log.hold = asyncio.Event()
     answer = asyncio.ensure_future(running.writer.submit(create("late")))
     await asyncio.sleep(0)
@@ -194,14 +194,14 @@ def test_cluster_time_never_goes_back() -> None:
     assert time.now() == 5_000 + 2_000_000_000
 
 
-async def test_a_new_leader_gives_every_node_its_time_again_before_it_decides_anything() -> None:
+async def test_new_leader_resets_node_timeouts_before_planning() -> None:
     running = Running()
     await running.begin()
     seen = ObserveNode(node="m1", state=NodeState.UNKNOWN, message="the leader changed")
     await running.writer.submit(seen)
     running.task.cancel()
     await asyncio.gather(running.task, return_exceptions=True)
-    # Nobody leads for a minute; under the old leader the node's time would be over.
+    # No leader for a minute: under the old leader, the node's timeout would have expired.
     running.clock.wall += 60 * 10**9
     running.clock.mono += 60
     next_leader = Writer(running.log, running.store, running.clock)
@@ -214,7 +214,7 @@ async def test_a_new_leader_gives_every_node_its_time_again_before_it_decides_an
     await asyncio.gather(leading, return_exceptions=True)
 
 
-async def test_a_new_leader_of_thousands_of_nodes_needs_several_entries_and_plans_after_them() -> None:
+async def test_term_start_with_thousands_of_nodes_spans_entries() -> None:
     running = Running()
     await running.begin()
     running.task.cancel()
@@ -237,7 +237,7 @@ async def test_a_new_leader_of_thousands_of_nodes_needs_several_entries_and_plan
     next_leader = Writer(running.log, running.store, running.clock)
     leading = asyncio.create_task(next_leader.lead())
     await next_leader.ready.wait()
-    # Nobody judges nodes by what the last leader knew: the dispatcher begins when this is open.
+    # The dispatcher starts when `ready` is set, so no node may keep its state from the previous term.
     assert NodeState.READY not in {node.status.state for node in running.store.state.nodes}
     await next_leader.submit(create("web"))
     leading.cancel()
@@ -249,7 +249,7 @@ async def test_a_new_leader_of_thousands_of_nodes_needs_several_entries_and_plan
     assert (states.count(NodeState.UNKNOWN), states.count(NodeState.DOWN)) == (1499, 1)
 
 
-async def test_a_term_has_one_planner_which_knows_the_world_before_its_first_plan() -> None:
+async def test_one_planner_per_term_is_prepared_before_planning() -> None:
     running = Running()
     await running.begin()
     await running.writer.submit(create("web"))
@@ -280,8 +280,8 @@ async def test_a_term_has_one_planner_which_knows_the_world_before_its_first_pla
     assert set(heard[first:]) == {"plan"}
 
 
-async def test_a_plan_that_takes_long_keeps_nothing_else_waiting() -> None:
-    """A leader that planned for seconds without a word was taken for dead."""
+async def test_long_plan_yields_to_event_loop() -> None:
+    """A leader that blocks the event loop for seconds would be considered dead."""
     running, heard = Running(), list[str]()
 
     class Slow(Planner):
@@ -314,10 +314,8 @@ async def test_a_plan_that_takes_long_keeps_nothing_else_waiting() -> None:
 
 
 @pytest.mark.parametrize("part", ["admission", "plan"])
-async def test_who_asked_is_answered_though_the_leader_fails(
-    part: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A manager that was promoted waited for ever, and with it everybody's change of roles."""
+async def test_callers_get_error_when_writer_fails(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An unresolved command would block a promotion indefinitely, and with it all other role changes."""
     running = Running()
 
     def fails(*_: object, **__: object) -> None:

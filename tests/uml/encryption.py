@@ -1,5 +1,7 @@
-"""Runs in a machine of its own (machine.py): two nodes and a stranger on one underlay, an encrypted network and a
-plain one beside it, by the real adapters. Writes down what it saw; test_encryption.py says what it should be.
+"""IPsec scenario that runs inside User-mode Linux, using the real adapters.
+
+Two nodes and a non-member host share an underlay with one encrypted and one unencrypted network. This module
+records observations, and test_encryption.py asserts on them.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from tests.contracts.tap import Tap
 
 PLAIN, SEALED = 4789, 4790
 SECRET, OPEN = 5000, 5001
-"""VXLAN ids."""
+"""VXLAN IDs."""
 MTU = 1500 - 50 - 34
 CANARY = b"canary-that-nobody-may-see"
 NODES = ("10.99.0.1", "10.99.0.2")
@@ -76,7 +78,7 @@ def udp(space: str, address: str, port: int = 7000) -> socket.socket:
 
 
 class Echo(threading.Thread):
-    """Sends back what comes to a node's end of a network."""
+    """UDP echo server on a node's address in a network."""
 
     def __init__(self, node: Node, vni: int) -> None:
         super().__init__(daemon=True)
@@ -94,9 +96,9 @@ class Echo(threading.Thread):
 
 
 def asked(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
-    """Whether the other node's echo answers."""
+    """Return whether the other node's echo server responds."""
     with udp(node.room(vni), INSIDE[vni][node.number]) as made:
-        made.setsockopt(socket.IPPROTO_IP, 10, 2)  # never in fragments
+        made.setsockopt(socket.IPPROTO_IP, 10, 2)  # never fragment
         made.settimeout(wait)
         try:
             made.sendto(data, (INSIDE[vni][1 - node.number], 7001))
@@ -106,7 +108,7 @@ def asked(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
 
 
 def frame(node: Node, word: bytes) -> bytes:
-    """A VXLAN packet that brings the node's echo a datagram, as if the other node had sent it."""
+    """Build a VXLAN packet for the node's echo server that appears to come from the other node."""
     source, target = (socket.inet_aton(INSIDE[SECRET][item]) for item in (1 - node.number, node.number))
     datagram = struct.pack("!HHHH", 7000, 7001, 8 + len(word), 0) + word
     head = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(datagram), 1, 0, 64, 17, 0, source, target)
@@ -120,7 +122,7 @@ def frame(node: Node, word: bytes) -> bytes:
 
 
 def raw_esp(space: str, target: str, source: str, payload: bytes) -> None:
-    """An ESP packet of anybody's."""
+    """Send a raw ESP packet from any source address."""
     with run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as made:
         head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(payload), 1, 0, 64, 50, 0)
         made.sendto(head + socket.inet_aton(source) + socket.inet_aton(target) + payload, (target, 0))
@@ -140,7 +142,7 @@ def shell(space: str, command: str) -> str:
 
 
 class Stream(threading.Thread):
-    """Numbered datagrams to and fro, as long as it runs."""
+    """Sends numbered datagrams and counts the echoes until stopped."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(daemon=True)
@@ -167,7 +169,7 @@ class Stream(threading.Thread):
 
 
 async def rotations(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
-    """Turns of the ring under traffic, each node hearing of them at another time, in both orders."""
+    """Rotate keys under traffic, updating the nodes at different times and in both orders."""
     stream = Stream(one)
     marks = []
     for turn in range(1, 7):
@@ -182,7 +184,7 @@ async def rotations(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
 
 
 async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: Tap) -> dict[str, Any]:
-    """What others try against the first node; words that its echo hears."""
+    """Send unauthorized packets to the first node, and record which ones reach its echo server."""
     echo.heard.clear()
     before = statistics(one.space)
     run_in_netns(unauthenticated, send, one.address, SEALED, frame(one, b"stranger"))
@@ -231,7 +233,7 @@ async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: T
 
 
 async def meddling(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
-    """What others remove, or change, is seen and mended."""
+    """Check that external changes to the IPsec state are detected and repaired."""
     found: dict[str, Any] = {}
     table = one.table(7, 8, 9, sending=8)
     spi = "$(ip xfrm state list src {0} | grep -o 'spi 0x[0-9a-f]*' | head -1)"
@@ -305,7 +307,7 @@ ip xfrm policy add src 10.1.1.1 dst 10.1.1.2 dir out tmpl src 10.1.1.1 dst 10.1.
 
 
 async def cleared(one: Node) -> dict[str, Any]:
-    """What is left is the administrator's, all of it."""
+    """Check that `clear` removes all of swarmpy's IPsec state and none of the administrator's."""
     look = "ip xfrm state; ip xfrm policy"
     await one.cipher.clear()
     nothing = shell(one.space, look)
@@ -320,7 +322,7 @@ async def cleared(one: Node) -> dict[str, Any]:
 
 
 async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
-    """An agent that starts anew and knows no secrets yet takes away none."""
+    """Check that a restarted agent without keys leaves the installed ones in place."""
     new = KernelIpsec(one.space)
     held = await one.cipher.observe()
     mark = await new.apply(one.table())
@@ -328,7 +330,7 @@ async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
 
 
 async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
-    """Two peers have, by chance, the same index towards the first node, with each secret."""
+    """Give two peers the same SPI toward the first node, for every key."""
     derived, target = ipsec._derive_association, socket.inet_aton(one.address)
 
     def clashing(secret: bytes, source: bytes, to: bytes) -> ipsec.Association:
@@ -346,8 +348,11 @@ async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, 
 
 
 async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dict[str, Any]:
-    """An agent dies before each of its calls that make, change or clear; the next one mends or clears. Of a large
-    table the kernel gets a part in each message, so here every entry is one of its own."""
+    """Crash the agent before each call that creates, changes or clears state, then repair or clear with a new
+    one.
+
+    Large tables are sent to the kernel in batches, so the batch size is set to 1 here.
+    """
     former = replace(one.table(8, 9, 10, sending=9), peers=(one.peer, STRANGER))
     wanted = one.table(9, 10, 11, sending=10)
     await two.cipher.apply(two.table(8, 9, 10, sending=9))
@@ -373,13 +378,13 @@ async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dic
 
 
 async def bring(node: Node, table: IpsecTable | None) -> None:
-    """An agent's new life makes it so, and ends."""
+    """Apply `table` as a newly started agent, or clear everything if it is None."""
     cipher = KernelIpsec(node.space)
     await (cipher.apply(table) if table else cipher.clear())
 
 
 async def alone(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
-    """A node that missed two turns can read nobody and be read by nobody; one turn is enough to come back."""
+    """Check that nodes two key rotations apart cannot communicate, but nodes one rotation apart can."""
     await two.cipher.apply(two.table(9, 10, 11, sending=10))
     apart = await ask(one, SECRET, CANARY, 0.5)
     await two.cipher.apply(replace(two.table(8, 9, 10, sending=9)))
@@ -387,7 +392,7 @@ async def alone(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]
 
 
 def port_of(lab: Lab, number: int) -> str:
-    """The hub's port of the node that was plugged in so many after the first."""
+    """Return the hub port of the node with index `number`, in order of connection."""
     ports = [line.split(": ")[1].split("@")[0] for line in ip(f"-n {Lab.name(lab.hub)} -o link show master under").splitlines()]  # fmt: skip
     return sorted(ports, key=lambda name: int(name[1:]))[number]
 

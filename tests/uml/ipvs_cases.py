@@ -1,4 +1,4 @@
-"""What IPVS alone must do, beyond the contract of every balancer. Run inside User-mode Linux by test_ipvs.py."""
+"""IPVS-specific tests beyond the load balancer contract. Run inside User-mode Linux by test_ipvs.py."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def services(space: str) -> dict[int, diff.Service]:
 
 
 def connections(space: str) -> diff.Service:
-    """The service for TCP of the only virtual address that has servers or drains."""
+    """Return the TCP service of the only VIP that has active or draining servers."""
     (found,) = (one for mark, one in services(space).items() if not mark & 0x800000)
     return found
 
 
-async def test_a_removed_server_drains_for_as_long_as_it_takes(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+async def test_removed_server_drains_until_connections_close(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     first, second = table(*BACKENDS[:2]), table(BACKENDS[1])
     await balancer.apply(lab.client, first, None)
     opened = [connect(lab.client, VIP, 80) for _ in range(2)]
@@ -55,7 +55,7 @@ async def test_a_removed_server_drains_for_as_long_as_it_takes(balancer: IpvsBal
         assert await balancer.observe(lab.client) == print_of, "what drains is no drift"
         assert connections(lab.client).servers[BACKENDS[0]].weight == 0
         assert say(held[BACKENDS[0]]) == BACKENDS[0]
-    # back again while it drains: the same connection, and new ones
+    # Re-add it while it drains: the existing connection survives and new ones work.
     await balancer.apply(lab.client, first, second)
     assert say(held[BACKENDS[0]]) == BACKENDS[0]
     assert set(answers(lab.client, VIP, count=4)) == set(BACKENDS[:2])
@@ -63,11 +63,11 @@ async def test_a_removed_server_drains_for_as_long_as_it_takes(balancer: IpvsBal
     for made in held.values():
         made.close()
     until = time.monotonic() + 30
-    while BACKENDS[0] in connections(lab.client).servers:  # the kernel remembers closed ones for 10 s
+    while BACKENDS[0] in connections(lab.client).servers:  # closed connections are tracked for 10 s
         assert time.monotonic() < until
         await asyncio.sleep(0.5)
         assert await balancer.observe(lab.client) == print_of
-    # a whole service goes the same way, and at once where nothing is open
+    # A whole service drains the same way, and is removed at once if it has no connections.
     await balancer.apply(lab.client, SandboxTable(), second)
     until = time.monotonic() + 30
     while services(lab.client):
@@ -85,11 +85,11 @@ async def test_idle_connections_are_kept_for_days(balancer: IpvsBalancer, lab: L
     made.close()
 
 
-async def test_who_comes_from_a_port_used_before_gets_a_server_that_serves(
+async def test_reused_source_port_gets_active_server(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
 ) -> None:
-    """With conn_reuse_mode 0 he would get the old one, which is leaving."""
+    """With conn_reuse_mode 0, the connection would go to the draining server."""
     await balancer.apply(lab.client, table(BACKENDS[0]), None)
     source = ("10.50.0.21", 45678)
     assert call(lab.client, VIP, 80, source=source)[0] == BACKENDS[0]
@@ -98,7 +98,7 @@ async def test_who_comes_from_a_port_used_before_gets_a_server_that_serves(
         assert call(lab.client, VIP, 80, source=source)[0] == BACKENDS[1]
 
 
-async def test_a_caller_who_waits_for_a_dead_server_gets_another(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+async def test_pending_connection_to_dead_server_is_rescheduled(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     dead = table("10.50.0.99")
     run_in_netns(lab.client, ip, "neigh", "add", "10.50.0.99", "lladdr", "02:00:00:00:00:99", "dev", "eth0")
     await balancer.apply(lab.client, dead, None)
@@ -130,7 +130,7 @@ def told(*what: Command) -> None:
 
 
 def off_and_on() -> None:
-    """As the Engine may do while it makes a container."""
+    """Toggle IPv6, as the Engine may do while it creates a container."""
     for value in ("1", "0"):
         routes.write_sysctl("ipv6/conf/lo/disable_ipv6", value)
 
@@ -168,7 +168,7 @@ NFT_DAMAGE = {
 
 
 def by_nftables() -> bool:
-    """Whether marks are made by nftables on this kernel: what the balancer prefers."""
+    """Return whether this kernel supports marking with nftables, which the load balancer prefers."""
     try:
         run_in_new_netns(NftMarker().probe)
     except NetworkError:
@@ -176,7 +176,7 @@ def by_nftables() -> bool:
     return True
 
 
-async def test_damage_by_others_is_seen_and_mended(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+async def test_drift_is_detected_and_repaired(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     wanted = table(*BACKENDS)
     print_of = await balancer.apply(lab.client, wanted, None)
     run_in_netns(lab.client, tables, "-t", "mangle", "-A", "INPUT", "-j", "ACCEPT")
@@ -190,12 +190,12 @@ async def test_damage_by_others_is_seen_and_mended(balancer: IpvsBalancer, lab: 
     run_in_netns(lab.client, tables, "-t", "mangle", "-F", "INPUT")
 
 
-async def test_a_change_that_was_cut_short_is_done_again(
+async def test_interrupted_apply_is_completed(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """After each step, as by a crash."""
+    """Simulate a crash after each step."""
     first, second = table(*BACKENDS[:2]), table(*BACKENDS[1:])
     whole = kernel.execute
     for cut in range(4):
@@ -221,7 +221,7 @@ async def test_a_change_that_was_cut_short_is_done_again(
         assert answers(lab.client, VIP, count=4) == dict.fromkeys(BACKENDS[1:], 2)
 
 
-async def test_a_thousand_services_and_one_change_among_them(
+async def test_one_change_among_1000_services(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
@@ -235,7 +235,7 @@ async def test_a_thousand_services_and_one_change_among_them(
         return whole(todo)
 
     monkeypatch.setattr(kernel, "execute", counted)
-    # services of other namespaces: /proc/net/ip_vs leaves ours out then
+    # With services in other namespaces, /proc/net/ip_vs omits ours.
     others = SandboxTable(services=big().services[:200])
     await balancer.apply(lab.backends[BACKENDS[1]], others, None)
     told.clear()
@@ -248,7 +248,7 @@ async def test_a_thousand_services_and_one_change_among_them(
     print_of = await balancer.apply(lab.client, big(changed=500), big())
     print(f"one of them changed: {time.monotonic() - started:.2f} s")
     assert Counter(item.kind for item in told) == {
-        # ten addresses move by one: nine stay
+        # Ten addresses shift by one, so nine stay.
         CommandType.ADD_SERVER: 2, CommandType.SET_SERVER: 1, CommandType.REMOVE_SERVER: 1,
     }  # fmt: skip
     started = time.monotonic()
@@ -257,19 +257,19 @@ async def test_a_thousand_services_and_one_change_among_them(
     assert len(services(lab.client)) == 2000
 
 
-async def test_returns_need_nftables_and_services_work_without(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+async def test_return_routes_need_nftables_but_services_do_not(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     wanted = SandboxTable(
         table(*BACKENDS).services, "10.50.0.21", (Return(1, "02:00:00:00:00:01", "10.50.0.6"),)
     )
     without = IpvsBalancer((IptablesMarker,))
-    with pytest.raises(NetworkError, match="containers on the ingress network need nftables"):
+    with pytest.raises(NetworkError, match="containers on the ingress network require nftables"):
         await without.apply(lab.client, wanted, None)
     assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     await without.clear(lab.client)
 
 
-async def test_a_namespace_where_version_6_is_switched_off(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
-    """As the Engine does it in containers whose networks have none."""
+async def test_namespace_with_ipv6_disabled(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+    """The Engine disables IPv6 in containers whose networks do not use it."""
     wanted = table(*BACKENDS)
     space = lab.space("four")
     lab.plug(space, "eth0", "br0", "10.50.0.31/24")
@@ -283,8 +283,8 @@ async def test_a_namespace_where_version_6_is_switched_off(balancer: IpvsBalance
     await balancer.clear(space)
 
 
-async def test_what_ipvs_does_not_balance_never_leaves(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
-    """A protocol that it does not know is answered, or not, by the client's own kernel."""
+async def test_unsupported_protocol_stays_in_namespace(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+    """A protocol that IPVS does not support is handled by the client's own kernel."""
     await balancer.apply(lab.client, table(BACKENDS[0]), None)
     with run_in_netns(
         lab.backends[BACKENDS[0]], socket.socket, socket.AF_INET, socket.SOCK_RAW, 253
@@ -292,14 +292,14 @@ async def test_what_ipvs_does_not_balance_never_leaves(balancer: IpvsBalancer, l
         heard.setblocking(False)
         with run_in_netns(lab.client, socket.socket, socket.AF_INET, socket.SOCK_RAW, 253) as sender:
             sender.sendto(b"x", (VIP, 0))
-        made, _, _ = run_in_netns(lab.client, dial, VIP, 80)  # which went the same way after it
+        made, _, _ = run_in_netns(lab.client, dial, VIP, 80)  # took the same path after the raw packet
         made.close()
         with pytest.raises(BlockingIOError):
             heard.recv(100)
 
 
 class Other:
-    """A balancer that leaves alone what is there: for a kernel without nftables."""
+    """A no-op load balancer, for kernels without nftables."""
 
     name = "other"
 
@@ -313,7 +313,7 @@ class Other:
         pass
 
 
-async def test_another_balancer_takes_over_and_open_connections_go_on(
+async def test_migration_keeps_open_connections(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
 ) -> None:
@@ -347,7 +347,7 @@ async def test_another_balancer_takes_over_and_open_connections_go_on(
     assert nftables or "swarmpy" not in run_in_netns(lab.client, ipvs_rules).lower()
 
 
-async def test_a_balancer_that_took_over_clears_all(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+async def test_clear_after_migration_removes_ipvs_state(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, _, _ = connect(lab.client, VIP, 80)
     after = MigratingBalancer(NftBalancer() if by_nftables() else Other(), drain_ipvs)
@@ -360,7 +360,7 @@ async def test_a_balancer_that_took_over_clears_all(balancer: IpvsBalancer, lab:
     await after.clear("/run/netns/none-that-there-is")
 
 
-async def test_a_sweep_that_was_cut_short_is_done_again(
+async def test_interrupted_cleanup_is_retried(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,

@@ -1,4 +1,4 @@
-"""IPVS's list of services while other namespaces change theirs. Run inside User-mode Linux by test_ipvs.py."""
+"""Listing IPVS services while other namespaces change theirs. Run inside User-mode Linux by test_ipvs.py."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.contracts.netlab import Lab
 from tests.contracts.test_balancer import BACKENDS, balancer, big, lab  # noqa: F401  fixtures
 
 
-async def test_services_are_found_though_others_go_while_they_are_listed(
+async def test_list_is_complete_despite_concurrent_removals(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The kernel counts the services of all namespaces to find its place in the list again."""
+    """The kernel resumes a dump by counting the services of all namespaces."""
     elsewhere = lab.backends[BACKENDS[1]]
     some = SandboxTable(services=big().services[:200])
     await balancer.apply(lab.client, some, None)

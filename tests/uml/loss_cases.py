@@ -21,7 +21,7 @@ BACKENDS = ("10.70.0.12", "10.70.0.13")
 
 
 class Node:
-    """One node: its own namespace with a cable to the others, and its overlay."""
+    """A node: a namespace with an underlay link, and its overlay."""
 
     def __init__(self, lab: Lab, number: int, folder: Path) -> None:
         folder.mkdir()
@@ -53,7 +53,7 @@ async def balancer() -> IpvsBalancer:
 
 
 async def test_services_over_a_lossy_underlay(balancer: IpvsBalancer) -> None:
-    """TCP repeats what is lost. Nothing that is compared with the kernel depends on what arrives: no repairs."""
+    """TCP retransmits lost packets. Observed kernel state does not depend on traffic, so no drift appears."""
     lab, nodes = Lab(), []
     with tempfile.TemporaryDirectory() as directory:
         try:
@@ -70,8 +70,8 @@ async def test_services_over_a_lossy_underlay(balancer: IpvsBalancer) -> None:
             table = SandboxTable(services=(VirtualService(VIP, BACKENDS),))
             print_of = await balancer.apply(client, table, None)
             seen = [await node.overlay.observe() for node in nodes]
-            # Not more: of a connection that loses a fifth of its packets each way, one in a thousand does not
-            # open in 100 s, as TCP waits for twice as long after each loss.
+            # At 20% loss each way, 1 connection in 1,000 fails to open in 100 s because of TCP's exponential
+            # backoff, so stop at 10%.
             for loss in (1, 5, 10):
                 for node in nodes:
                     run_in_netns(node.space, netem, loss)
@@ -88,7 +88,7 @@ async def test_services_over_a_lossy_underlay(balancer: IpvsBalancer) -> None:
             for node in nodes:
                 await node.overlay.clear()
                 node.overlay.close()
-                # the overlay binds its folder onto itself with its first namespace
+                # The overlay bind-mounts its directory onto itself when it creates its first namespace.
                 subprocess.run(["umount", str(node.directory)], capture_output=True, check=False)
             lab.close()
 

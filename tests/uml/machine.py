@@ -1,12 +1,12 @@
-"""Another kernel, as a process: Debian's User-mode Linux, which has what this machine's kernel may lack (IPVS,
-VXLAN, netem), with this machine's files read-only as its root.
+"""Runs a command under Debian's User-mode Linux, for kernel features that the host may lack (IPVS, VXLAN,
+netem).
 
-What belongs here: booting it, running one command in it, its output and status, its end, and a disk of its own that
-outlives it (`running`). What does not: what is tested there. A machine lives as long as one command. Where it cannot run, MachineError says what is
-missing; nothing is skipped. It leaves no process and no file behind, whatever happens to it.
+The host's file system is the read-only root, and `running` adds a persistent disk. Each machine runs one
+command and leaves no processes or files behind. If it cannot run, MachineError names what is missing; tests
+are never skipped.
 
-Where SWARMPY_KERNEL is `here` no machine is started: the command runs on this kernel, which then is one of
-`python -m tests.qemu`.
+With SWARMPY_KERNEL=here no machine is started and the command runs on the current kernel, as under `python -m
+tests.qemu`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ KERNEL = "linux.uml"
 MODULES = Path("/usr/lib/uml/modules")
 REGISTERS = Path(__file__).with_name("registers.c")
 VOICE = "/dev/ttyS0"
-"""In a machine: where its command speaks to the outside (see `running`)."""
+"""The device inside the machine for streaming output to the host (see `running`)."""
 DISK = "/run/disk"
-"""In a machine: its own disk."""
+"""The mount point of the persistent disk inside the machine."""
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 _INIT = """#!/bin/sh
@@ -59,12 +59,12 @@ sync
 
 
 class MachineError(Exception):
-    """The machine could not be started, or did not come to its end."""
+    """The machine failed to start or to finish."""
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """What the command left: its exit status, all that it and the kernel printed, and its files by name."""
+    """A command's exit status, its and the kernel's output, and its files by name."""
 
     status: int
     output: str
@@ -73,7 +73,7 @@ class Done:
 
 
 def missing() -> list[str]:
-    """What is not installed, as sentences."""
+    """Return a message for each missing prerequisite."""
     found = []
     for program, package in ((KERNEL, "user-mode-linux"), ("modprobe", "kmod"), ("busybox", "busybox-static"),
                              ("ip", "iproute2"), ("iptables-legacy-restore", "iptables")):  # fmt: skip
@@ -94,9 +94,10 @@ def run(
     deadline: float = 90,
     memory: str = "512M",
 ) -> Done:
-    """Boot, load the kernel's modules, run the command in the project's folder, power off.
+    """Boot, load kernel modules, run the command in the project directory and power off.
 
-    What the command writes to /run/out is found in `files`. Raises MachineError, also when the deadline passes.
+    Files written to /run/out are returned in `files`. Raises MachineError, including when the deadline
+    passes.
     """
     if os.environ.get("SWARMPY_KERNEL") == "here":
         return _here(command, modules, environment or {}, deadline * timeout_scale())
@@ -132,28 +133,31 @@ def _here(
 
 
 def python(code: str, **more) -> Done:
-    """`run` of a Python program, with this Python."""
+    """Call `run` on a Python program, using the current interpreter."""
     return run([sys.executable, "-c", code], **more)
 
 
 class Running:
-    """A machine under way. `voice`: the end of a pipe (to be closed by whoever reads it) where that arrives which its
-    command writes to VOICE, at once."""
+    """A running machine. `voice` is an unbuffered pipe of what its command writes to SERIAL_DEVICE; the reader closes
+    it.
+    """
 
     def __init__(self, process: subprocess.Popen[bytes], voice: int) -> None:
         self._process = process
         self.voice = voice
 
     def cut(self) -> None:
-        """The power is gone: kill -9 the kernel. What it had not yet written to its disk is lost with it."""
+        """Simulate a power cut by killing the kernel. Data that it has not written to its disk is lost."""
         _end(self._process)
 
 
 @contextmanager
 def running(command: Sequence[str], *, disk: Path, memory: str = "512M") -> Iterator[Running]:
-    """Boot with the image of an ext4 file system mounted on DISK, begin the command in the project's folder, and do
-    not wait for it. The machine ends with the block. What is written to the image stays, as far as the machine's
-    kernel wrote it: this machine's page cache survives. Raises MachineError."""
+    """Boot with the ext4 image `disk` mounted on DISK, and start the command in the project directory.
+
+    The machine is stopped when the block exits. Data that its kernel wrote to the image persists, because the
+    host's page cache survives. Raises MachineError.
+    """
     if lacks := missing():
         raise MachineError("User-mode Linux cannot run: " + "; ".join(lacks))
     with tempfile.TemporaryDirectory(prefix="swarmpy-uml-") as place:
@@ -176,7 +180,7 @@ def running(command: Sequence[str], *, disk: Path, memory: str = "512M") -> Iter
 
 
 def image(path: Path, megabytes: int = 64) -> None:
-    """Make the image of an empty ext4 file system."""
+    """Create an empty ext4 image."""
     program = shutil.which("mkfs.ext4", path=_PATH)
     if program is None:
         raise MachineError("mkfs.ext4 is not installed: apt-get install e2fsprogs")
@@ -203,7 +207,7 @@ def _work(command: Sequence[str], modules: Sequence[str], environment: Mapping[s
 
 
 def _prepare(place: Path, work: str, memory: str, disk: str = "") -> tuple[list[str], dict[str, str]]:
-    """The first program of a machine whose files are at `place`; the command line that boots it, its environment."""
+    """Write the init program to `place`, and return the boot command line and its environment."""
     out, init = place / "out", place / "init"
     out.mkdir()
     init.write_text(_INIT.format(
@@ -242,12 +246,14 @@ def _boot(place: Path, work: str, deadline: float, memory: str) -> Done:
 
 
 def _wide() -> bool:
-    """Whether the processor has registers that User-mode Linux does not know of (see registers.c)."""
+    """Return whether the CPU has registers that User-mode Linux does not support (see registers.c)."""
     return "amx_tile" in Path("/proc/cpuinfo").read_text().split()
 
 
 def _wider(place: Path) -> dict[str, str]:
-    """What makes it run with them. Raises MachineError where that cannot be compiled."""
+    """Compile the workaround for those registers and return its environment. Raises MachineError on
+    failure.
+    """
     if not _wide():
         return {}
     library = place / "registers.so"
@@ -275,7 +281,7 @@ def _shown(out: Path, console: Path) -> str:
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
-    """Kill it with all its processes, and see them gone."""
+    """Kill the machine's processes and wait until they are gone."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()

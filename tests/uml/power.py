@@ -1,15 +1,12 @@
-"""Power cuts: a log under load on a disk of its own, in a machine whose power goes at any moment.
+"""Power-cut test for the Raft log under write load.
 
-python -m tests.uml.power --cuts 50 --seed 1         a campaign, which fails with an assertion; --write puts its figures down
-python -m tests.uml.power --unsynced                 the same with fdatasync turned off: has to fail
+    python -m tests.uml.power --cuts 50 --seed 1    run a campaign; --write records its figures
+    python -m tests.uml.power --unsynced            disable fdatasync; must fail
 
-The manager's log (adapters/raft on adapters/disk) writes numbered entries to an ext4 file system on a block device of
-User-mode Linux. Each number comes out through a serial line once `propose` returned. Then the kernel is killed with
-SIGKILL: all that it had not written to its block device is gone, as with a power cut. The next boot on the same image
-says what the log holds: every number that ever came out, each once, and nothing that was never sent.
-
-What belongs here: both ends of that. What does not: the writing child and its check (tests/adapters/raft/killing.py), the
-machine (machine.py).
+The log writes numbered entries to ext4 on a User-mode Linux block device, and prints each number to a serial
+line once `propose` returns. The kernel is then killed with SIGKILL, which loses everything not yet written to
+the device. After the next boot, the log must contain every acknowledged number exactly once and nothing that
+was never proposed.
 """
 
 from __future__ import annotations
@@ -32,15 +29,15 @@ from tests.adapters.raft.killing import WRITERS, check, child, watch
 from tests.uml import machine
 
 OPENING = 90.0
-"""Seconds for a boot."""
+"""Boot timeout in seconds."""
 BOOT = 4.0
-"""Seconds within which cuts during the boot and the log's start fall."""
+"""Window in seconds for cuts during boot and log recovery."""
 MOST = 400
-"""Acknowledgements before a cut, at most."""
+"""Maximum acknowledgements before a cut."""
 
 
 def standalone(first: int, *, bulk: bool, unsynced: bool) -> None:
-    """What runs inside the machine. `unsynced`: fdatasync does nothing, as a bug would have it."""
+    """Run the writer inside the machine. `unsynced` makes fdatasync a no-op, to simulate a bug."""
     if unsynced:
         os.fdatasync = lambda file: None
     out = os.open(machine.VOICE, os.O_WRONLY | os.O_NOCTTY)
@@ -57,7 +54,9 @@ def _begun(image: Path, first: int, *, bulk: bool, unsynced: bool) -> Iterator[m
 
 
 def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
-    """So many power cuts on one disk, then one more boot. Raises AssertionError for anything lost or made up."""
+    """Cut the power `number` times, then boot once more. Raises AssertionError for lost or phantom
+    entries.
+    """
     rng = random.Random(seed)
     acked: set[int] = set()
     sent = opened = 0
@@ -79,7 +78,7 @@ def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
                 check(json.loads(lines[0][5:]), acked, sent)
             said = [int(line) for line in lines[1:]]
             acked |= set(said)
-            sent = max([sent, *said]) + WRITERS + 1 + 1000  # numbers in flight are never used again
+            sent = max([sent, *said]) + WRITERS + 1 + 1000  # never reuse numbers in flight
     return {
         "cuts": number,
         "opened": opened,
@@ -90,7 +89,7 @@ def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
 
 
 def main() -> None:
-    """See the file's charter."""
+    """Run the campaign, or the writer if inside the machine."""
     parser = argparse.ArgumentParser(prog="python -m tests.uml.power")
     parser.add_argument("--cuts", type=int, default=5)
     parser.add_argument("--seed", type=int, default=1)
@@ -102,7 +101,7 @@ def main() -> None:
     if asked.guest is not None:
         standalone(asked.guest, bulk=asked.bulk, unsynced=asked.unsynced)
     else:
-        from tests.report import RELIABILITY, Report  # not to be had in the machine whose power is cut
+        from tests.report import RELIABILITY, Report  # not available inside the machine
 
         with Report("tests.uml.power", write=asked.write, page=RELIABILITY) as report:
             found = cuts(asked.cuts, asked.seed, unsynced=asked.unsynced)

@@ -1,7 +1,7 @@
-"""SCTP by real associations: through a virtual address and through the routing mesh.
+"""Real SCTP associations through a VIP and through the routing mesh.
 
-The kernels that CI has of its own know no SCTP sockets; there, the first packet alone is looked at (tests/contracts).
-The cases with a `balancer` are run inside User-mode Linux by test_ipvs.py; `python -m tests.qemu` runs all of them.
+CI's host kernels have no SCTP sockets, so tests/contracts checks only the first packet. Cases that take a
+`balancer` are run inside User-mode Linux by test_ipvs.py; `python -m tests.qemu` runs all of them.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ from tests.contracts.test_balancer import (  # noqa: F401  fixtures
 )
 
 EVENT_LOOP = asyncio.new_event_loop
-"""uvloop's streams are TCP's only."""
+"""uvloop's streams support only TCP."""
 PORT = 80
 PATIENCE = 20.0
 MANY = bytes(range(256)) * 1000
-"""More than a socket's buffer holds..."""
+"""A payload larger than the socket buffer."""
 MESSAGE = 8000
-"""...in messages that do not fit a packet."""
+"""Message size in bytes, larger than one packet."""
 
 
 def opened(space: str, address: str) -> socket.socket:
-    """An SCTP socket of that namespace, for addresses of that version."""
+    """Open an SCTP socket in namespace `space`, with the address family of `address`."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     made = run_in_netns(space, socket.socket, family, socket.SOCK_STREAM, socket.IPPROTO_SCTP)
     made.setblocking(False)
@@ -53,7 +53,7 @@ def opened(space: str, address: str) -> socket.socket:
 
 
 async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
-    """In messages, one after the other: none may be larger than the socket's buffer."""
+    """Send `data` one message at a time, because no message may exceed the socket buffer."""
     writer.transport.set_write_buffer_limits(0)
     for at in range(0, len(data), MESSAGE):
         writer.write(data[at : at + MESSAGE])
@@ -61,7 +61,7 @@ async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
 
 
 async def answer(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Who comes is told the server's name and his own address, and then gets back all that he sends."""
+    """Send the server's name and the client's address, then echo everything received."""
     try:
         writer.write(f"{name} {writer.get_extra_info('peername')[0]}\n".encode())
         while data := await reader.read(1 << 16):
@@ -72,7 +72,7 @@ async def answer(name: str, reader: asyncio.StreamReader, writer: asyncio.Stream
 
 @asynccontextmanager
 async def servers(spaces: Mapping[str, str]) -> AsyncIterator[None]:
-    """One in each namespace, at all its addresses; by name, which is one of the addresses."""
+    """Run a server in each namespace. The keys of `spaces` are addresses, which also serve as names."""
     async with AsyncExitStack() as stack:
         for name, space in spaces.items():
             listening = opened(space, name)
@@ -87,7 +87,7 @@ async def servers(spaces: Mapping[str, str]) -> AsyncIterator[None]:
 
 
 class Association:
-    """A client's. `who`: the server that answers; `seen`: the client's address as it sees it."""
+    """A client association. `who` is the responding server and `seen` the client address that it sees."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, greeting: str) -> None:
         self.reader, self.writer = reader, writer
@@ -112,7 +112,7 @@ class Association:
 
 
 async def asked(space: str, address: str, port: int = PORT, *, count: int) -> Counter[tuple[str, str]]:
-    """(who answered, the address that it saw) of so many associations, one after the other."""
+    """Open `count` associations in sequence, and count them by (server, client address seen)."""
     found = Counter[tuple[str, str]]()
     for _ in range(count):
         one = await Association.begin(space, address, port)
@@ -124,10 +124,10 @@ async def asked(space: str, address: str, port: int = PORT, *, count: int) -> Co
 @pytest.mark.parametrize(
     ("vip", "backends", "client"), [(VIP, BACKENDS, CLIENT), (VIP6, BACKENDS6, CLIENT6)], ids=["4", "6"]
 )
-async def test_associations_through_a_virtual_address(
+async def test_associations_through_vip(
     balancer: Balancer, lab: Lab, vip: str, backends: tuple[str, ...], client: str  # noqa: F811
 ) -> None:  # fmt: skip
-    """Each in turn, the client's address kept, whole, and on to its end when its server leaves."""
+    """Associations are round-robin, keep the client address and data intact, and survive backend removal."""
     whole = table(*backends, vip=vip)
     async with servers(dict(zip(backends, lab.backends.values(), strict=True))):
         await balancer.apply(lab.client, whole, None)
@@ -144,23 +144,23 @@ async def test_associations_through_a_virtual_address(
         await kept.end()
 
 
-@pytest.mark.parametrize("world", [mesh4, mesh6], ids=["4", "6"])
-async def test_associations_through_the_mesh(world: ModuleType) -> None:
-    """By every node, with or without a task of its own; as above when a task leaves."""
-    with world.whole() as mesh:
-        await world.mend(mesh)
+@pytest.mark.parametrize("module", [mesh4, mesh6], ids=["4", "6"])
+async def test_associations_through_routing_mesh(module: ModuleType) -> None:
+    """Every node serves the port, with or without a local task. Associations survive task removal."""
+    with module.whole() as mesh:
+        await module.repair(mesh)
         for node in mesh.nodes:
             await _apply(node, tuple(_seen_as_the_node(port) for port in node.table.ports))
-        backends, (first, *_) = world.BACKENDS, mesh.nodes
+        backends, (first, *_) = module.BACKENDS, mesh.nodes
         async with servers(dict(zip(backends, mesh.backends, strict=True))):
             for node in mesh.nodes:
-                found = await asked(mesh.outside, node.address, world.PORT, count=4)
+                found = await asked(mesh.outside, node.address, module.PORT, count=4)
                 assert found == {(backend, node.own): 2 for backend in backends}
-            kept = await Association.begin(mesh.outside, first.address, world.PORT)
+            kept = await Association.begin(mesh.outside, first.address, module.PORT)
             assert await kept.echoes(MANY)
             await _apply(first, tuple(_without(port, kept.who) for port in first.table.ports))
             assert await kept.echoes(MANY)
-            found = await asked(mesh.outside, first.address, world.PORT, count=2)
+            found = await asked(mesh.outside, first.address, module.PORT, count=2)
             assert {who for who, _ in found} == set(backends) - {kept.who}
             assert await kept.echoes()
             await kept.end()
@@ -172,7 +172,7 @@ async def _apply(node: Any, ports: tuple[MeshPort, ...]) -> None:
 
 
 def _seen_as_the_node(port: MeshPort) -> MeshPort:
-    """As SCTP's ports always are (plan/network/tables.py)."""
+    """Enable SNAT, as plan/network/tables.py always does for SCTP ports."""
     return replace(port, snat=True) if port.protocol == "sctp" else port
 
 

@@ -1,8 +1,8 @@
-"""Encrypted networks on a kernel with IPsec: two nodes, a stranger, and all that stood in the way before.
+"""Encrypted networks on a kernel with IPsec, with two nodes and a non-member host.
 
-One machine is started for all of it (encryption.py); each test looks at one part of what was seen there. The guard
-of the ports is nftables', which that kernel lacks: where the guard's rules lean on what IPsec tells of a packet, the
-same question is put to it by iptables.
+One machine runs the whole scenario (encryption.py), and each test checks part of its observations. The VXLAN
+firewall uses nftables, which that kernel lacks, so rules that depend on IPsec metadata are tested with their
+iptables equivalents.
 """
 
 from __future__ import annotations
@@ -29,44 +29,44 @@ def seen() -> dict[str, Any]:
 pytestmark = [pytest.mark.uml, pytest.mark.timeout(240)]
 
 
-def test_without_encryption_the_wire_shows_everything(seen: dict[str, Any]) -> None:
-    """What the other tests would see if it failed."""
+def test_unencrypted_traffic_is_visible(seen: dict[str, Any]) -> None:
+    """Control case: this is what the other tests would see if encryption failed."""
     assert seen["clear"]["answers"]
     assert seen["clear"]["wire"]["canaries"] == 2
     assert seen["clear"]["wire"]["ports"] == [4790]
 
 
-def test_the_kernel_is_known_to_be_able(seen: dict[str, Any]) -> None:
+def test_probe_detects_ipsec_support(seen: dict[str, Any]) -> None:
     assert seen["probe"]
 
 
-def test_without_secrets_nothing_passes(seen: dict[str, Any]) -> None:
+def test_traffic_is_blocked_without_keys(seen: dict[str, Any]) -> None:
     assert not seen["blocked"]["answers"]
     assert not set(seen["blocked"]["wire"]["protocols"]) & {ESP, UDP}
     assert seen["blocked"]["open"], "the network beside it is not concerned"
 
 
-def test_what_passes_is_esp_alone(seen: dict[str, Any]) -> None:
+def test_only_esp_is_sent(seen: dict[str, Any]) -> None:
     assert seen["marks"] == [True, True]
     assert seen["sealed"]["answers"]
     assert set(seen["sealed"]["wire"]["protocols"]) - {IGMP} == {ESP}
     assert seen["sealed"]["wire"]["canaries"] == 0
 
 
-def test_the_largest_packet_fits_the_underlay_to_the_byte(seen: dict[str, Any]) -> None:
+def test_largest_packet_exactly_fits_underlay_mtu(seen: dict[str, Any]) -> None:
     assert seen["largest"]["fits"]
     assert not seen["largest"]["too large"]
     assert (seen["largest"]["wire"]["longest"], seen["largest"]["wire"]["fragments"]) == (1500, 0)
 
 
-def test_a_network_that_is_not_encrypted_works_beside_it(seen: dict[str, Any]) -> None:
+def test_unencrypted_network_works_alongside(seen: dict[str, Any]) -> None:
     assert seen["open"]["answers"]
     assert seen["open"]["wire"]["ports"] == [4789]
     assert seen["open"]["wire"]["canaries"] == 2
 
 
-def test_others_cannot_speak_on_the_network(seen: dict[str, Any]) -> None:
-    """In the clear, from their own address and from a member's, at the other port, and with made-up ESP."""
+def test_non_member_packets_are_dropped(seen: dict[str, Any]) -> None:
+    """Covers plaintext from its own and a member's address, the unencrypted port, and forged ESP."""
     attacks = seen["attacks"]
     assert attacks["heard"] == []
     refused = attacks["refused"]
@@ -75,16 +75,18 @@ def test_others_cannot_speak_on_the_network(seen: dict[str, Any]) -> None:
     assert refused["XfrmInStateProtoError"] == 2, "ESP with a key of his own"
 
 
-def test_a_local_process_needs_the_guard(seen: dict[str, Any]) -> None:
-    """IPsec encrypts whatever leaves for the port; that only the VXLAN device may send there is the guard's
-    rule, here asked of iptables: a packet that a socket of this namespace owns is dropped, the device's is not."""
+def test_firewall_blocks_local_process(seen: dict[str, Any]) -> None:
+    """IPsec encrypts anything sent to the port, so the firewall must allow only the VXLAN device.
+
+    The iptables equivalent drops packets owned by a socket in this namespace, but not the device's.
+    """
     attacks = seen["attacks"]
     assert attacks["unguarded process"] == ["local process"]
     assert attacks["guarded process"] == []
     assert attacks["guarded answers"]
 
 
-def test_what_the_guard_asks_of_ipsec_is_answered_right(seen: dict[str, Any]) -> None:
+def test_firewall_ipsec_policy_matches(seen: dict[str, Any]) -> None:
     attacks = seen["attacks"]
     assert attacks["decrypted is known as such"]
     assert attacks["to be encrypted is known as such"]
@@ -93,7 +95,7 @@ def test_what_the_guard_asks_of_ipsec_is_answered_right(seen: dict[str, Any]) ->
     assert attacks["mended"]
 
 
-def test_turns_of_the_ring_under_traffic_lose_nothing(seen: dict[str, Any]) -> None:
+def test_key_rotation_loses_no_packets(seen: dict[str, Any]) -> None:
     rotations = seen["rotations"]
     assert rotations["sent"] > 300, "too little traffic to tell"
     assert rotations["back"] == rotations["sent"]
@@ -103,21 +105,23 @@ def test_turns_of_the_ring_under_traffic_lose_nothing(seen: dict[str, Any]) -> N
     assert set(rotations["wire"]["protocols"]) - {IGMP} == {ESP}
 
 
-def test_nodes_one_turn_apart_understand_each_other_and_no_others(seen: dict[str, Any]) -> None:
+def test_nodes_communicate_only_within_one_rotation(seen: dict[str, Any]) -> None:
     assert seen["alone"] == {"two turns": False, "one turn": True}
 
 
-def test_two_peers_with_one_index_cost_the_node_no_other_peer(seen: dict[str, Any]) -> None:
-    """The kernel refuses the second association, and the node had no policies for any of its peers then."""
+def test_spi_collision_does_not_affect_other_peers(seen: dict[str, Any]) -> None:
+    """The kernel rejects the second association, which must not leave the node without any policies."""
     assert seen["collision"] == {"answers": True, "at rest": True}
 
 
-def test_an_agent_that_starts_anew_interrupts_nothing(seen: dict[str, Any]) -> None:
+def test_agent_restart_does_not_interrupt_traffic(seen: dict[str, Any]) -> None:
     assert seen["restart"] == {"same": True, "answers": True}
 
 
-def test_an_agent_that_died_at_any_step_is_made_good_by_the_next(seen: dict[str, Any]) -> None:
-    """Packets pass all the while that a ring turns, and wherever all is found to be right; none in the clear."""
+def test_recovers_from_crash_at_any_step(seen: dict[str, Any]) -> None:
+    """Traffic flows throughout a rotation and whenever the state looks correct, and is never sent in
+    plaintext.
+    """
     found = seen["deaths"]["found"]
     assert len(found) == 6
     for how, what in found.items():
@@ -126,15 +130,15 @@ def test_an_agent_that_died_at_any_step_is_made_good_by_the_next(seen: dict[str,
     assert seen["deaths"]["wire"]["canaries"] == 0
 
 
-def test_what_others_did_is_seen_and_mended(seen: dict[str, Any]) -> None:
+def test_drift_is_detected_and_repaired(seen: dict[str, Any]) -> None:
     for how, what in seen["meddling"].items():
         assert what["said"] == "", how
         assert (what["seen"], what["mended"], what["answers"]) == (True, True, True), how
-        if how != "policies flushed":  # that is where the guard stands
+        if how != "policies flushed":  # the firewall covers that case
             assert what["wire"]["canaries"] == 0, how
 
 
-def test_clear_leaves_nothing_of_ours_and_all_of_the_administrators(seen: dict[str, Any]) -> None:
+def test_clear_removes_only_swarmpy_state(seen: dict[str, Any]) -> None:
     assert seen["cleared"] == {
         "nothing": "", "said": "", "theirs": True, "both": True, "left": True, "mark": "",
     }  # fmt: skip

@@ -1,5 +1,4 @@
-"""IPVS on a kernel that has it: the contract of ports.Balancer, what is IPVS's own, and services over a lossy
-underlay. One boot for all."""
+"""IPVS tests in one User-mode Linux boot: the load balancer contract, IPVS specifics and a lossy underlay."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def outcomes() -> dict[str, list[str]]:
-    """What each case came to, by name; a case with several parameters has several."""
+    """Return each case's results by name, one per parameter set."""
     done = machine.run(
         [sys.executable, "-m", "pytest", "-p", "no:randomly", "-q", "--tb=short", "-rP", "--durations=10",
          "-o", "timeout=200", "--junitxml=/run/out/junit.xml", *sorted(CASES, reverse=True)],
@@ -46,7 +45,7 @@ def outcomes() -> dict[str, list[str]]:
     return found
 
 
-def test_all_were_run_and_nothing_else(outcomes: dict[str, list[str]]) -> None:
+def test_exactly_the_expected_cases_ran(outcomes: dict[str, list[str]]) -> None:
     assert outcomes.keys() == CASES
     assert len(CASES) > 20
 

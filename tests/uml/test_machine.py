@@ -1,4 +1,4 @@
-"""The machine that other tests run in: what it gives back, and that nothing outlives it."""
+"""The User-mode Linux runner: its results and its cleanup."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ pytestmark = [pytest.mark.uml, pytest.mark.timeout(240)]
 
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where this test's machines have their files: other runs on this computer have machines too."""
+    """A private directory for this test's machines, because other test runs may have machines too."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     return tmp_path
 
 
 def leftovers(place: Path) -> list[str]:
-    """Processes that were started with files of the place, and files."""
+    """Return the files in `place` and the processes whose command line refers to it."""
     found = [str(item) for item in place.iterdir()]
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
@@ -32,7 +32,7 @@ def leftovers(place: Path) -> list[str]:
     return found
 
 
-def test_status_output_and_files_come_back_and_nothing_is_left(place: Path) -> None:
+def test_returns_status_output_and_files_and_cleans_up(place: Path) -> None:
     program = (
         "import os, pathlib, platform\n"
         "pathlib.Path('/run/out/note').write_text(platform.release())\n"
@@ -52,19 +52,19 @@ def test_status_output_and_files_come_back_and_nothing_is_left(place: Path) -> N
 
 
 @pytest.mark.timeout(60)
-def test_one_that_does_not_end_is_ended(place: Path) -> None:
+def test_machine_is_killed_at_deadline(place: Path) -> None:
     with pytest.raises(machine.MachineError, match="did not end within 4 s; so far:"):
         machine.run(["sh", "-c", "sleep 1000 & exec sleep 1000"], deadline=4)
     assert leftovers(place) == []
 
 
-def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_prerequisite_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "KERNEL", "linux.of-another-machine")
     with pytest.raises(machine.MachineError, match="apt-get install user-mode-linux"):
         machine.run(["true"])
 
 
-def test_a_module_that_is_not_there_fails_the_run() -> None:
+def test_missing_kernel_module_fails_run() -> None:
     done = machine.run(["echo", "reached"], modules=["there_is_no_such_module"], deadline=120)
     assert done.status
     assert "reached" not in done.output

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Proxying to the Docker Engine: connection routing, request rewriting and the read-only API."""

@@ -1,9 +1,7 @@
-"""Containers of this node's users in networks of the cluster: `docker run --network`, `network connect`.
+"""Standalone containers on cluster networks: `docker run --network` and `docker network connect`.
 
-A request that names a network of ours gets its places from the leader first, and reaches the Engine with
-them; any other reaches it untouched. What belongs here: these requests. What does not: their JSON
-(endpoints.py), who may attach (plan/admission/standalone.py), what becomes of a container that is gone
-(agent/network/attachments.py).
+A request that names a cluster network first gets its attachments from the leader, and is then rewritten and
+forwarded to the Engine. Other requests are forwarded unchanged.
 """
 
 from __future__ import annotations
@@ -37,13 +35,13 @@ Json = dict[str, Any]
 
 
 class ContainerProxy:
-    """Handlers of the requests that may concern both the Engine and the cluster's networks."""
+    """Handlers for container requests that may involve cluster networks."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("POST", "/containers/create", self.create),
             ("GET", "/containers/json", self.list),
@@ -64,7 +62,7 @@ class ContainerProxy:
         }
         if not cluster_networks:
             return to_response(await self._forward(request, data))
-        # What is begun is brought to an end, whether the client still listens or not.
+        # Finish or roll back even if the client disconnects.
         return await shielded(self._create(request, raw, requested, cluster_networks))
 
     async def _create(
@@ -86,7 +84,7 @@ class ContainerProxy:
         try:
             standalone, local_networks = await self._attach(attach_request, next(iter(cluster_networks)))
         except NotFound:
-            # Nobody's: the Engine says so in its own words.
+            # Unknown network: let the Engine return its own error.
             return to_response(await self._forward(request, await request.read()))
         succeeded = False
         try:
@@ -102,15 +100,16 @@ class ContainerProxy:
         return to_response(reply)
 
     async def list(self, request: web.Request) -> web.Response:
-        """GET /containers/json: networks of ours under the cluster's ids, also where they are asked for."""
+        """GET /containers/json, with cluster network IDs in both the filter and the response."""
         path = ""
         query = filters.parse(request.query.get("filters", ""))
         if "network" in query:
             networks = query.get("network")
             names = [
                 str(item["Name"])
-                for item in await backing_networks(self._context) if item["Labels"][NETWORK_LABEL].startswith(networks)
-            ]  # fmt: skip
+                for item in await backing_networks(self._context)
+                if item["Labels"][NETWORK_LABEL].startswith(networks)
+            ]
             text = filters.encode({**query.by_key, "network": (*networks, *names)})
             path = str(request.rel_url.update_query(filters=text))
         reply = await self._forward(request, path=path)
@@ -122,7 +121,7 @@ class ContainerProxy:
         return to_response(reply)
 
     async def inspect(self, request: web.Request) -> web.Response:
-        """GET /containers/{id}/json: networks of ours under the cluster's ids."""
+        """GET /containers/{id}/json, with cluster network IDs in the response."""
         reply = await self._forward(request)
         if reply.status == 200:
             found = _parse_object(reply.body)
@@ -163,7 +162,7 @@ class ContainerProxy:
         try:
             attachment = endpoints.find_attachment(standalone, local_networks, resolved)
             if attachment is None:
-                raise HttpError(500, f"network {reference} was removed meanwhile")
+                raise HttpError(500, f"network {reference} was removed during the request")
             network = local_networks[attachment.network_id]
             if network.name in ((container.get("NetworkSettings") or {}).get("Networks") or {}):
                 succeeded = True
@@ -196,7 +195,7 @@ class ContainerProxy:
                 await self._detach(standalone_id, str(backing["Labels"][NETWORK_LABEL]))
         return to_response(reply)
 
-    # ------------------------------------------------------------ the cluster's part
+    # ------------------------------------------------------------ cluster
 
     @property
     def _in_swarm(self) -> bool:
@@ -205,8 +204,11 @@ class ContainerProxy:
     async def _attach(
         self, attach_request: AttachRequest, reference: str
     ) -> tuple[StandaloneContainer, dict[str, LocalNetwork]]:
-        """Raises NotFound where there is no such network, and HttpError with Docker's words. A fixed address
-        may be that of a container that was just removed, and is free in a moment."""
+        """Request attachments from the leader. Raises NotFound for an unknown network, or Docker's HttpError.
+
+        A static IP is retried for DETACH_TIMEOUT, because a container that was just removed may still hold
+        it.
+        """
         clock = asyncio.get_running_loop().time
         has_static_ip = any(attachment.addresses for attachment in attach_request.networks)
         deadline = clock() + (DETACH_TIMEOUT if has_static_ip else 0.0)
@@ -223,22 +225,23 @@ class ContainerProxy:
             await asyncio.sleep(DETACH_TIMEOUT / 10)
 
     async def _detach(self, standalone_id: str, *networks: str) -> None:
-        """Give places up. What the leader cannot be told now, the agent finds and tells later."""
+        """Release attachments. If the leader is unavailable, the agent releases them later."""
         try:
             await self._context.local.detach(standalone_id, networks)
         except ClusterError as error:
-            log.info("a container's place in a network is given up later: %s", error)
+            log.info("container detach deferred: error=%s", error)
 
     async def _resolve_network(self, reference: str) -> str:
-        """What the cluster is asked for (an id or a name); "" where the network is the Engine's, or surely
-        nobody's."""
+        """Return the cluster network ID or name to request, or "" if the network is local or known not to
+        exist.
+        """
         reply = await engine_get(self._context, f"/networks/{quote(reference, safe='')}")
         found = _parse_object(reply.body) if reply.status == 200 else None
         if found and NETWORK_LABEL in (found.get("Labels") or {}):
             return str(found["Name"])
         if found and reference in (found["Name"], found["Id"]):
             return ""
-        if self._context.local.control is None:  # only a manager knows
+        if self._context.local.control is None:  # a worker cannot look it up
             return "" if found else reference
         state = await self._context.control().read_state()
         with suppress(HttpError):
@@ -246,7 +249,7 @@ class ContainerProxy:
         return ""
 
     async def _find_backing_network(self, reference: str) -> Json | None:
-        """The Engine's network for one of ours, called as users or the Engine call it; None without one."""
+        """Return the Engine network that backs a cluster network, by either's name or ID, or None."""
         reply = await engine_get(self._context, f"/networks/{quote(reference, safe='')}")
         if reply.status == 200:
             found = _parse_object(reply.body)
@@ -259,7 +262,9 @@ class ContainerProxy:
         return matching[0] if len(matching) == 1 else None
 
     async def _find_container(self, raw: Json) -> Json | None:
-        """The container that is meant; None where the Engine knows none. Raises HttpError for tasks."""
+        """Return the container named in the request, or None if it is unknown. Raises HttpError for a
+        task.
+        """
         reference = raw.get("Container")
         if not isinstance(reference, str) or not reference:
             return None
@@ -270,16 +275,16 @@ class ContainerProxy:
         if TASK_LABEL in ((found.get("Config") or {}).get("Labels") or {}):
             raise HttpError(
                 403,
-                f"container {reference} is a task of the cluster: change its service's networks instead, "
-                "with 'service update --network-add' or '--network-rm'",
+                f"container {reference} is a swarm task: change its service's networks instead, with "
+                "'service update --network-add' or '--network-rm'",
             )
         return found
 
-    # ------------------------------------------------------------ the Engine's part
+    # ------------------------------------------------------------ Engine
 
     @staticmethod
     def _backing_path(request: web.Request, network: str) -> str:
-        """The same request for the Engine's counterpart of the network."""
+        """Return the request's path, rewritten for the backing network `network`."""
         version = request.match_info.get("version")
         verb = request.path.rsplit("/", 1)[1]
         return f"{f'/v{version}' if version else ''}/networks/{quote(network, safe='')}/{verb}"
@@ -293,7 +298,7 @@ def _with_network_id(attachment: Attachment, resolved: str) -> Attachment:
 
 
 def _parse_object(data: bytes) -> Json:
-    """The JSON object; an empty one where it is none: the Engine has its own words for that."""
+    """Parse a JSON object. Return {} if it is invalid, leaving the error to the Engine."""
     try:
         return body.parse_object(data)
     except HttpError:

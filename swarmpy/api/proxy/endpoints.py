@@ -1,8 +1,4 @@
-"""Docker's JSON of containers' endpoints, as users send it, as the Engine is to get it, and as users see it.
-
-What belongs here: pure rewriting. What does not: asking the Engine or the cluster (containers.py), what our
-network driver is told (plan/agent/network/endpoints).
-"""
+"""Pure rewriting of container endpoint JSON between the client's view and the Engine's."""
 
 from __future__ import annotations
 
@@ -26,8 +22,9 @@ _BUILTIN_NETWORKS = frozenset({"", "default", "bridge", "host", "none", "nat"})
 
 
 def requested_networks(body: Json) -> dict[str, Json]:
-    """The networks that a create request names, with what it says of each, the container's mode first;
-    without those that every Engine has by itself."""
+    """Return the endpoint configs of a create request by network: NetworkMode first, built-in networks
+    omitted.
+    """
     found: dict[str, Json] = {}
     mode = _get_object(body, "HostConfig").get("NetworkMode")
     if isinstance(mode, str) and mode not in _BUILTIN_NETWORKS and ":" not in mode:
@@ -48,12 +45,12 @@ def _strings(value: Any) -> tuple[str, ...]:
 
 
 def to_attachment(reference: str, config: Json) -> Attachment:
-    """What is asked of the leader for an endpoint. Raises HttpError for what only it can choose."""
+    """Convert an endpoint config to an attachment request. Raises HttpError if it sets a MAC address."""
     if config.get("MacAddress"):
         raise HttpError(
             400,
-            f"a MAC address cannot be chosen on the overlay network {reference}: the cluster gives it; leave "
-            "--mac-address away",
+            f"cannot set a MAC address on overlay network {reference}: the cluster assigns it; omit "
+            "--mac-address",
         )
     ipam = _get_object(config, "IPAMConfig")
     addresses = (ipam.get("IPv4Address"), ipam.get("IPv6Address"))
@@ -69,8 +66,10 @@ def to_attachment(reference: str, config: Json) -> Attachment:
 def find_attachment(
     standalone: StandaloneContainer, local_networks: Mapping[str, LocalNetwork], reference: str
 ) -> Attachment | None:
-    """The guest's place in the network that was called so: by id, name, or the beginning of its id, which the
-    leader found to be no other's."""
+    """Return the container's attachment by network name, ID or ID prefix.
+
+    The leader has already checked that a prefix is unambiguous.
+    """
     by_name = [
         network for network in standalone.networks if reference == local_networks[network.network_id].name
     ]
@@ -87,8 +86,10 @@ def endpoint_config(
     isolated: bool,
     servers: str | None = None,
 ) -> Json:
-    """The endpoint as the Engine is to get it: its address comes from our driver, which is told of it.
-    `servers`: see SERVERS; None where the user asked for none."""
+    """Return the endpoint config for the Engine, with the address passed to the swarmpy driver as an option.
+
+    `servers` is the value of DNS_OPTION, or None if the user set no DNS servers.
+    """
     options = dict(build_connection(standalone.id, one, network, isolated=isolated).options)
     if one.aliases:
         options[ALIASES_OPTION] = ",".join(one.aliases)
@@ -104,8 +105,10 @@ def rewrite_create(
     local_networks: Mapping[str, LocalNetwork],
     cluster_networks: Mapping[str, str],
 ) -> Json:
-    """The create request as the Engine is to get it. `ours`: what the cluster calls the networks (id or
-    name), by how they are called in the request."""
+    """Rewrite a create request for the Engine.
+
+    `cluster_networks` maps the network references in the request to cluster network IDs or names.
+    """
     requested = requested_networks(body)
     host = dict(_get_object(body, "HostConfig"))
     user_dns = {key: _strings(host.get(key)) for key in ("Dns", "DnsOptions", "DnsSearch")}
@@ -143,14 +146,14 @@ def rewrite_create(
 
 
 def owner_id(inspected: Json) -> str:
-    """The guest (or task) that the container is in our networks, "" where it is on none."""
+    """Return the container's standalone container ID or task ID, or "" if it is on no cluster network."""
     for _, options in _driver_endpoints(inspected):
         return str(options.get(OPTION_PREFIX + "task", ""))
     return ""
 
 
 def _driver_endpoints(inspected: Json) -> list[tuple[Json, Json]]:
-    """Endpoints of ours with their driver's options."""
+    """Return (endpoint, driver options) for each endpoint on a cluster network."""
     found: list[tuple[Json, Json]] = []
     for item in _get_object(_get_object(inspected, "NetworkSettings"), "Networks").values():
         options = _get_object(item, "DriverOpts") if isinstance(item, dict) else {}
@@ -160,8 +163,9 @@ def _driver_endpoints(inspected: Json) -> list[tuple[Json, Json]]:
 
 
 def rewrite_inspect(inspected: Json) -> bool:
-    """Make what the Engine says of a container what users are to see: the cluster's ids of networks, and
-    nothing that only our driver is told. Whether anything changed."""
+    """Substitute cluster network IDs and remove internal driver options, in place. Return whether it
+    changed.
+    """
     driver_endpoints = _driver_endpoints(inspected)
     for one, options in driver_endpoints:
         one["NetworkID"] = options[OPTION_PREFIX + "network"]

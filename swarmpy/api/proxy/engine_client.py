@@ -1,7 +1,4 @@
-"""The little that the API itself asks of the Engine: ping, info, events, and posting a buffered request on.
-
-What does not belong here: containers (the agent's), the tunnel for everything else (passthrough.py).
-"""
+"""Minimal Engine client for the API server: ping, info, events and buffered requests."""
 
 from __future__ import annotations
 
@@ -15,24 +12,24 @@ import aiohttp
 import msgspec
 
 DEFAULT_API_VERSION = "1.44"
-"""Claimed until an Engine has answered: the oldest version that docker 29.0 to 29.2 speak."""
+"""Advertised until the Engine responds. This is the oldest version that Docker 29.0 to 29.2 supports."""
 DEFAULT_MIN_API_VERSION = "1.12"
 REQUEST_TIMEOUT = 5.0
-"""Seconds for which an answer is waited for; the Engine is on this machine."""
+"""Default timeout in seconds. It is short because the Engine is local."""
 BACKOFF_FACTOR = 4.0
-"""How many times as long as an Engine kept us waiting in vain for its versions it is not asked again."""
+"""After a failed version request, wait this multiple of its duration before the next one."""
 MAX_EVENT_BYTES = 4 * 1024 * 1024
 
 _PING_HEADERS = ("Api-Version", "Ostype", "Docker-Experimental", "Builder-Version", "Server")
 
 
 class EngineUnavailableError(Exception):
-    """The Engine does not answer."""
+    """The Engine is not responding."""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineResponse:
-    """An answer of the Engine, read whole."""
+    """A fully read Engine response."""
 
     status: int
     headers: Mapping[str, str]
@@ -41,7 +38,7 @@ class EngineResponse:
 
 @dataclass(slots=True)
 class EngineClient:
-    """A client of the Engine's API on its unix socket."""
+    """Client for the Engine API on its Unix socket."""
 
     path: str
     _session: aiohttp.ClientSession | None = None
@@ -49,7 +46,7 @@ class EngineClient:
     _min_api_version: str = DEFAULT_MIN_API_VERSION
     _versions_known: bool = False
     _retry_at: float = 0.0
-    """Until when the Engine is not asked for its versions."""
+    """Event loop time before which the version request is not retried."""
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def _get_session(self) -> aiohttp.ClientSession:
@@ -59,7 +56,7 @@ class EngineClient:
         return self._session
 
     async def close(self) -> None:
-        """Drop all connections."""
+        """Close all connections."""
         if self._session is not None:
             await self._session.close()
             self._session = None
@@ -73,7 +70,7 @@ class EngineClient:
         headers: Mapping[str, str] | None = None,
         timeout: float | None = REQUEST_TIMEOUT,
     ) -> EngineResponse:
-        """One request, answered within `timeout` seconds (None: whenever). Raises EngineAbsentError."""
+        """Send a request with a timeout in seconds (None for no limit). Raises EngineUnavailableError."""
         try:
             async with self._get_session().request(
                 method,
@@ -84,18 +81,21 @@ class EngineClient:
             ) as reply:
                 return EngineResponse(reply.status, reply.headers, await reply.read())
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            raise EngineUnavailableError(str(error) or "it did not answer in time") from None
+            raise EngineUnavailableError(str(error) or "request timed out") from None
 
     async def ping(self) -> dict[str, str]:
-        """The headers of GET /_ping that describe the Engine. Raises EngineAbsentError."""
+        """Return the GET /_ping headers that describe the Engine. Raises EngineUnavailableError."""
         reply = await self.request("GET", "/_ping")
         found = {name: reply.headers[name] for name in _PING_HEADERS if name in reply.headers}
         self._api_version = found.get("Api-Version", self._api_version)
         return found
 
     async def versions(self, *, refresh: bool = False) -> tuple[str, str]:
-        """(API version, oldest one supported) of the Engine; the last known or defaults while it is away.
-        `again`: it may be another Engine by now."""
+        """Return the Engine's (newest, oldest) API versions, or the last known or default ones while it is
+        down.
+
+        `refresh` bypasses the cache, in case the Engine was replaced.
+        """
         if self._versions_known and not refresh:
             return self._api_version, self._min_api_version
         clock = asyncio.get_running_loop().time
@@ -114,9 +114,11 @@ class EngineClient:
         return self._api_version, self._min_api_version
 
     async def events(self, prefix: str, query: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
-        """Lines of the Engine's event stream with these parameters, until it ends or breaks. `prefix` is the
-        API version, "/v1.41" or "", which decides the events' fields. Raises EngineAbsentError where the
-        stream does not begin."""
+        """Yield lines from the Engine's event stream until it ends or fails.
+
+        `prefix` is the API version ("/v1.41" or ""), which determines the event fields. Raises
+        EngineUnavailableError if the stream cannot be opened.
+        """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=REQUEST_TIMEOUT)
         try:
             reply = await self._get_session().get(
@@ -125,7 +127,7 @@ class EngineClient:
         except (aiohttp.ClientError, OSError) as error:
             raise EngineUnavailableError(str(error)) from None
         async with reply:
-            with suppress(aiohttp.ClientError, OSError, ValueError):  # the last: a line longer than any event
+            with suppress(aiohttp.ClientError, OSError, ValueError):  # ValueError: oversized line
                 async for line in reply.content:
                     if line.strip():
                         yield line

@@ -1,7 +1,4 @@
-"""Requests that were looked at and are the Engine's after all: handed on whole, and the answer back.
-
-What does not belong here: the blind tunnel for everything that is never looked at (passthrough.py).
-"""
+"""Buffered forwarding of requests that a handler has inspected and passes on to the Engine."""
 
 from __future__ import annotations
 
@@ -17,14 +14,17 @@ from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 
 _FORWARDED_HEADERS = ("Content-Type", "User-Agent", "X-Registry-Auth")
 GET_TIMEOUT = 120.0
-"""How long the Engine may take to show something: a container that it starts is shown afterwards."""
+"""Timeout for Engine GETs, in seconds. Inspecting a container blocks while the Engine is starting it."""
 
 
 async def forward_to_engine(
     context: ApiContext, request: web.Request, data: bytes = b"", path: str = ""
 ) -> EngineResponse:
-    """The Engine's answer to the request, with this body, to this path ("" for its own). 503 where it gives
-    none. It may take as long as it lives: creating a container fills its new volumes."""
+    """Forward the request with body `data`, to `path` if given. Raises HttpError 503 if the Engine is down.
+
+    There is no timeout while the Engine responds to pings, because creating a container populates its new
+    volumes.
+    """
     headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
     pending = asyncio.ensure_future(
         context.engine.request(
@@ -43,7 +43,7 @@ async def forward_to_engine(
 
 
 async def engine_get(context: ApiContext, path: str) -> EngineResponse:
-    """What the Engine shows at this path, whatever the request was. 503 where it does not answer."""
+    """GET `path` from the Engine. Raises HttpError 503 if it does not respond."""
     try:
         return await context.engine.request("GET", path, timeout=GET_TIMEOUT)
     except EngineUnavailableError as error:
@@ -51,6 +51,6 @@ async def engine_get(context: ApiContext, path: str) -> EngineResponse:
 
 
 def to_response(reply: EngineResponse) -> web.Response:
-    """The Engine's answer as ours."""
+    """Convert an Engine response to an aiohttp response."""
     content_type = reply.headers.get("Content-Type", "application/json").partition(";")[0]
     return web.Response(status=reply.status, body=reply.body, content_type=content_type)

@@ -1,10 +1,8 @@
-"""The front door: each connection carries one request, which is ours or the Engine's.
+"""Connection router: sends each request to the API application or tunnels it to the Engine.
 
-The head of the request decides. Ours goes to the aiohttp application; anything else becomes a plain tunnel of
-bytes to the Engine's socket, so streams, uploads, upgrades (attach, exec, build sessions) and half-closed
-connections behave as if the Engine itself had answered. Heads are changed in one way: `Connection: close` is
-asked for, so that a kept-alive connection can never carry a later request past the decision.
-What does not belong here: any knowledge of endpoints beyond their first words.
+Routing is based on the request head. The tunnel copies raw bytes, so streams, uploads, upgrades (attach,
+exec, build sessions) and half-closed connections behave as they do on the Engine's own socket. `Connection:
+close` is added to every request, so that keep-alive cannot carry a second request past the router.
 """
 
 from __future__ import annotations
@@ -16,14 +14,14 @@ from collections.abc import Callable
 from typing import cast
 
 MAX_HEAD_BYTES = 1024 * 1024
-"""Bytes, as many as the Engine takes: `docker build` sends the credentials for all registries in it."""
+"""Same limit as the Engine's. `docker build` sends the credentials for all registries in a header."""
 HEAD_TIMEOUT = 60.0
 LINGER_TIMEOUT = 2.0
-"""How long a client that was answered may go on sending before the connection is cut."""
+"""Seconds that a client may keep sending after the response, before the connection is closed."""
 ENGINE_IDLE_TIMEOUT = 10.0
-"""How long the Engine may say nothing to a request before it is asked whether it lives."""
+"""Seconds without a response after which the Engine is pinged."""
 PING_TIMEOUT = 5.0
-"""How long it may take to answer that; it is on this machine."""
+"""Ping timeout in seconds. It is short because the Engine is local."""
 
 CLUSTER_PREFIXES = frozenset(
     {"swarm", "nodes", "services", "tasks", "secrets", "configs", "events", "info", "_ping", "swarmpy"}
@@ -35,7 +33,7 @@ _UPGRADE = re.compile(rb"(?mi)^upgrade:")
 
 
 def is_cluster_request(method: str, path: str) -> bool:
-    """Whether the request is for the cluster (or needs a look first) rather than for the Engine."""
+    """Return whether the API application must handle or inspect the request, instead of tunnelling it."""
     bare_path = _VERSION.sub("", path.split("?", 1)[0], count=1)
     first = bare_path.lstrip("/").split("/", 1)[0]
     return (
@@ -46,7 +44,7 @@ def is_cluster_request(method: str, path: str) -> bool:
 
 
 def _is_network_request(method: str, bare_path: str) -> bool:
-    """Whether it asks for networks, changes them, or connects to one."""
+    """Return whether the request lists, inspects, changes or connects to networks."""
     segments = bare_path.strip("/").split("/")
     if segments[0] != "networks":
         return False
@@ -58,7 +56,9 @@ def _is_network_request(method: str, bare_path: str) -> bool:
 
 
 def _is_container_request(method: str, bare_path: str) -> bool:
-    """Whether it may name networks of the cluster: a container is made, or some are shown."""
+    """Return whether the request creates, lists or inspects containers, which may involve cluster
+    networks.
+    """
     segments = bare_path.strip("/").split("/")
     if segments[0] != "containers":
         return False
@@ -68,7 +68,7 @@ def _is_container_request(method: str, bare_path: str) -> bool:
 
 
 def with_connection_close(head: bytes) -> bytes:
-    """The request's head (up to and including the empty line) asking to close after the answer."""
+    """Add `Connection: close` to a request head, which includes the terminating empty line."""
     match = _CONNECTION.search(head)
     if _UPGRADE.search(head):
         if match is None:
@@ -78,7 +78,7 @@ def with_connection_close(head: bytes) -> bytes:
 
 
 class ConnectionRouter:
-    """Makes the protocol of each accepted connection, and knows which are open."""
+    """Protocol factory for accepted connections. Tracks the open ones."""
 
     def __init__(self, engine_path: str, application: Callable[[], asyncio.Protocol]) -> None:
         self.engine_path = engine_path
@@ -87,11 +87,11 @@ class ConnectionRouter:
         self.connecting: set[asyncio.Task[None]] = set()
 
     def __call__(self) -> asyncio.Protocol:
-        """A protocol for a new connection."""
+        """Return the protocol for a new connection."""
         return _HeadReader(self)
 
     async def is_engine_alive(self) -> bool:
-        """Whether the Engine answers a ping; a slow answer to anything else is the Engine's right."""
+        """Return whether the Engine responds to a ping. Other requests may legitimately be slow."""
         writer: asyncio.StreamWriter | None = None
         try:
             async with asyncio.timeout(PING_TIMEOUT):
@@ -105,7 +105,7 @@ class ConnectionRouter:
                 writer.close()
 
     async def close(self) -> None:
-        """Cut every tunnel."""
+        """Abort all tunnels."""
         for task in list(self.connecting):
             task.cancel()
         await asyncio.gather(*self.connecting, return_exceptions=True)
@@ -114,7 +114,7 @@ class ConnectionRouter:
 
 
 class _HeadReader(asyncio.Protocol):
-    """Reads a request's head and decides."""
+    """Reads the request head and routes the connection."""
 
     def __init__(self, router: ConnectionRouter) -> None:
         self._router = router
@@ -135,14 +135,14 @@ class _HeadReader(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._routed:
-            return  # a refused client that still sends
-        scan_from = max(0, len(self._buffer) - 3)  # there it does not end: a head may come byte by byte
+            return  # discard further data from a rejected client
+        scan_from = max(0, len(self._buffer) - 3)  # do not rescan: the head may arrive byte by byte
         self._buffer += data
         end = self._buffer.find(b"\r\n\r\n", scan_from, MAX_HEAD_BYTES) + 4
         if end >= 4:
             self._route(bytes(self._buffer[:end]), bytes(self._buffer[end:]))
         elif len(self._buffer) >= MAX_HEAD_BYTES:
-            self.reject(431, f"the request's head is larger than {MAX_HEAD_BYTES} bytes")
+            self.reject(431, f"request headers exceed {MAX_HEAD_BYTES} bytes")
 
     def _route(self, head: bytes, rest: bytes) -> None:
         self._routed = True
@@ -150,9 +150,9 @@ class _HeadReader(asyncio.Protocol):
         head = head.lstrip(b"\r\n")
         match = _REQUEST_LINE.match(head.split(b"\r\n", 1)[0])
         if match is None:
-            self.reject(400, "this is not a request of HTTP/1.0 or HTTP/1.1")
+            self.reject(400, "malformed request: expected HTTP/1.0 or HTTP/1.1")
             return
-        head = match[1] + b" " + head[match.start(2) :]  # clients of proxies send the whole URL
+        head = match[1] + b" " + head[match.start(2) :]  # proxy clients send an absolute URL
         if is_cluster_request(match[1].decode("ascii"), match[2].decode("latin-1")):
             self._to_application(with_connection_close(head) + rest)
         else:
@@ -168,7 +168,7 @@ class _HeadReader(asyncio.Protocol):
     def _to_application(self, data: bytes) -> None:
         transport = self._transport
         assert transport is not None
-        self._router.transports.discard(transport)  # from here on the application looks after it
+        self._router.transports.discard(transport)  # the application owns it from here on
         handler = self._router.application()
         transport.set_protocol(handler)
         handler.connection_made(transport)
@@ -183,7 +183,9 @@ class _HeadReader(asyncio.Protocol):
             upstream, _ = await loop.create_unix_connection(lambda: engine_end, self._router.engine_path)
         except OSError as error:
             client.resume_reading()
-            self.reject(503, f"the Docker Engine of this node does not answer ({error}): is it running?")
+            self.reject(
+                503, f"the Docker Engine on this node is not responding ({error}): check that it is running"
+            )
             return
         if client.is_closing():
             upstream.abort()
@@ -197,18 +199,21 @@ class _HeadReader(asyncio.Protocol):
         await self._watch_engine(engine_end, upstream)
 
     async def _watch_engine(self, engine_end: _TunnelEnd, upstream: asyncio.Transport) -> None:
-        """An Engine that takes connections and answers nothing would keep its clients for ever."""
+        """Return 504 if the Engine accepts the connection but responds to neither the request nor a ping."""
         while not engine_end.received and not upstream.is_closing():
             await asyncio.sleep(ENGINE_IDLE_TIMEOUT)
             if engine_end.received or upstream.is_closing() or await self._router.is_engine_alive():
                 continue
             if not engine_end.received and not upstream.is_closing():
-                self.reject(504, "the Docker Engine of this node takes requests but does not answer them: "
-                                 "it hangs; restart it if it stays so")  # fmt: skip
+                self.reject(
+                    504,
+                    "the Docker Engine on this node accepts connections but does not respond: "
+                    "restart it if this persists",
+                )
                 upstream.abort()
 
     def reject(self, status: int, message: str) -> None:
-        """Answer without the application, then let the client finish sending for a moment."""
+        """Send an error response directly, then close the connection after LINGER_TIMEOUT."""
         transport = self._transport
         assert transport is not None
         self._routed = True
@@ -228,7 +233,7 @@ class _HeadReader(asyncio.Protocol):
 
 
 class _TunnelEnd(asyncio.Protocol):
-    """One end of a tunnel: what arrives here goes to the peer, at the pace at which the peer takes it."""
+    """One end of a tunnel. Copies received data to the peer, with backpressure."""
 
     def __init__(self, router: ConnectionRouter, peer: asyncio.Transport, *, close_on_eof: bool) -> None:
         self._router = router
@@ -236,9 +241,9 @@ class _TunnelEnd(asyncio.Protocol):
         self._close_on_eof = close_on_eof
         self._transport: asyncio.Transport | None = None
         self.received = False
-        """Whether anything arrived here, if only the end."""
+        """Whether any data or EOF has been received."""
         self.eof = False
-        """Whether nothing will arrive here any more."""
+        """Whether EOF has been received."""
         self.other: _TunnelEnd | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -253,13 +258,13 @@ class _TunnelEnd(asyncio.Protocol):
     def eof_received(self) -> bool:
         self.received = self.eof = True
         if self.other is not None and self.other.eof:
-            self._peer.close()  # flushes what is still to be written
+            self._peer.close()  # flushes buffered data
             return False
         if not self._peer.is_closing() and self._peer.can_write_eof():
             self._peer.write_eof()
-        if self._close_on_eof:  # but not at once: who still uploads would fail before it reads why
+        if self._close_on_eof:  # linger, or an uploading client fails before it reads the response
             asyncio.get_running_loop().call_later(LINGER_TIMEOUT, self._peer.close)
-        return True  # the other direction goes on
+        return True  # keep the other direction open
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._transport is not None:

@@ -1,7 +1,7 @@
 """The read-only API that a task can get on its Docker socket.
 
-Requests are matched against an allow-list and never tunnelled to the Engine. Replies lose the values of
-environment variables and of log and volume driver options, which often are credentials.
+Requests are matched against an allow-list and never tunnelled to the Engine. Responses omit the values of
+environment variables and of log and volume driver options, which often contain credentials.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class ReadOnlyApi:
         self._context, self._routes = context, routes
 
     async def serve(self, request: Request) -> web.StreamResponse:
-        """The redacted reply. Raises HttpError 403."""
+        """Serve an allowed request and redact the response. Raises HttpError 403 for any other."""
         allowed = _ALLOWED_PATHS.fullmatch(request.rel_url.raw_path)
         if allowed is None or request.method not in ("GET", "HEAD"):
             raise HttpError(
@@ -51,7 +51,7 @@ class ReadOnlyApi:
 
 
 def redact(value: Any) -> Any:
-    """The JSON value with the names of variables and driver options kept, and their values empty."""
+    """Return a JSON value with the values of environment variables and driver options blanked."""
     if isinstance(value, list):
         return [redact(item) for item in value]
     if not isinstance(value, dict):

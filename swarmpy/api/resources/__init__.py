@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""API endpoint handlers, one module per resource."""

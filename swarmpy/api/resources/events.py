@@ -1,9 +1,8 @@
-"""GET /events: the Engine's events and, on managers, the cluster's, in one stream.
+"""GET /events: Engine events merged with cluster events on managers.
 
-Cluster events tell what each entry of the log changed, once and in the log's order, from the moment on at
-which the stream began. Where this manager was sent a snapshot, they tell in what its world differs since. The
-Engine's pass as they came, but for those of its counterparts of the cluster's networks, which nobody made.
-What does not belong here: what the Engine's own events mean.
+Cluster events describe each Raft entry's changes exactly once and in log order, from the start of the stream.
+After a snapshot is installed, they describe the difference from the previous state. Engine events pass
+through unchanged, except that events for the backing networks of cluster networks are hidden.
 """
 
 from __future__ import annotations
@@ -37,13 +36,13 @@ Lines = AsyncGenerator[bytes, None]
 Event = dict[str, Any]
 
 HISTORY_SIZE = 256
-"""Past cluster events kept for `since`; the Engine keeps as many of its own."""
+"""Number of past cluster events kept for `since`. The Engine keeps the same number."""
 MAX_BUFFERED_EVENTS = 1024
-"""Events that a slow client may lag behind before its stream is ended."""
+"""Number of events that a slow client may fall behind before its stream is closed."""
 RETRY_INTERVAL = 1.0
 
 _DRIVER = b"swarmpy"
-"""What the Engine calls the driver of its counterparts of the cluster's networks."""
+"""The Engine's driver name for the backing networks of cluster networks."""
 _OBJECT_FILTERS = (
     "daemon",
     "container",
@@ -59,7 +58,7 @@ _FILTERS = frozenset({*_OBJECT_FILTERS, "event", "type", "scope", "label", "imag
 
 
 class EventHub:
-    """Follows a control plane, remembers its latest events, and hands new ones to subscribers."""
+    """Watches a control plane, keeps its recent events and publishes new ones to subscribers."""
 
     def __init__(self) -> None:
         self.history: deque[Event] = deque(maxlen=HISTORY_SIZE)
@@ -69,7 +68,7 @@ class EventHub:
         self._since: asyncio.Future[int] | None = None
 
     def watch(self, control: ControlPlane) -> None:
-        """Follow this control plane from now on; cheap where it is followed already."""
+        """Start watching `control`. Does nothing if it is already watched."""
         if control is self._control and self._task is not None and not self._task.done():
             return
         if self._task is not None:
@@ -79,8 +78,10 @@ class EventHub:
         self._task = loop.create_task(self._follow(control, self._since))
 
     async def wait_started(self) -> int | None:
-        """Wait until all that is committed from now on will be told; the version of the world after which
-        everything is. None where that takes too long, as it does without a leader."""
+        """Wait until events are being generated, and return the state version after which none are missed.
+
+        Return None on timeout, for example when there is no leader.
+        """
         since = self._since
         if since is None:
             return None
@@ -88,17 +89,17 @@ class EventHub:
         return since.result() if since.done() else None
 
     def subscribe(self) -> asyncio.Queue[Event | None]:
-        """A queue of events from now on; None means that the reader was too slow, or the end."""
+        """Return a queue of future events. None marks the end: the hub closed or the reader was too slow."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue(MAX_BUFFERED_EVENTS)
         self._subscribers.add(queue)
         return queue
 
     def unsubscribe(self, queue: asyncio.Queue[Event | None]) -> None:
-        """Forget the queue."""
+        """Remove a subscriber's queue."""
         self._subscribers.discard(queue)
 
     async def close(self) -> None:
-        """Stop following; every subscriber's stream ends."""
+        """Stop watching and end all subscribers' streams."""
         for queue in list(self._subscribers):
             self._end_stream(queue)
         if self._task is not None:
@@ -108,14 +109,15 @@ class EventHub:
 
     async def _follow(self, control: ControlPlane, since: asyncio.Future[int]) -> None:
         old = await self._initial_state(control)
-        # Each of them: who only looks at the newest misses what came and went within one turn of the loop.
+        # Queue every state. Reading only the latest would miss objects created and deleted in one loop
+        # iteration.
         states: asyncio.Queue[ClusterState] = asyncio.Queue()
         unwatch = control.watch(lambda _, new: states.put_nowait(new))
         since.set_result(old.version)
         try:
             while True:
                 new = await states.get()
-                if new.version <= old.version:  # a log that is being read again
+                if new.version <= old.version:  # the Raft log is being replayed
                     continue
                 for event in diff_events(old, new):
                     self._publish(event)
@@ -124,7 +126,9 @@ class EventHub:
             unwatch()
 
     async def _initial_state(self, control: ControlPlane) -> ClusterState:
-        """All that this manager is to know when it begins: what it still catches up with is no news."""
+        """Read the initial state linearizably, so that catching up generates no events. Retries until it
+        succeeds.
+        """
         last_logged = ""
         while True:
             try:
@@ -132,7 +136,7 @@ class EventHub:
             except ClusterError as error:
                 if error.message != last_logged:
                     last_logged = error.message
-                    log.info("cluster events wait: %s", last_logged)
+                    log.info("cluster events unavailable, retrying: error=%s", last_logged)
                 await asyncio.sleep(RETRY_INTERVAL)
 
     def _publish(self, event: Event) -> None:
@@ -151,7 +155,7 @@ class EventHub:
 
 
 def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
-    """The events that lead from one world to a later one, nodes first, by id."""
+    """Yield the events between two cluster states: nodes first, and in ID order."""
     for kind in REGISTRY.values():
         if kind.events:
             yield from _diff_kind(kind, old, new)
@@ -189,7 +193,7 @@ def _event(kind: Kind[Any], action: str, item: Object, at: int, attributes: Mapp
 
 
 def _changed_attributes(old: Object | None, new: Object) -> dict[str, str]:
-    """`x.old` and `x.new` for what Docker reports of an update."""
+    """Return the `x.old` and `x.new` attributes that Docker reports for an update."""
     if isinstance(old, Node) and isinstance(new, Node):
         pairs = {
             "availability": (old.view.availability, new.view.availability),
@@ -214,7 +218,7 @@ def _changed_attributes(old: Object | None, new: Object) -> dict[str, str]:
 
 
 def matches(selector: filters.Filters, event: Event) -> bool:
-    """Whether a cluster event passes the filters, as the Engine judges its own."""
+    """Return whether a cluster event matches the filters, using the Engine's rules."""
     attributes = event["Actor"]["Attributes"]
     return (
         selector.match_exact("event", event["Action"])
@@ -230,7 +234,7 @@ def matches(selector: filters.Filters, event: Event) -> bool:
 
 
 def parse_time_filter(text: str, param: str) -> int | None:
-    """`seconds[.fraction]` since the epoch as ns; None for "". 400 where it is not that."""
+    """Parse a Unix time `seconds[.fraction]` to ns, or "" to None. Raises HttpError 400."""
     if not text:
         return None
     secs, _, fraction = text.partition(".")
@@ -238,7 +242,7 @@ def parse_time_filter(text: str, param: str) -> int | None:
     if not (digits.isascii() and digits.isdigit() and len(digits) < 12) or not (
         fraction == "" or (fraction.isascii() and fraction.isdigit())
     ):
-        raise HttpError(400, f"invalid value for {param}: {json.dumps(text)} is not seconds since 1970")
+        raise HttpError(400, f"invalid value for {param}: {json.dumps(text)} is not a Unix timestamp")
     return int(secs) * SECOND + int(fraction[:9].ljust(9, "0"))
 
 
@@ -247,18 +251,18 @@ def _format_timestamp(nanoseconds: int) -> str:
 
 
 class EventsApi:
-    """Handler of /events."""
+    """Handler for /events."""
 
     def __init__(self, context: ApiContext, hub: EventHub) -> None:
         self._context = context
         self._hub = hub
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [("GET", "/events", self.events)]
 
     async def events(self, request: web.Request) -> web.StreamResponse:
-        """GET /events, with past ones where `since` says so, and an end where `until` does."""
+        """GET /events. `since` replays past events and `until` ends the stream."""
         text = request.query.get("filters", "")
         selector = filters.parse(text).restrict_to(_FILTERS)
         since = parse_time_filter(request.query.get("since", ""), "since")
@@ -267,12 +271,12 @@ class EventsApi:
             raise HttpError(400, f"`since` time ({since}) cannot be after `until` time ({until})")
         query = {"filters": text} if text else {}
         if self._context.local.control is not None:
-            self._context.control()  # this also makes sure that its events are followed
-            await self._hub.wait_started()  # who has our headers takes it that nothing escapes him any more
+            self._context.control()  # also starts watching its events
+            await self._hub.wait_started()  # no event may be missed once headers are sent
         elif not await self._is_engine_alive():
-            raise HttpError(503, ENGINE_UNAVAILABLE.format(reason="no events here either"))
+            raise HttpError(503, ENGINE_UNAVAILABLE.format(reason="no event source is available"))
         engine = partial(self._context.engine.events, await self._context.engine_prefix(request))
-        queue, history = self._hub.subscribe(), list(self._hub.history)  # each event is in one of the two
+        queue, history = self._hub.subscribe(), list(self._hub.history)  # no gap and no overlap
         try:
             response = web.StreamResponse(headers={"Content-Type": "application/json"})
             await response.prepare(request)
@@ -309,7 +313,9 @@ class EventsApi:
         until: int | None,
         now: int,
     ) -> list[bytes]:
-        """Past events of both sources, in order of time. The cluster's may be ahead of this machine's."""
+        """Return past events from both sources in time order. Cluster time may be ahead of the local
+        clock.
+        """
         end_stream = now if until is None else min(now, until)
         history = [
             (event["timeNano"], _line(event))
@@ -331,9 +337,9 @@ class EventsApi:
         queue: asyncio.Queue[Event | None],
         response: web.StreamResponse,
     ) -> None:
-        """Both sources as they come, until the Engine's stream breaks or the reader is too slow.
+        """Stream both sources until the Engine's stream ends or the client falls too far behind.
 
-        Where the Engine is away from the start, cluster events flow alone.
+        If the Engine is down from the start, only cluster events are streamed.
         """
 
         async def stream_engine() -> None:
@@ -361,7 +367,7 @@ class EventsApi:
                 async with asyncio.timeout(RETRY_INTERVAL):
                     event = await queue.get()
             except TimeoutError:
-                if self._context.local.control is not None:  # this node became a manager, or is one again
+                if self._context.local.control is not None:  # this node may have become a manager
                     self._context.control()
                 continue
             if event is None:
@@ -371,7 +377,7 @@ class EventsApi:
 
 
 async def _run_engine_stream(stream: Coroutine[Any, Any, None]) -> bool:
-    """Run the Engine's half; whether it ever reached the Engine."""
+    """Run the Engine event stream, and return whether it connected."""
     try:
         await stream
     except EngineUnavailableError:
@@ -384,7 +390,7 @@ def _line(event: Event) -> bytes:
 
 
 def _is_backing_network_event(line: bytes) -> bool:
-    """Whether the Engine tells of a network that our driver serves."""
+    """Return whether an Engine event is about a network that uses the swarmpy driver."""
     if b'"network"' not in line or _DRIVER not in line:
         return False
     try:

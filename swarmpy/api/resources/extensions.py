@@ -1,8 +1,4 @@
-"""`/swarmpy/v1`: what Docker's API does not have.
-
-What belongs here: the node's own view, explanations, progress in one call, more address pools. What does not:
-anything that a Docker client could ask.
-"""
+"""`/swarmpy/v1` extensions to the Docker API: status, explain, progress, address pools and diagnostics."""
 
 from __future__ import annotations
 
@@ -26,13 +22,13 @@ class _AddPoolsBody(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class ExtensionsApi:
-    """Handlers of /swarmpy/v1."""
+    """Handlers for /swarmpy/v1."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/swarmpy/v1/status", self.status),
             ("GET", "/swarmpy/v1/explain", self.explain),
@@ -42,7 +38,9 @@ class ExtensionsApi:
         ]
 
     async def status(self, _request: web.Request) -> web.Response:
-        """This node, its Engine, and on managers the cluster's health. Answers whatever is broken."""
+        """Report the status of this node, its Engine and, on managers, the cluster. Succeeds even if they are
+        down.
+        """
         view = self._context.local.view()
         result: render.Json = {
             "version": __version__,
@@ -92,21 +90,21 @@ class ExtensionsApi:
         return render.json_response(result)
 
     async def explain(self, request: web.Request) -> web.Response:
-        """Why the tasks of ?ref= run where they run, or do not."""
+        """Explain why the tasks of ?ref= are placed where they are, or why they are not running."""
         reference = request.query.get("ref", "")
         if not reference:
-            raise HttpError(400, "the parameter ref is missing: name a service, a task or a node")
+            raise HttpError(400, "missing parameter ref: specify a service, task or node")
         control = self._context.control()
         return render.json_response(dict(control.explain(await control.read_state(), reference)))
 
     async def add_pools(self, request: web.Request) -> web.Response:
-        """More address pools for networks: {"Add": ["CIDR", ...]}."""
+        """Add address pools for networks. The body is {"Add": ["CIDR", ...]}."""
         params = body.convert(_AddPoolsBody, await body.read_object(request))
         await self._context.submit(AddPools(request_id=self._context.request_id(request), pools=params.add))
         return web.Response()
 
     async def diagnose(self, request: web.Request) -> web.Response:
-        """Examine the network ?network=, or all: the nodes look at them, mend and try them."""
+        """Have the nodes inspect, repair and probe the network in ?network=, or all networks."""
         control = self._context.control()
         state = await control.read_state()
         name = request.query.get("network", "")
@@ -114,7 +112,7 @@ class ExtensionsApi:
         return render.json_response(render_networks.diagnosis(state, await control.diagnose(network_ids)))
 
     async def progress(self, request: web.Request) -> web.Response:
-        """How far a service's tasks are, counted in one consistent world."""
+        """Report a service's task counts from one consistent cluster state."""
         state = await self._context.control().read_state()
         service = lookup.service(state, request.match_info["id"])
         tasks = state.tasks_of(service.id)

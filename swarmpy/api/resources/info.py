@@ -1,7 +1,4 @@
-"""GET /info: the Engine's answer with its `Swarm` part replaced by ours.
-
-What does not belong here: anything else about the Engine; its other fields pass as they are.
-"""
+"""GET /info: the Engine's response with its `Swarm` section replaced."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from swarmpy.api.errors import HttpError, error_response
 from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.model.errors import ClusterError
 
-ENGINE_UNAVAILABLE = "the Docker Engine of this node does not answer ({reason}): is it running?"
+ENGINE_UNAVAILABLE = "the Docker Engine on this node is not responding ({reason}): check that it is running"
 TWO_MANAGERS_WARNING = (
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides\n"
     "         no fault tolerance, and poses a high risk to lose control over the cluster.\n"
@@ -25,24 +22,24 @@ TWO_MANAGERS_WARNING = (
     "         Swarm for fault-tolerance."
 )
 LIVE_RESTORE_WARNING = (
-    'WARNING: a restart of this node\'s Docker Engine ends its containers. Set "live-restore": true in\n'
+    'WARNING: restarting this node\'s Docker Engine stops its containers. Set "live-restore": true in\n'
     "         /etc/docker/daemon.json and reload the Engine (systemctl reload docker)."
 )
 INFO_TIMEOUT = 30.0
 
 
 class InfoApi:
-    """Handler of /info."""
+    """Handler for /info."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [("GET", "/info", self.info)]
 
     async def info(self, request: web.Request) -> web.Response:
-        """GET /info. While the Engine is away the cluster's part is still answered, with a warning."""
+        """GET /info. If the Engine is down, return the `Swarm` section with a warning."""
         try:
             path = await self._context.engine_path(request)
             reply = await self._context.engine.request("GET", path, timeout=INFO_TIMEOUT)
@@ -57,7 +54,7 @@ class InfoApi:
             }
             result["Warnings"] = list(result["ServerErrors"])
         except msgspec.DecodeError as error:
-            return error_response(500, f"the Docker Engine's answer to GET /info is not JSON: {error}")
+            return error_response(500, f"the Docker Engine returned invalid JSON for GET /info: {error}")
         result["Swarm"] = await self.swarm_info()
         if result["Swarm"].get("Managers") == 2:
             result["Warnings"] = [*(result.get("Warnings") or []), TWO_MANAGERS_WARNING]
@@ -66,7 +63,7 @@ class InfoApi:
         return render.json_response(result)
 
     async def swarm_info(self) -> render.Json:
-        """The `Swarm` part: this node's state, and on managers the cluster without its tokens."""
+        """Return the `Swarm` section: this node's state and, on managers, the cluster without its tokens."""
         view = self._context.local.view()
         remote = [{"NodeID": key, "Addr": address} for key, address in view.managers]
         result: render.Json = {
@@ -84,7 +81,7 @@ class InfoApi:
             state = await self._context.control().read_state()
         except ClusterError as rejection:
             return {**result, "Error": rejection.message}
-        except HttpError as error:  # it stopped being a manager just now
+        except HttpError as error:  # this node just stopped being a manager
             return {**result, "Error": error.message, "ControlAvailable": False}
         result["Nodes"] = len(state.nodes)
         result["Managers"] = sum(bool(node.manager_address) for node in state.nodes)

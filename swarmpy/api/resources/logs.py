@@ -1,8 +1,7 @@
-"""GET /services/{id}/logs and /tasks/{id}/logs: the output of tasks, framed as Docker's clients read it.
+"""GET /services/{id}/logs and /tasks/{id}/logs, in Docker's stream format.
 
-Each line is a frame of eight bytes of head (stream, length) and the line; tasks with a terminal are sent
-without frames. With `details` each line says where it comes from, as the CLI builds its prefix from it.
-What does not belong here: bringing the output from the nodes (manager/logs).
+Each line has an 8-byte header (stream, length), unless the task has a TTY. With `details`, each line carries
+its node, service and task IDs, from which the CLI builds its prefix.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from swarmpy.state.snapshot import ClusterState
 STDOUT, STDERR, SYSTEM = 1, 2, 3
 MAX_BUFFERED_FRAMES = 64
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 16.0
-"""Seconds until a node is asked again that was lost while its tasks' output was followed; doubling."""
+"""Exponential backoff, in seconds, for resubscribing to a node that was lost while following logs."""
 INCOMPLETE_WARNING = (
     "Error grabbing logs: warning: incomplete log stream. "
     "some logs could not be retrieved for the following reasons: {reasons}\n"
@@ -38,20 +37,20 @@ INCOMPLETE_WARNING = (
 
 
 class LogsApi:
-    """Handlers of the two log endpoints."""
+    """Handlers for service and task logs."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/services/{id}/logs", self.service_logs),
             ("GET", "/tasks/{id}/logs", self.task_logs),
         ]
 
     async def service_logs(self, request: web.Request) -> web.StreamResponse:
-        """GET /services/{id}/logs. Following, it takes up tasks that are made later."""
+        """GET /services/{id}/logs. With `follow`, tasks created later are included."""
         query = _query(request)
         control = self._context.control()
         state = await control.read_state()
@@ -76,7 +75,7 @@ def _query(request: web.Request) -> LogQuery:
     if not stdout and not stderr:
         raise HttpError(400, "Bad parameters: you must choose at least one stream")
     tail = request.query.get("tail", "") or "all"
-    # Docker takes anything that is not a number for "all".
+    # Docker treats any non-numeric value as "all".
     lines = int(tail) if tail.isascii() and tail.isdigit() and len(tail) < 10 else -1
     return LogQuery(
         stdout=stdout,
@@ -89,8 +88,10 @@ def _query(request: web.Request) -> LogQuery:
 
 
 class _LogReader:
-    """Frames of some tasks and, where `service` is given, of that service's later ones. Whoever follows them
-    hears on when a node is back that was lost."""
+    """Reads the log frames of tasks, including later tasks of `service` if it is set.
+
+    When following, it resumes after a lost node recovers.
+    """
 
     def __init__(self, control: ControlPlane, query: LogQuery, state: ClusterState, service: str) -> None:
         self._control, self._query, self._state, self._service = control, query, state, service
@@ -99,9 +100,9 @@ class _LogReader:
         self._known_tasks: set[str] = set()
         self._active_reads = 0
         self._since: dict[str, int] = {}
-        """Up to when the output of each task is known (ns)."""
+        """Timestamp of the last frame received from each task, in ns."""
         self._last_problem: dict[str, str] = {}
-        """What was said last to be wrong with each."""
+        """The last problem reported for each task."""
         self._retry_delays: dict[str, float] = {}
 
     async def __aenter__(self) -> _LogReader:
@@ -125,7 +126,7 @@ class _LogReader:
         job.add_done_callback(self._jobs.discard)
 
     async def next(self) -> TaskLogFrame | None:
-        """The next frame; None at the end."""
+        """Return the next frame, or None at the end."""
         return await self._frames.get()
 
     def _read(self, tasks: tuple[str, ...], query: LogQuery, delay: float = 0.0) -> None:
@@ -170,14 +171,14 @@ class _LogReader:
         return task is not None and task.desired <= TaskState.RUNNING
 
     async def _newer_state(self, version: int) -> ClusterState:
-        """What is newer than `known`. While a manager's log is read again, it knows less than before."""
+        """Wait for a state newer than `version`. Never goes back, even while the Raft log is replayed."""
         state = await self._control.wait_changed(version)
         if state.version > self._state.version:
             self._state = state
         return self._state
 
     async def _follow_new_tasks(self) -> None:
-        """Read tasks of the service as they come to a node, until the service is gone."""
+        """Start reading the service's new tasks as they are assigned, until the service is removed."""
         state, full_query = self._state, replace(self._query, tail=-1, since=0)
         while self._service in state.services:
             state = await self._newer_state(state.version)
@@ -223,9 +224,9 @@ async def _stream(
 
 
 def format_lines(frame: TaskLogFrame, *, details: bool) -> Iterator[tuple[int, bytes]]:
-    """(stream, text) of each line of a frame, with time and details before it as asked.
+    """Yield (stream, text) for each line of a frame, prefixed with the timestamp and details if requested.
 
-    A problem becomes a line on stderr, so that whoever follows sees it at once.
+    A problem becomes a line on stderr, so that a following client sees it immediately.
     """
     data = f"{frame.problem}\n".encode() if frame.problem else frame.data
     stream = STDERR if frame.problem or frame.stream == "stderr" else STDOUT
@@ -240,12 +241,12 @@ def format_lines(frame: TaskLogFrame, *, details: bool) -> Iterator[tuple[int, b
 
 
 def mux_frame(stream: int, line: bytes) -> bytes:
-    """The line behind Docker's eight bytes: stream, three zeros, length."""
+    """Prefix `line` with Docker's 8-byte header: stream, three zero bytes, length."""
     return struct.pack(">BxxxL", stream, len(line)) + line
 
 
 def _lines(data: bytes) -> Iterator[bytes]:
-    """Cut behind each newline only: a carriage return is part of a line."""
+    """Split after each newline. A carriage return does not end a line."""
     pieces = data.split(b"\n")
     for piece in pieces[:-1]:
         yield piece + b"\n"

@@ -1,8 +1,7 @@
-"""Networks: the cluster's own beside those of the node's Engine, one list and one space of names.
+"""Network endpoints: cluster networks and the local Engine's networks, in one list and one namespace.
 
-The Engine holds a local network for each of ours that its containers use (label io.swarmpy.network); these
-are the cluster's networks seen from below, and are never shown as the Engine's. What does not belong here:
-rules of networks (plan/admission/network), JSON shapes (api/render_networks.py).
+The Engine has a backing network (label io.swarmpy.network) for each cluster network that its containers use.
+Backing networks are shown as the cluster network, never as local networks.
 """
 
 from __future__ import annotations
@@ -39,24 +38,26 @@ Json = dict[str, Any]
 NETWORK_LABEL = "io.swarmpy.network"
 _FILTERS = ("driver", "id", "label", "name", "scope", "type", "dangling")
 _STATUS_API_VERSION = (1, 52)
-"""The API version from which an inspected network has address counts."""
+"""The first API version in which network inspect includes address counts."""
 _FALSE_VALUES = ("0", "false")
 TASK_STOP_TIMEOUT = 20.0
-"""How long a request waits for stopping tasks to free a removed network's subnet, or for a node that is down
-to confirm that they have ended. Docker's timeout for such a call."""
+"""Seconds that a request waits for stopping tasks to free a removed network's subnet, or for a down node to
+confirm that they have exited. Matches Docker's timeout for such calls.
+"""
 DETACH_TIMEOUT = 3 * RELEASE_DELAY
-"""How long who needs the place of a container in a network waits for it: the container may have been removed
-just now, and its node looks twice before it gives the place up."""
+"""Seconds to wait for a container's attachment to be released. The container may have just been removed, and
+its node checks twice before it releases the attachment.
+"""
 
 
 class NetworksApi:
-    """Handlers of /networks."""
+    """Handlers for /networks."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/networks", self.list),
             ("POST", "/networks/create", self.create),
@@ -65,10 +66,10 @@ class NetworksApi:
             ("POST", "/networks/prune", self.prune),
         ]
 
-    # ------------------------------------------------------------ ours
+    # ------------------------------------------------------------ handlers
 
     async def list(self, request: web.Request) -> web.Response:
-        """GET /networks: the cluster's, then the Engine's own."""
+        """GET /networks: cluster networks, then local ones."""
         selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
         state = await self._state()
         if state is not None:
@@ -122,7 +123,7 @@ class NetworksApi:
             if item is None:
                 return render.json_response(_from_backing_network(found))
         if state is None:
-            raise AssertionError("a network of the cluster was found without its world")
+            raise AssertionError("cluster network found without cluster state")
         result = render_networks.network(item, await self._containers(item))
         result["Peers"] = render_networks.peers(state, item)
         if (api_version(request) or _STATUS_API_VERSION) >= _STATUS_API_VERSION:
@@ -135,8 +136,10 @@ class NetworksApi:
         return render.json_response(result)
 
     async def _inspect_predefined(self, name: str) -> web.Response:
-        """The network that every node has by itself, as clients look for it before they attach a service to
-        it: its id is its name, since on each node it is another one."""
+        """Inspect a predefined network, which clients do before they attach a service to it.
+
+        Its name is used as its ID, because the real ID differs on each node.
+        """
         reply = await engine_get(self._context, f"/networks/{quote(name)}")
         if reply.status != 200:
             return to_response(reply)
@@ -144,7 +147,7 @@ class NetworksApi:
         return render.json_response({**found, "Id": name, "Scope": "swarm"})
 
     async def create(self, request: web.Request) -> web.Response:
-        """POST /networks/create: ours where the driver is overlay or the scope is the swarm."""
+        """POST /networks/create. Creates a cluster network if the driver is overlay or the scope is swarm."""
         data = await request.read()
         raw = normalize_keys(NetworkSpec, body.parse_object(data) if data else {})
         name = raw.get("Name")
@@ -169,7 +172,7 @@ class NetworksApi:
         )
         try:
             result = await submit_network(self._context, command)
-        except AlreadyExists as error:  # Swarm gives this one without the "rpc error" prefix
+        except AlreadyExists as error:  # Swarm returns this error without the "rpc error" prefix
             raise HttpError(409, error.message) from None
         return render.json_response({"Id": result.id, "Warning": "; ".join(result.warnings)}, 201)
 
@@ -178,7 +181,7 @@ class NetworksApi:
         state = await self._state()
         item = await self._find(state, request)
         if item is None:
-            # Not the Engine's counterpart of one of ours: containers of the cluster are to use it.
+            # Never delete a backing network directly: the cluster's containers need it.
             path = f"/networks/{quote(request.match_info['id'], safe='')}"
             found = _as_backing_network(await engine_get(self._context, path))
             if found is None:
@@ -201,10 +204,10 @@ class NetworksApi:
                 await control.wait_changed(state.version, timeout=remaining)
 
     async def prune(self, request: web.Request) -> web.Response:
-        """POST /networks/prune: the Engine's unused networks, on a manager the cluster's too.
+        """POST /networks/prune: remove unused local networks and, on a manager, unused cluster networks.
 
-        The Engine's counterparts of ours stay: they come and go with tasks and guests. With a filter
-        `until` the cluster's networks stay as well.
+        Backing networks are kept, because they are created and removed with their containers. With an `until`
+        filter, cluster networks are kept too.
         """
         selector = filters.parse(request.query.get("filters", ""))
         engine_filters = {key: list(values) for key, values in selector.by_key.items()}
@@ -225,21 +228,23 @@ class NetworksApi:
             try:
                 await self._context.submit(RemoveNetwork(network=item.id))
             except (FailedPrecondition, NotFound):
-                continue  # something began to use it, or it is gone already
+                continue  # now in use, or already removed
             deleted.append(item.name)
         return render.json_response({**result, "NetworksDeleted": deleted or None})
 
-    # ------------------------------------------------------------ finding
+    # ------------------------------------------------------------ lookup
 
     async def _state(self) -> ClusterState | None:
-        """The cluster's world; None on a node that is no manager, where only the Engine is asked."""
+        """Return the cluster state, or None if this node is not a manager."""
         if self._context.local.control is None:
             return None
         return await self._context.control().read_state()
 
     async def _find(self, state: ClusterState | None, request: web.Request) -> Network | None:
-        """The network of ours that is meant; None where it is the Engine's, if anybody's. A whole name of the
-        Engine's goes before the beginning of an id of ours."""
+        """Return the requested cluster network, or None to defer to the Engine.
+
+        The exact name of a local network takes precedence over an ID prefix of a cluster network.
+        """
         if state is None or _wants_other_scope(request):
             return None
         reference, swarm_only = request.match_info["id"], bool(request.query.get("scope"))
@@ -260,7 +265,7 @@ class NetworksApi:
         return None
 
     async def _containers(self, item: Network) -> Mapping[str, Any]:
-        """Containers of this node on the network."""
+        """Return this node's containers on the network."""
         try:
             reply = await self._context.engine.request("GET", f"/networks/{quote(item.name)}")
         except EngineUnavailableError:
@@ -273,7 +278,7 @@ class NetworksApi:
         containers: Mapping[str, Any] = found.get("Containers") or {}
         return containers
 
-    # ------------------------------------------------------------ the Engine's
+    # ------------------------------------------------------------ Engine
 
     async def _forward(self, request: web.Request, data: bytes = b"", path: str = "") -> EngineResponse:
         return await forward_to_engine(
@@ -282,7 +287,7 @@ class NetworksApi:
 
 
 async def _engine_has_network(context: ApiContext, name: str) -> bool:
-    """Whether this node's Engine has a network of that name which is no counterpart of ours."""
+    """Return whether the Engine has a local network called `name`, excluding backing networks."""
     try:
         reply = await context.engine.request("GET", f"/networks/{quote(name, safe='')}")
     except EngineUnavailableError:
@@ -293,7 +298,7 @@ async def _engine_has_network(context: ApiContext, name: str) -> bool:
 
 
 async def check_name_free(context: ApiContext, name: str) -> None:
-    """Raises HttpError if a network of this node's Engine has the name."""
+    """Raise HttpError 409 if a local Engine network is called `name`."""
     if name and await _engine_has_network(context, name):
         raise HttpError(409, f"network with name {name} already exists")
 
@@ -317,12 +322,12 @@ async def submit_network(context: ApiContext, command: CreateNetwork) -> Result:
 
 
 def _wants_other_scope(request: web.Request) -> bool:
-    """Whether the client wants networks of another scope than the cluster's; an empty one is any."""
+    """Return whether the request specifies a scope other than swarm. An empty scope matches any."""
     return (request.query.get("scope") or "swarm") != "swarm"
 
 
 async def backing_networks(context: ApiContext) -> list[Json]:
-    """The Engine's networks for those of ours that this node uses."""
+    """Return the Engine networks that back cluster networks on this node."""
     reply = await engine_get(
         context, f"/networks?filters={quote(filters.encode({'label': [NETWORK_LABEL]}))}"
     )
@@ -331,7 +336,7 @@ async def backing_networks(context: ApiContext) -> list[Json]:
 
 
 def _as_backing_network(reply: EngineResponse) -> Json | None:
-    """The Engine's counterpart of a network of ours; None where it is none."""
+    """Return the network in `reply` if it is a backing network, otherwise None."""
     if reply.status != 200:
         return None
     found = msgspec.json.decode(reply.body, type=Json)
@@ -339,13 +344,13 @@ def _as_backing_network(reply: EngineResponse) -> Json | None:
 
 
 def _is_in_use(state: ClusterState, item: Network) -> bool:
-    """Whether anything would miss the network."""
+    """Return whether a service, an unfinished task or a standalone container uses the network."""
     live = (task.status.state not in TERMINAL for task in (state.task_map_in(item.id) or {}).values())
     return _is_used_by_service(state, item) or any(live) or bool(state.standalones_in(item.id))
 
 
 def _is_used_by_service(state: ClusterState, item: Network) -> bool:
-    """Whether a service is to use it."""
+    """Return whether the network is the ingress network or appears in a service spec."""
     services = (service.view.task_template.networks for service in state.services)
     return item.view.ingress or any(
         network.target == item.id for networks in services for network in networks
@@ -353,7 +358,7 @@ def _is_used_by_service(state: ClusterState, item: Network) -> bool:
 
 
 def _removal_timeout(state: ClusterState, item: Network) -> float:
-    """For how many seconds the network's removal waits for those who use it."""
+    """Return the seconds that a removal waits for the network to become unused."""
     if state.standalones_in(item.id):
         return 0.0 if _is_used_by_service(state, item) else DETACH_TIMEOUT
     return TASK_STOP_TIMEOUT if is_only_used_by_stopping_tasks(state, item) else 0.0
@@ -374,7 +379,7 @@ def _is_prunable(selector: filters.Filters, state: ClusterState, item: Network) 
 def _matches_filters(
     selector: filters.Filters, key: str, name: str, labels: Mapping[str, str], is_in_use: Callable[[], bool]
 ) -> bool:
-    """Whether the filters let this network of ours pass."""
+    """Return whether a cluster network matches the filters."""
     types, dangling = selector.get("type"), selector.get("dangling")
     return (
         selector.match_exact("scope", "swarm")
@@ -387,8 +392,10 @@ def _matches_filters(
 
 
 def _matches_name(pattern: str, name: str) -> bool:
-    """Whether a filter means the name: a part of it, held to its beginning by `^` and to its end by `$`. More
-    of the Engine's regular expressions would let a client keep this manager busy."""
+    """Match `name` against a substring with optional `^` and `$` anchors.
+
+    The Engine accepts full regular expressions, but those would let a client tie up the manager's CPU.
+    """
     part = pattern.removeprefix("^").removesuffix("$")
     if pattern.startswith("^"):
         return name == part if pattern.endswith("$") else name.startswith(part)
@@ -396,7 +403,7 @@ def _matches_name(pattern: str, name: str) -> bool:
 
 
 def _from_backing_network(found: Json) -> Json:
-    """A network of ours as a worker's Engine knows it, under its own name and id."""
+    """Render a backing network with the cluster network's ID, scope and driver, for use on workers."""
     labels = {key: value for key, value in (found.get("Labels") or {}).items() if key != NETWORK_LABEL}
     driver = "overlay" if found.get("Driver") == "swarmpy" else found.get("Driver")
     overrides = {

@@ -1,7 +1,4 @@
-"""Nodes: list, inspect, update, remove.
-
-What does not belong here: what a promotion or removal entails (plan/admission, manager/).
-"""
+"""Node endpoints: list, inspect, update and remove."""
 
 from __future__ import annotations
 
@@ -20,13 +17,13 @@ _ROLES = tuple(role.api_name for role in Role)
 
 
 class NodesApi:
-    """Handlers of /nodes."""
+    """Handlers for /nodes."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/nodes", self.list),
             ("GET", "/nodes/{id}", self.inspect),
@@ -62,7 +59,7 @@ class NodesApi:
         return render.json_response(render.node(found, state.cluster, managers))
 
     async def update(self, request: web.Request) -> web.Response:
-        """POST /nodes/{id}/update: the whole spec is replaced."""
+        """POST /nodes/{id}/update. Replaces the whole spec."""
         raw = normalize_keys(NodeSpec, await body.read_object(request))
         version = body.version_index(request, "node")
         text = compact_json(raw)

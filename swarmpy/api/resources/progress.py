@@ -1,4 +1,4 @@
-"""`/swarmpy/v1/progress`: the state of several services' rollouts, from one read."""
+"""`/swarmpy/v1/progress`: rollout status of several services from one read."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class ProgressApi:
-    """The handler."""
+    """Handler for /swarmpy/v1/progress."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [("POST", "/swarmpy/v1/progress", self.progress)]
 
     async def progress(self, request: web.Request) -> web.Response:
-        """{"Services": [ID, ...]}; services that do not exist are left out."""
+        """Report progress for {"Services": [ID, ...]}. Unknown services are omitted."""
         ids = dict.fromkeys(body.convert(_ProgressBody, await body.read_object(request)).services)
         state = await self._context.control().read_state()
         found = (state.services[key] for key in ids if key in state.services)
@@ -39,12 +39,16 @@ class ProgressApi:
 
 
 def _is_failure(task: Task) -> bool:
-    """Exiting with 0 counts if the task is restarted for it, because the service then never stays up."""
+    """Return whether an exit is a failure. Exit code 0 counts if it causes a restart: the service never stays
+    up.
+    """
     return bool(task.status.err) or (not task.job and task.view.restart_policy.condition in ("", "any"))
 
 
 def _update_status(state: ClusterState, service: Service) -> render.Json | None:
-    """All tasks are searched for the error: the one that caused a rollback has another spec."""
+    """Render the update status. All tasks are searched, because one that caused a rollback has another
+    spec.
+    """
     if service.update is None:
         return None
     failed = (task for task in state.tasks_of(service.id) if exited_on_its_own(task) and task.status.err)

@@ -1,4 +1,4 @@
-"""Endpoints of secrets and configs: Docker's, and `/swarmpy/v1/…/revisions`, which replaces the content."""
+"""Secret and config endpoints: Docker's, plus `/swarmpy/v1/…/revisions`, which replaces the content."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class _RevisionBody(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def split_data(raw: dict[str, Any]) -> tuple[str, bytes]:
-    """A request's spec as it is stored, and its decoded Data. Raises HttpError."""
+    """Split a request into the spec to store and its decoded Data. Raises HttpError."""
     with plain_errors():
         spec = parse_spec(compact_json(normalize_keys(FileSpec, raw)))
         data = convert_spec(FileSpec, spec).data
@@ -34,13 +34,13 @@ def split_data(raw: dict[str, Any]) -> tuple[str, bytes]:
 
 
 class SecretsConfigsApi:
-    """Handlers of /secrets or of /configs."""
+    """Handlers for either /secrets or /configs."""
 
     def __init__(self, context: ApiContext, kind: Literal["secret", "config"]) -> None:
         self._context, self._name, self._kind = context, kind, REGISTRY[kind]
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         base = f"/{self._kind.table}"
         return [
             ("GET", base, self.list),
@@ -52,7 +52,7 @@ class SecretsConfigsApi:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        """The current revision of each."""
+        """List the current revision of each object."""
         selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
         state = await self._context.control().read_state()
         return render.json_response(
@@ -67,18 +67,18 @@ class SecretsConfigsApi:
         )
 
     async def inspect(self, request: web.Request) -> web.Response:
-        """One; an old revision is found by its full ID only."""
+        """Inspect an object. An old revision is found only by its full ID."""
         return render.json_response(self._render(await self._find(request)))
 
     async def create(self, request: web.Request) -> web.Response:
-        """The first revision."""
+        """Create an object with its first revision."""
         spec, data = split_data(await body.read_object(request))
         request_id, key = self._context.request_id(request), self._context.new_id()
         command = CreateFile(request_id=request_id, kind=self._name, id=key, spec=spec, data=data)
         return render.json_response({"ID": (await self._context.submit(command)).id}, 201)
 
     async def update(self, request: web.Request) -> web.Response:
-        """Docker's update, of labels only."""
+        """Update the labels, the only change that Docker allows."""
         spec, data = split_data(await body.read_object(request))
         version = body.version_index(request, self._name)
         request_id, item = self._context.request_id(request), await self._find(request)
@@ -90,7 +90,7 @@ class SecretsConfigsApi:
         return web.Response()
 
     async def revise(self, request: web.Request) -> web.Response:
-        """{"Data": BASE64} -> the current ID, and the services that are being updated to it."""
+        """Add a revision from {"Data": BASE64}. Return its ID and the services being updated to it."""
         data = body.convert(_RevisionBody, await body.read_object(request)).data
         before = await self._context.control().read_state()
         item = lookup.find(self._kind, before, request.match_info["id"])
@@ -103,7 +103,7 @@ class SecretsConfigsApi:
         return render.json_response({"ID": result.id, "Services": services})
 
     async def remove(self, request: web.Request) -> web.Response:
-        """All revisions."""
+        """Remove an object with all its revisions."""
         request_id, item = self._context.request_id(request), await self._find(request)
         await self._context.submit(RemoveFile(request_id=request_id, kind=self._name, id=item.id))
         return web.Response(status=204)

@@ -1,7 +1,4 @@
-"""Services: list, inspect, create, update, remove.
-
-What does not belong here: validation (plan/admission), logs (logs.py), shapes (api/render.py).
-"""
+"""Service endpoints: list, inspect, create, update and remove."""
 
 from __future__ import annotations
 
@@ -18,13 +15,13 @@ _FILTERS = ("name", "id", "label", "mode", "runtime")
 
 
 class ServicesApi:
-    """Handlers of /services."""
+    """Handlers for /services."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/services", self.list),
             ("POST", "/services/create", self.create),
@@ -110,7 +107,9 @@ class ServicesApi:
         return web.Response()
 
     async def _read_spec(self, request: web.Request) -> str:
-        """The spec's text; its types are checked here so that no leader is troubled with nonsense."""
+        """Return the spec as compact JSON. Types are checked here so that malformed specs never reach the
+        leader.
+        """
         text = compact_json(normalize_keys(ServiceSpec, await body.read_object(request)))
         with plain_errors():
             service_view(text)

@@ -31,7 +31,7 @@ from swarmpy.plan import stack as stacks
 MAX_BODY_BYTES = 32 * 1024 * 1024
 BATCH_SIZE = 32
 MAX_UPDATE_ATTEMPTS = 5
-"""To update a service whose version moves meanwhile, as it does during a rollout."""
+"""Attempts to update a service whose version keeps changing, as it does during a rollout."""
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -45,19 +45,19 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class StacksApi:
-    """Handlers of /swarmpy/v1/stacks."""
+    """Handlers for /swarmpy/v1/stacks."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("POST", "/swarmpy/v1/stacks/{name}/deploy", self.deploy),
         ]
 
     async def deploy(self, request: web.Request) -> web.Response:
-        """Validate all objects, then apply them unless ?plan=true. An error names the object it is about."""
+        """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         dry_run = body.strict_flag(request, "plan")
         stack = _stack(request.match_info["name"], await body.read_large_object(request, MAX_BODY_BYTES))
         state = await self._context.control().read_state()
@@ -77,7 +77,7 @@ class StacksApi:
         return render.json_response({"steps": list(map(_step, steps))})
 
     async def _apply(self, steps: list[stacks.Step], applied: list[stacks.Step]) -> None:
-        """Steps of one kind are submitted together, so that the leader commits them in few log entries."""
+        """Apply the steps. Those of one kind are submitted concurrently, so that they share Raft entries."""
         for _, grouped in groupby(steps, _group_key):
             pending = list(grouped)
             for batch in (
@@ -86,7 +86,7 @@ class StacksApi:
                 errors = await asyncio.gather(*map(self._attempt, batch))
                 applied += (step for step, rejection in zip(batch, errors, strict=True) if rejection is None)
                 for step, first_error in zip(batch, errors, strict=True):
-                    # It may have overtaken the step that frees its port.
+                    # Retry once: it may have run before the step that frees its port.
                     error = (
                         await self._attempt(step) if isinstance(first_error, InvalidArgument) else first_error
                     )
@@ -119,7 +119,9 @@ class StacksApi:
 
 
 def _group_key(step: stacks.Step) -> tuple[str, bool]:
-    """Networks get their subnets in the order that was validated, so each is a group of its own."""
+    """Return the batching key. Each network is its own batch, so that subnets are allocated in validated
+    order.
+    """
     return (step.id if step.kind == "network" else step.kind), step.action == "remove"
 
 
@@ -132,7 +134,7 @@ def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
         for network in networks:
             network_view(network)
     if not all(names) or len(set(names)) < len(names):
-        raise HttpError(400, "each service of a stack needs a name of its own")
+        raise HttpError(400, "each service in a stack must have a unique name")
     files: list[tuple[Literal["secret", "config"], str, bytes]] = []
     files += (("secret", *split_data(secret)) for secret in params.secrets)
     files += (("config", *split_data(config)) for config in params.configs)

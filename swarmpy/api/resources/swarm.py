@@ -1,7 +1,4 @@
-"""The cluster as a whole: init, join, leave, inspect, update, unlock.
-
-What does not belong here: how a cluster begins or a node joins (the daemon, behind ports.LocalNode).
-"""
+"""Swarm endpoints: init, join, leave, inspect, update and unlock."""
 
 from __future__ import annotations
 
@@ -61,13 +58,13 @@ class _JoinBody(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class SwarmApi:
-    """Handlers of /swarm."""
+    """Handlers for /swarm."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [
             ("GET", "/swarm", self.inspect),
             ("POST", "/swarm/init", self.init),
@@ -85,7 +82,7 @@ class SwarmApi:
         )
 
     async def init(self, request: web.Request) -> web.Response:
-        """POST /swarm/init: answers the node's id as a JSON string."""
+        """POST /swarm/init. Returns the node ID as a JSON string."""
         params = body.convert(_InitBody, normalize_keys(_InitBody, await body.read_object(request)))
         _address("ListenAddr", params.listen_addr)
         text = compact_json(normalize_keys(SwarmSpec, params.spec))
@@ -143,11 +140,11 @@ class SwarmApi:
         if view.is_manager and not force:
             raise HttpError(503, await self._manager_warning())
         with plain_errors(FailedPrecondition=503):
-            await shielded(self._context.local.leave(force=force))  # who left by half is neither in nor out
+            await shielded(self._context.local.leave(force=force))  # never leave halfway
         return web.Response()
 
     async def _manager_warning(self) -> str:
-        """What leaving would do to the cluster, for a manager who did not say `--force`."""
+        """Return the warning for a manager that tries to leave without `--force`."""
         control = self._context.local.control
         reachable, total = 0, 0
         if control is not None:
@@ -167,7 +164,7 @@ class SwarmApi:
         return LEAVE_MANAGER.format(danger="Doing so may lose the consensus of your cluster. ")
 
     async def update(self, request: web.Request) -> web.Response:
-        """POST /swarm/update: the whole spec is replaced; tokens rotate where asked."""
+        """POST /swarm/update. Replaces the whole spec and rotates tokens if requested."""
         raw = normalize_keys(SwarmSpec, await body.read_object(request))
         version = body.version_index(request, "swarm")
         rotate_worker = body.strict_flag(request, "rotateWorkerToken")
@@ -194,7 +191,7 @@ class SwarmApi:
         return web.Response()
 
     async def unlock_key(self, _request: web.Request) -> web.Response:
-        """GET /swarm/unlockkey: "" where autolock is off."""
+        """GET /swarm/unlockkey. The key is "" if autolock is off."""
         cluster = _cluster(await self._context.control().read_state())
         return render.json_response({"UnlockKey": cluster.unlock_key})
 
@@ -207,7 +204,9 @@ class SwarmApi:
         if state != "locked":
             raise HttpError(409, NOT_LOCKED)
         raise HttpError(
-            501, f"{LOCKED} This version of swarmpy cannot unlock it while it runs: leave with --force"
+            501,
+            f"{LOCKED} This version of swarmpy does not support unlocking a running daemon: leave "
+            "with --force",
         )
 
 

@@ -1,7 +1,7 @@
-"""GET and HEAD /_ping, and the API versions that requests may ask for.
+"""GET and HEAD /_ping, and API version checks.
 
-Clients negotiate on the answer to /_ping; it must name the Engine's version, because most requests pass on to
-the Engine. What does not belong here: /version, which passes through.
+Clients negotiate the API version from /_ping. It must report the Engine's version, because most requests are
+passed through to the Engine.
 """
 
 from __future__ import annotations
@@ -13,22 +13,25 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.engine_client import EngineUnavailableError
 
 MAX_API_VERSION = "1.54"
-"""Cluster endpoints accept versions up to this one even on an older Engine, whose own version a new client
-may no longer speak."""
+"""Cluster endpoints accept versions up to this one even on an older Engine, whose version a new client may no
+longer support.
+"""
 
 
 class SystemApi:
-    """Handlers of /_ping."""
+    """Handlers for /_ping."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [("GET", "/_ping", self.ping), ("HEAD", "/_ping", self.ping)]
 
     async def ping(self, request: web.Request) -> web.Response:
-        """Liveness and version. It answers while the Engine is away: the cluster can still be asked."""
+        """Report liveness and the API version. Succeeds while the Engine is down, as cluster endpoints still
+        work.
+        """
         try:
             headers = await self._context.engine.ping()
         except EngineUnavailableError:
@@ -48,7 +51,7 @@ class SystemApi:
 
 
 async def check_version(context: ApiContext, request: web.Request) -> None:
-    """Refuse a version in the path that neither we nor the Engine speak, in the Engine's words."""
+    """Reject an API version that neither swarmpy nor the Engine supports, with the Engine's error message."""
     requested = api_version(request)
     if requested is None:
         return
@@ -68,7 +71,7 @@ async def check_version(context: ApiContext, request: web.Request) -> None:
 
 
 def with_version_check(context: ApiContext, handler: Handler) -> Handler:
-    """The handler behind the version check, with the headers that every answer of Docker has."""
+    """Wrap `handler` with the version check and Docker's standard response headers."""
 
     async def checked(request: web.Request) -> web.StreamResponse:
         await check_version(context, request)

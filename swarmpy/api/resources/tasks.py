@@ -1,4 +1,4 @@
-"""Tasks: list and inspect. What does not belong here: their logs (logs.py)."""
+"""Task endpoints: list and inspect."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _FILTERS = ("desired-state", "id", "label", "name", "node", "service", "runtime"
 
 
 class TasksApi:
-    """Handlers of /tasks."""
+    """Handlers for /tasks."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Method, path and handler of each endpoint."""
+        """Return (method, path, handler) for each endpoint."""
         return [("GET", "/tasks", self.list), ("GET", "/tasks/{id}", self.inspect)]
 
     async def list(self, request: web.Request) -> web.Response:
-        """GET /tasks. Services and nodes may be named; unknown ones are 404, as in Docker."""
+        """GET /tasks. Service and node filters accept names; an unknown one is a 404, as in Docker."""
         selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
         states = {STATE_BY_NAME[name] for name in selector.choices("desired-state", STATE_BY_NAME)}
         state = await self._context.control().read_state()
@@ -59,7 +59,7 @@ def _render_task(state: ClusterState, item: Task) -> render.Json:
 
 
 def _candidates(state: ClusterState, services: set[str], nodes: set[str]) -> Iterable[Task]:
-    """Tasks of the services, or of the nodes, or all: by index, so that polling a service costs little."""
+    """Return the tasks of `services`, else of `nodes`, else all. Uses indexes to keep polling cheap."""
     if services:
         return (item for key in sorted(services) for item in state.tasks_of(key))
     if nodes:
@@ -68,7 +68,7 @@ def _candidates(state: ClusterState, services: set[str], nodes: set[str]) -> Ite
 
 
 def _labels(state: ClusterState, item: Task) -> dict[str, str]:
-    """A task is found by its service's labels; once that is removed, by its container's."""
+    """Return the labels that filters match: the service's, or the container's once the service is removed."""
     service = state.services.get(item.service_id)
     return {**(service.view.labels if service is not None else item.view.container.labels), **item.labels}
 

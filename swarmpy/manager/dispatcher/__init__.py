@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""The leader's side of agent sessions: assignments, network tables, heartbeats and draining."""

@@ -1,9 +1,8 @@
-"""The dispatcher: the leader's end of every agent's session.
+"""Dispatcher: the leader's end of every agent session.
 
-It registers sessions, sends each node the difference between what it should run and what it was told, and
-takes in reports and beats. It keeps nothing that matters: after a change of leader every agent comes back and
-is told everything again.
-What does not belong here: deciding what a node runs (plan/), noticing who is silent (heartbeats.py).
+It registers sessions, sends each node the difference between its desired and last sent assignments, and
+receives status reports and heartbeats. Its state is soft: after a leader change, every agent reconnects and
+receives a full update.
 """
 
 from __future__ import annotations
@@ -36,19 +35,20 @@ from swarmpy.state.table import changed_ids
 logger = logging.getLogger(__name__)
 
 UNKNOWN_NODE = (
-    "The managers that answer do not know this node: their cluster was begun anew without it "
-    "(--force-new-cluster), or comes from an older backup. What runs here is left alone; to take part there, "
-    "leave with --force and join again."
+    "This node is unknown to the managers: the cluster was re-created without it (--force-new-cluster) "
+    "or restored from an older backup. Its containers keep running. To rejoin, leave with --force and "
+    "join again."
 )
 MAX_SENDS_PER_TICK = 25
-"""Nodes that are told something, and tables for them, in one turn of the event loop. While the leader plans,
-its turns are long: who waits hears of several plans at once, which costs far less than a message for each."""
+"""Maximum session updates and table builds per event loop iteration. Iterations are long while the leader
+plans, so a waiting session gets several plans in one message, which is much cheaper than one message each.
+"""
 MAX_LOGGED_PEERS = 20
-"""Lost nodes that one line of the log names."""
+"""Maximum number of unreachable peers listed in one log line."""
 
 
 class Dispatcher:
-    """Runs while this manager leads."""
+    """Serves agent sessions while this manager is the leader."""
 
     def __init__(
         self,
@@ -68,25 +68,25 @@ class Dispatcher:
 
     @property
     def sessions(self) -> dict[str, Session]:
-        """Live sessions by node id."""
+        """Open sessions by node ID."""
         return self._sessions
 
     # ------------------------------------------------------------ leadership
 
     async def run(self) -> None:
-        """Watch over the nodes until cancelled; all sessions end with it."""
+        """Monitor heartbeats until cancelled, then close all sessions."""
         try:
             await self._heartbeats.run()
         finally:
             sessions = list(self._sessions.values())
             self._sessions.clear()
-            # All at once: each of them may be to a machine that answers nothing any more.
+            # Close concurrently, because any of the peers may be unresponsive.
             async with asyncio.TaskGroup() as group:
                 for session in sessions:
                     group.create_task(_close(session.channel))
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
-        """The world changed: wake the sessions that it concerns."""
+        """Wake the sessions affected by a cluster state change."""
         if before.cluster is not after.cluster or before.networks is not after.networks:
             wake_all = True
         elif before.nodes is not after.nodes:
@@ -102,8 +102,10 @@ class Dispatcher:
         self._drains.on_state_change(before, after)
 
     def _wake_affected(self, before: ClusterState, after: ClusterState) -> None:
-        """Wake the sessions whose node, or a task or guest on it, is another one now, and those with networks
-        in whose tables that shows. What is said of a task tells of its service, too."""
+        """Wake sessions whose node, tasks, standalone containers or network tables may have changed.
+
+        An assignment includes service fields, so a service change wakes the nodes that run its tasks.
+        """
         changed: list[Task | StandaloneContainer | None] = []
         for key in changed_ids(before.tasks, after.tasks):
             changed += (before.tasks.get(key), after.tasks.get(key))
@@ -113,7 +115,7 @@ class Dispatcher:
         nodes = {workload.node_id for workload in workloads} | changed_ids(before.nodes, after.nodes)
         for service_id in changed_ids(before.services, after.services):
             nodes.update(task.node_id for task in (after.task_map_of(service_id) or {}).values())
-        for node_id in sorted(nodes & self._sessions.keys()):  # in the same order in every run
+        for node_id in sorted(nodes & self._sessions.keys()):  # sorted for determinism
             self._sessions[node_id].dirty.set()
         affects_all = before.nodes is not after.nodes or before.services is not after.services
         networks = {attachment.network_id for workload in workloads for attachment in workload.networks}
@@ -122,7 +124,7 @@ class Dispatcher:
                 session.dirty.set()
 
     def _current_managers(self, state: ClusterState) -> tuple[m.ManagerPeer, ...]:
-        """The managers of a world; looked for once as long as no node changes."""
+        """Return the managers in `state`, cached until any node changes."""
         if self._managers_cache is None or self._managers_cache[0] is not state.nodes:
             self._managers_cache = (state.nodes, managers_of(state))
         return self._managers_cache[1]
@@ -134,14 +136,14 @@ class Dispatcher:
         responsive = {key for key, _ in self._responsive_nodes()}
         return [node.id for node in self._state().nodes if node.id not in responsive]
 
-    # ------------------------------------------------------------ one session
+    # ------------------------------------------------------------ sessions
 
     async def serve(self, channel: Channel, body: Body) -> None:
-        """Serve an agent's session until it ends. Raises RefusedError where the agent has no place here."""
+        """Serve an agent session until it ends. Raises RemoteError if the agent is rejected."""
         try:
             hello = m.decode_hello(body)
         except ValueError as error:
-            raise RemoteError("InvalidArgument", f"the session's hello is malformed: {error}") from None
+            raise RemoteError("InvalidArgument", f"malformed session hello: {error}") from None
         if hello.node_id != channel.peer.node_id:
             raise RemoteError("PermissionDenied", "a node may only open a session for itself")
         if self._state().cluster is None:
@@ -157,11 +159,11 @@ class Dispatcher:
         finally:
             if self._sessions.get(hello.node_id) is session:
                 del self._sessions[hello.node_id]
-                await self._heartbeats.observe(hello.node_id, NodeState.DISCONNECTED, "its connection broke")
+                await self._heartbeats.observe(hello.node_id, NodeState.DISCONNECTED, "connection lost")
 
     async def _run_session(self, session: Session, hello: m.Hello, previous: Session | None) -> None:
         async with asyncio.TaskGroup() as group:
-            if previous is not None:  # its machine may answer nothing there any more
+            if previous is not None:  # close in the background: the old connection may be dead
                 group.create_task(_close(previous.channel))
             tasks = [
                 group.create_task(item)
@@ -171,14 +173,17 @@ class Dispatcher:
                 while True:
                     await self._handle_message(session, m.decode_agent_message(await session.channel.recv()))
             except (TransportError, ValueError) as error:
-                logger.info("session of node %s: %s", session.node_id, error)
+                logger.info("agent session ended: node=%s error=%s", session.node_id, error)
             finally:
                 for task in tasks:
                     task.cancel()
 
     async def _handle_message(self, session: Session, message: m.AgentMessage | None) -> None:
-        """Take in one message. What the log has to know of waits for its turn there, the node's beats do not:
-        a slow disk here would make it look silent."""
+        """Handle one agent message.
+
+        Messages that need a Raft commit are queued. Heartbeats are handled inline, or a slow disk on the
+        leader would make the node appear unresponsive.
+        """
         session.last_seen = self._clock.monotonic()
         if session.suspect:
             session.suspect = False
@@ -188,7 +193,7 @@ class Dispatcher:
                 self._log_unreachable_peers(session, message.unreachable)
                 if session.cluster is not None and message.interval == session.cluster.heartbeat_seconds:
                     session.period = message.interval * HEARTBEATS_PER_PERIOD
-                await session.send(m.StatusAck(number=0))  # so that the agent notices a silent leader
+                await session.send(m.StatusAck(number=0))  # lets the agent detect a dead leader
             case m.Applied():
                 session.networks.acknowledge(message.seq)
                 if self._drains:
@@ -198,23 +203,26 @@ class Dispatcher:
                 await session.uncommitted.put(message)
 
     def _log_unreachable_peers(self, session: Session, reported: tuple[str, ...]) -> None:
-        """For whoever reads the log: a partition between two nodes is seen by nobody else. A node may say
-        anything: only nodes' addresses are told."""
+        """Log changes in the peers that a node cannot reach, the only sign of a partition between two nodes.
+
+        The report is untrusted, so only addresses of known nodes are logged.
+        """
         if reported == session.unreachable_peers:
             return
         unreachable = tuple(sorted({node.vtep for node in self._state().nodes}.intersection(reported)))
         if unreachable == session.unreachable_peers:
             return
         session.unreachable_peers = unreachable
-        more = (
-            f" and {len(unreachable) - MAX_LOGGED_PEERS} more" if len(unreachable) > MAX_LOGGED_PEERS else ""
+        if not unreachable:
+            logger.info("all overlay peers reachable again: node=%s", session.node_id)
+            return
+        listed = ",".join(unreachable[:MAX_LOGGED_PEERS])
+        logger.info(
+            "overlay peers unreachable: node=%s count=%d peers=%s", session.node_id, len(unreachable), listed
         )
-        listed = ", ".join(unreachable[:MAX_LOGGED_PEERS]) or "nobody any more"
-        logger.info("node %s does not hear: %s%s", session.node_id, listed, more)
 
     async def _commit_loop(self, session: Session, hello: m.Hello) -> None:
-        """Write down that the node is there, and what it says from then on; the session ends where the log
-        does not take it."""
+        """Register the node, then commit its queued messages. Close the session if a commit fails."""
         try:
             await self._register(session, hello)
             session.registered.set()
@@ -232,13 +240,14 @@ class Dispatcher:
                     case None:
                         await self._heartbeats.observe(session.node_id, NodeState.READY)
         except (TransportError, ValueError, ClusterError) as error:
-            logger.info("session of node %s: %s", session.node_id, error)
+            logger.info("agent session closed after failed update: node=%s error=%s", session.node_id, error)
             await _close(session.channel)
-            while True:  # the reader may wait for room here; it ends with the channel, and this with it
+            while True:  # unblock the receive loop, which cancels this task when the channel closes
                 await session.uncommitted.get()
 
     async def _register(self, session: Session, hello: m.Hello) -> None:
-        # What a node says of itself ends up in every node's kernel: an address, or what the connection shows.
+        # The address is programmed into every node's kernel, so validate it and fall back to the peer
+        # address.
         node = self._state().nodes.get(session.node_id)
         known_address = node.status.address if node is not None else ""
         address = resolve_node_address(hello.address, session.channel.peer.address, known_address)
@@ -248,7 +257,7 @@ class Dispatcher:
         await self._submit(observation)
 
     async def _send_loop(self, session: Session) -> None:
-        """Send what the node should know, and every difference from then on."""
+        """Send the node a full update, then an incremental one after each change."""
         await session.registered.wait()
         session.dirty.set()
         with suppress(TransportError):
@@ -290,7 +299,7 @@ class Dispatcher:
         )
 
     async def _send_cluster(self, session: Session) -> bool:
-        """Tell of managers, role and pace where they changed; False when the node is no member any more."""
+        """Send changes to the managers, role and heartbeat interval. Return False if the node was removed."""
         state = self._state()
         node = state.nodes.get(session.node_id)
         if node is None:
@@ -304,7 +313,7 @@ class Dispatcher:
         return True
 
     async def _send_networks(self, session: Session, *, full: bool) -> None:
-        """Tables go before the tasks that need them."""
+        """Send network table updates. They must precede the tasks that depend on them."""
         delta_steps = session.networks.next_update(self._tables, session.node_id, session.seq + 1, full=full)
         message = await self._limiter.run_steps(delta_steps)
         if message is not None:
@@ -312,8 +321,10 @@ class Dispatcher:
             await session.send(message)
 
     async def _send_tasks(self, session: Session, *, full: bool) -> float | None:
-        """Send what differs. Returns after how many seconds to look again: a task that leaves traffic is
-        told to stop only then."""
+        """Send changed assignments, holding back the stop of tasks that are still draining.
+
+        Return the seconds until the next check, or None if no task is draining.
+        """
         state = self._state()
         desired, sent = session.desired_assignments(state), session.sent_tasks
         delays: list[float] = []
@@ -324,7 +335,7 @@ class Dispatcher:
         ]
         for key in sorted(stopping):
             task = session.assignment_cache[key][0]
-            # What an earlier leader said is not known: whoever runs is taken to be in traffic.
+            # What a previous leader sent is unknown, so assume that a running task still receives traffic.
             previous = sent.get(key) or (replace(desired[key], desired=TaskState.RUNNING) if full else None)
             seconds = self._drains.stop_delay(state, task, previous.desired if previous else None)
             if seconds > 0 and previous is not None:
@@ -347,5 +358,5 @@ async def _close(channel: Channel) -> None:
 
 
 def managers_of(state: ClusterState) -> tuple[m.ManagerPeer, ...]:
-    """The managers that hold a seat, by node id."""
+    """Return the managers that are Raft members, ordered by node ID."""
     return tuple(m.ManagerPeer(node.id, node.manager_address) for node in state.nodes if node.manager_address)

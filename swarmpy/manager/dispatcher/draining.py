@@ -1,7 +1,7 @@
-"""Who is on the way out of traffic, and which nodes have not answered yet. The leader's, for its term.
+"""Tracking of draining tasks and of the nodes that have not yet confirmed their removal.
 
-A new leader begins again: every task that still runs and is not wanted waits for answers anew, for a bounded
-time. What does not belong here: the decision (plan/network/draining), sessions (dispatcher.py).
+The state lasts for one leader term. A new leader repeats the bounded wait for every task that is still
+running but no longer desired.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 ResponsiveNodes = Callable[[], Iterable[tuple[str, NetworkSync]]]
-"""(node id, what it was told) of the sessions that are alive and not suspect."""
+"""Returns (node ID, network sync state) for each open session that is not suspect."""
 UnresponsiveNodes = Callable[[], Iterable[str]]
-"""Nodes that are not heard of now."""
+"""Returns the IDs of nodes that are suspect or have no session."""
 
 
 class DrainTracker:
-    """See the file's charter."""
+    """Delays stopping a task until other nodes have stopped sending it traffic."""
 
     def __init__(self, clock: Clock, others: ResponsiveNodes, lost: UnresponsiveNodes) -> None:
         self._clock, self._others, self._lost = clock, others, lost
         self._draining_tasks: dict[str, draining.DrainingTask] = {}
         self._down_since: dict[str, float] = {}
-        """When nodes went down that were up in this term."""
+        """Monotonic time at which each node went down, for nodes that were up in this term."""
 
     def stop_delay(self, state: ClusterState, task: Task, sent_state: TaskState | None) -> float:
-        """Seconds until the task's node may be told to stop it; 0: now."""
+        """Return the seconds until the task may be stopped, or 0 if it may be stopped now."""
         if not draining.needs_drain(task, sent_state):
             self._draining_tasks.pop(task.id, None)
             return 0.0
@@ -49,7 +49,11 @@ class DrainTracker:
         unconfirmed = () if entry.acked_at is not None else self._unconfirmed_nodes(now, state, entry, task)
         if entry.acked_at is None and (not unconfirmed or now >= entry.since + draining.ACK_TIMEOUT):
             if unconfirmed:
-                logger.warning("task %s stops although %s did not answer", task.name, ", ".join(unconfirmed))
+                logger.warning(
+                    "stopping task without drain confirmation: task=%s unconfirmed_nodes=%s",
+                    task.name,
+                    ", ".join(unconfirmed),
+                )
             entry = replace(entry, acked_at=now)
         self._draining_tasks[task.id] = entry
         seconds = draining.remaining_wait(now, entry, unconfirmed)
@@ -60,7 +64,10 @@ class DrainTracker:
     def _unconfirmed_nodes(
         self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
     ) -> list[str]:
-        """Nodes that may still send it requests. One whose daemon is away balances as it last heard."""
+        """Return the nodes that may still send the task traffic.
+
+        A node whose daemon is down keeps load balancing with its last tables.
+        """
         network_ids = {attachment.network_id for attachment in task.networks}
         unconfirmed = {
             key for key, sync in self._others() if sync.may_be_stale(now, network_ids, entry.version)
@@ -81,7 +88,7 @@ class DrainTracker:
         return not down_now or now - self._down_since.get(node_id, -inf) < draining.DOWN_NODE_GRACE
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
-        """The world changed: drop tasks that are gone or whose node is, and note who is down since now."""
+        """Drop tasks that were deleted or whose node is down, and record which nodes just went down."""
         for task_id in [key for key in self._draining_tasks if not _is_on_live_node(after, key)]:
             del self._draining_tasks[task_id]
         if before.nodes is not after.nodes:
@@ -94,7 +101,7 @@ class DrainTracker:
 
 
 def _is_on_live_node(state: ClusterState, task_id: str) -> bool:
-    """Whether its node may have to be told; one that comes back is told of everything anew."""
+    """Return whether the task exists and its node is not down. A recovered node gets a full update."""
     task = state.tasks.get(task_id)
     node = state.nodes.get(task.node_id) if task is not None else None
     return node is not None and node.status.state is not NodeState.DOWN

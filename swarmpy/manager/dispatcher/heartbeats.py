@@ -1,7 +1,6 @@
-"""Heartbeats: while this manager leads, turns the silence of nodes into observations of them.
+"""Heartbeat monitoring on the leader.
 
-What belongs here: how often agents beat, looking for who is not heard, recording it. What does not: sessions
-and what is said there (dispatcher.py), what happens to a silent node (plan/liveness).
+Missed heartbeats are committed as node observations. `plan.liveness` decides what happens to the node.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 HEARTBEATS_PER_PERIOD = 5
-"""An agent beats this often per heartbeat period (5 s by default: once a second)."""
+"""Heartbeats that an agent sends per period: one per second with the default period of 5 s."""
 SUSPECT_FRACTION = 0.4
-"""Share of the heartbeat period after which a silent node is suspect (2 s by default)."""
+"""Fraction of the period without a message after which a node is suspect (2 s by default)."""
 MAX_CHECK_INTERVAL = 5.0
-"""Seconds between two looks for silent nodes, at most: a long heartbeat may be shortened meanwhile."""
+"""Maximum seconds between checks, because a long heartbeat period may be shortened at any time."""
 MAX_SKIPPED_CHECKS = 3
-"""So many looks for silent nodes in a row are left out where they come late."""
+"""Maximum number of consecutive checks that are skipped because the leader itself was late."""
 
 Submit = Callable[[AnyCommand], Awaitable[Result]]
 
 
 class HeartbeatMonitor:
-    """`sessions` are the live ones by node id, as the dispatcher keeps them."""
+    """Detects unresponsive nodes. `sessions` is the dispatcher's mapping of open sessions by node ID."""
 
     def __init__(
         self,
@@ -51,11 +50,11 @@ class HeartbeatMonitor:
 
     @property
     def period(self) -> float:
-        """The heartbeat period that the cluster wants, in seconds."""
+        """The cluster's configured heartbeat period, in seconds."""
         return liveness.heartbeat_period(self._state())
 
     async def run(self) -> None:
-        """Look for silent nodes until cancelled."""
+        """Check for unresponsive nodes until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._prober.run(self._check_interval))
             await self._run()
@@ -66,8 +65,8 @@ class HeartbeatMonitor:
     async def _run(self) -> None:
         late_count = 0
         while True:
-            # After a pause of its own this manager has still to read what nodes said meanwhile. But one
-            # that is always late must find the dead, too.
+            # After a local stall, heartbeats may be waiting unread, so skip the check. Limit the skips so
+            # that a leader that is always late still detects dead nodes.
             if not 0 < late_count <= MAX_SKIPPED_CHECKS:
                 await self.check_nodes()
                 late_count = 0
@@ -77,21 +76,21 @@ class HeartbeatMonitor:
             late_count = late_count + 1 if self._clock.monotonic() - due > interval else 0
 
     async def check_nodes(self) -> None:
-        """Record who is silent now, and who is heard though the world has it otherwise."""
+        """Mark unresponsive nodes as disconnected and responsive nodes as ready."""
         threshold, now, nodes = SUSPECT_FRACTION * self.period, self._clock.monotonic(), self._state().nodes
-        # All at once: nodes that are lost together would else wait for each other's commits.
+        # Submit concurrently, so that nodes that fail together do not wait for each other's commits.
         async with asyncio.TaskGroup() as group:
             for session in self._sessions.values():
                 silent_for, node = now - session.last_seen, nodes.get(session.node_id)
                 if session.suspect or session.send_lock.locked() or not session.registered.is_set():
-                    continue  # who is being told something is heard after it; the wire says if he is gone
+                    continue  # during a send, heartbeats arrive late; the transport detects a dead peer
                 if silent_for > max(threshold, SUSPECT_FRACTION * session.period):
                     session.suspect = True
                     group.create_task(self._mark_disconnected(session.node_id, silent_for))
                 elif node is not None and node.status.state is not NodeState.READY:
                     group.create_task(self._mark_ready(session))
-        # A leader that begins waits for all nodes, but it knows since when a manager is silent: the one that
-        # led before it, above all.
+        # A new leader gives all nodes a grace period, but Raft already shows how long a manager has been
+        # unresponsive. This matters most for the previous leader.
         raft_silence = {
             node_id_of(member_id): seconds
             for member_id, seconds in self._log.status().since_last_contact.items()
@@ -111,25 +110,25 @@ class HeartbeatMonitor:
     async def observe(
         self, node_id: str, state: NodeState, message: str = "", silent_for: float = 0.0
     ) -> None:
-        """Record what was seen of a node, if that works; `silent`: for how many seconds it was so already."""
+        """Commit a node observation, logging any failure. `silent_for` is the seconds since last contact."""
         observation = ObserveNode(node=node_id, state=state, message=message, silent_ns=int(silent_for * 1e9))
         try:
             await self._submit(observation)
         except ClusterError as error:
-            logger.info("node %s could not be recorded as %s: %s", node_id, state.api_name, error)
+            logger.info("cannot record node state: node=%s state=%s error=%s", node_id, state.api_name, error)
 
     def _is_unresponsive(self, node_id: str) -> bool:
         session = self._sessions.get(node_id)
         return session is None or session.suspect
 
     async def _mark_disconnected(self, node_id: str, silent_for: float) -> None:
-        if self._is_unresponsive(node_id):  # it may have come since
-            self._prober.probe(node_id)  # at once: much of its time is over, and the commit may take the rest
+        if self._is_unresponsive(node_id):  # it may have reconnected since
+            self._prober.probe(node_id)  # probe first: the commit may use up the remaining timeout
             counted = liveness.cap_silence(self._state(), silent_for)
             await self.observe(node_id, NodeState.DISCONNECTED, "heartbeat failure", counted)
 
     async def _mark_ready(self, session: Session) -> None:
-        """A node that is heard is ready: an observation that could not be recorded is made again."""
+        """Mark a responsive node as ready. This retries an observation that failed to commit."""
         node = self._state().nodes.get(session.node_id)
         if node is not None and node.status.state is not NodeState.READY:
             await self.observe(session.node_id, NodeState.READY)

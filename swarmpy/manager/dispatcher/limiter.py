@@ -1,8 +1,7 @@
-"""Turns: many that want to do something at the same moment do it a few at a time.
+"""Limit on the work done per event loop iteration.
 
-A change may concern thousands of sessions, and what is done for each takes a moment in which the event loop
-does nothing else: all of them in one turn of the loop would keep it from hearing the other managers.
-What does not belong here: what they do (dispatcher.py).
+One change can wake thousands of sessions. Serving them all in one iteration would block the event loop and
+delay Raft messages from the other managers.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ T = TypeVar("T")
 
 
 class TickLimiter:
-    """Lets `most` go on in each turn of the event loop, first come, first served."""
+    """Admits at most `limit` callers per event loop iteration, in FIFO order."""
 
     def __init__(self, limit: int) -> None:
         self._limit, self._admitted = limit, 0
         self._queue: deque[asyncio.Future[None]] = deque()
 
     async def wait(self) -> None:
-        """Go on at once, or in one of the next turns of the loop."""
+        """Wait for a permit. Returns immediately if one is left in this iteration."""
         loop = asyncio.get_running_loop()
         if self._admitted < self._limit and not self._queue:
             if not self._admitted:
@@ -37,7 +36,7 @@ class TickLimiter:
         await waiter
 
     async def run_steps(self, steps: Generator[None, None, T]) -> T:
-        """Go through work in portions to its result. Each portion counts like one who waits."""
+        """Run a generator to completion, taking one permit per step, and return its result."""
         work = IncrementalWork(steps)
         for _ in work:
             await self.wait()
@@ -47,7 +46,7 @@ class TickLimiter:
         self._admitted = 0
         while self._queue and self._admitted < self._limit:
             waiter = self._queue.popleft()
-            if not waiter.done():  # whoever waited may have been cancelled
+            if not waiter.done():  # the waiter may have been cancelled
                 waiter.set_result(None)
                 self._admitted += 1
         if self._admitted:

@@ -1,8 +1,4 @@
-"""Telling agents something over the sessions that they have with this leader.
-
-What belongs here: messages that are sent once, and who was not reached. What does not: what a session is
-told until it knows it (dispatcher.py).
-"""
+"""One-off messages from the leader to agents over their sessions, without retries."""
 
 from __future__ import annotations
 
@@ -14,21 +10,21 @@ from swarmpy.model import messages as m
 from swarmpy.ports import TransportError
 
 SEND_TIMEOUT = 2.0
-"""Seconds within which an agent's session must take a message; the node counts as missing after them."""
+"""Seconds within which a session must accept a message before its node counts as unreachable."""
 
 
 class AgentNotifier:
-    """`sessions()` gives the live ones by node id."""
+    """Sends messages to agents. `sessions()` returns the open sessions by node ID."""
 
     def __init__(self, sessions: Callable[[], Mapping[str, Session]]) -> None:
         self.sessions = sessions
         self._in_flight: set[asyncio.Future[bool]] = set()
 
     async def notify(self, messages: Mapping[str, m.LeaderMessage]) -> list[str]:
-        """Tell each node its message, all at once; who was not reached in time.
+        """Send each node its message concurrently, and return the nodes not reached in time.
 
-        A message that a slow session has not taken by then may still arrive: sending is never broken off in
-        the middle, and ends with the session at the latest.
+        A message that timed out may still arrive: a send is never cancelled midway, and runs until it
+        completes or the session ends.
         """
         sessions = self.sessions()
         jobs = {

@@ -1,7 +1,4 @@
-"""One agent's session as the leader holds it: what it was told, and what it should know.
-
-What does not belong here: when it is told (dispatcher.py), what is in network tables (table_cache.py).
-"""
+"""Leader-side state of one agent session: the desired assignments and what has been sent."""
 
 from __future__ import annotations
 
@@ -20,16 +17,18 @@ from swarmpy.ports import Channel
 from swarmpy.state.snapshot import ClusterState
 
 MAX_MESSAGE_BYTES = 15_000_000
-"""Bytes of tasks after which a message ends: with one more it is just below its limit (pki/authorization.py). Agents
-from before there were parts take the last one for all: only who could not be told at all is told so."""
+"""Bytes of tasks after which a message is split. One more task still fits the limit in pki/authorization.py.
+Older agents treat the last part as the whole set, so only messages that could not be sent whole are split.
+"""
 
 MAX_UNCOMMITTED = 10
-"""Messages of a node that wait for the log, at most: what comes then is not read. Agents keep to less
-(agent/session.UNDER_WAY)."""
+"""Maximum messages per node waiting for a commit; beyond that the leader stops reading. Agents stay below
+this (`agent.session.MAX_UNACKED_BATCHES`).
+"""
 
 
 def build_assignment(task: Task, service: Service | None, state: ClusterState) -> m.AssignedTask:
-    """The task as its agent needs to know it; its service may be gone."""
+    """Build the agent's view of a task. `service` is None if the service was removed."""
     node_local = (
         m.NodeNetwork(id=network.id, spec=network.spec, aliases=item.aliases, driver_opts=item.driver_opts)
         for item in task.networks
@@ -56,7 +55,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
 
 @dataclass(slots=True)
 class Session:
-    """A live session. `told` is what the agent was told of each task, as sent."""
+    """An open agent session. `sent_tasks` holds the assignment last sent for each task."""
 
     node_id: str
     channel: Channel
@@ -64,27 +63,27 @@ class Session:
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     sent_tasks: dict[str, m.AssignedTask] = field(default_factory=dict)
     assignment_cache: dict[str, tuple[Task, Service | None, m.AssignedTask]] = field(default_factory=dict)
-    """What was made of each task and its service, when they were looked at last."""
+    """The last assignment built for each task, with the task and service it was built from."""
     payloads: set[Reference] = field(default_factory=set)
-    """The secrets and configs that the agent was sent."""
+    """Secrets and configs sent to the agent."""
     seq: int = 0
     period: float = 0.0
-    """The heartbeat period, in seconds, that it keeps to: its welcome's, until a beat confirms another."""
+    """The agent's heartbeat period in seconds: that of the Welcome until a heartbeat confirms another."""
     suspect: bool = False
     registered: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the node is recorded as ready for this session."""
     uncommitted: asyncio.Queue[m.StatusBatch | m.DescriptionUpdate | None] = field(
         default_factory=lambda: asyncio.Queue(MAX_UNCOMMITTED)
     )
-    """What the log has still to be told of; None: that the node was suspect, and is heard again."""
+    """Messages waiting for a commit. None means that a suspect node is responsive again."""
     cluster: m.ClusterUpdate | None = None
     networks: NetworkSync = field(default_factory=NetworkSync)
     unreachable_peers: tuple[str, ...] = ()
-    """Addresses of nodes that this one does not hear; nothing but told."""
+    """Addresses of the nodes that this node cannot reach. Used only for logging."""
     send_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
-        """Everything that the node should know of, by task id."""
+        """Return the node's desired assignments by task ID."""
         cache = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             if task.status.state >= TaskState.ASSIGNED:
@@ -96,13 +95,15 @@ class Session:
         return {key: cached[2] for key, cached in cache.items()}
 
     async def send(self, message: m.LeaderMessage) -> None:
-        """Send one message, whole, in order. Raises WireError."""
+        """Send one message; concurrent sends are serialized. Raises TransportError."""
         async with self.send_lock:
             await self.channel.send(m.to_body(message))
 
     async def send_payloads(self, state: ClusterState) -> None:
-        """Send the secrets and configs that the unfinished tasks in `made` use, and withdraw all others. One
-        per message, so that other messages can pass between large ones. Raises WireError."""
+        """Send the secrets and configs used by unfinished tasks in `assignment_cache`, and withdraw the rest.
+
+        Each is sent separately, so that other messages can pass between large ones. Raises TransportError.
+        """
         templates = {
             task.template
             for task, _, _ in self.assignment_cache.values()
@@ -124,7 +125,7 @@ class Session:
     async def send_assignments(
         self, *, full: bool, tasks: Sequence[m.AssignedTask], removed: tuple[str, ...]
     ) -> None:
-        """Send changes of what the node should run, in as many messages as they need. Raises WireError."""
+        """Send assignment changes, split into several messages if needed. Raises TransportError."""
         parts = list(split_assignments(tasks))
         for number, part in enumerate(parts, 1):
             self.seq += 1
@@ -135,7 +136,7 @@ class Session:
 
 
 def split_assignments(tasks: Iterable[m.AssignedTask]) -> Iterator[tuple[m.AssignedTask, ...]]:
-    """The tasks, in as many messages as they need; one, if there are none."""
+    """Split `tasks` at MAX_MESSAGE_BYTES. Always yields at least one part, which may be empty."""
     part, size = list[m.AssignedTask](), 0
     for task in tasks:
         if size > MAX_MESSAGE_BYTES:
@@ -147,7 +148,7 @@ def split_assignments(tasks: Iterable[m.AssignedTask]) -> Iterator[tuple[m.Assig
 
 
 def needs_resend(new: m.AssignedTask, old: m.AssignedTask | None) -> bool:
-    """Whether the agent must hear of it: it knows the observed state better than the store does."""
+    """Return whether the assignment must be sent. Observed state is ignored, as the agent is its source."""
     if old is None or new is old:
         return old is None
     return _significant_fields(new) != _significant_fields(old)

@@ -1,7 +1,4 @@
-"""The leader's memory of network tables: each worked out once per change, with the differences between them.
-
-What does not belong here: what is in a table (plan/network/tables), when it is sent (dispatcher.py).
-"""
+"""The leader's network table cache and per-session deltas. Each table is built once per change."""
 
 from __future__ import annotations
 
@@ -16,26 +13,28 @@ from swarmpy.plan.network.draining import ACK_TIMEOUT
 from swarmpy.state.snapshot import ClusterState
 
 MAX_UNACKED = 64
-"""Messages without an answer that are told apart: a node whose kernel refuses something never answers."""
+"""Maximum unacknowledged updates tracked separately. A node whose kernel rejects an update never acks."""
 
 
 class TableCache:
-    """Tables of the present world. What belongs to a network alone is shared between worlds while it does not
-    change: the same parts, and no service or node that matters there another one, mean the same table."""
+    """Network tables for the current cluster state.
+
+    A table is reused while its inputs are the same objects and no relevant service or node has changed.
+    """
 
     def __init__(self, state: Callable[[], ClusterState]) -> None:
         self._get_state = state
         self._state = ClusterState()
-        """The one that was followed last."""
+        """The most recently seen cluster state."""
         self._cache: dict[str, tuple[tuple[object, ...], NetworkTable]] = {}
         self._stale: set[str] = set()
-        """Networks whose services or nodes changed since their tables were made."""
+        """Networks whose services or nodes changed since their tables were built."""
         self._on_all_nodes: tuple[object, object, frozenset[str]] = None, None, frozenset()
         self.build_count = 0
-        """How many were worked out."""
+        """Number of tables built."""
 
     def state(self) -> ClusterState:
-        """The present one, whose tables these are from now on."""
+        """Return the current cluster state, and mark the tables that it invalidates as stale."""
         before, state = self._state, self._get_state()
         if before is not state:
             if self._cache:
@@ -44,18 +43,16 @@ class TableCache:
         return state
 
     def networks_of(self, node_id: str) -> list[str]:
-        """Ids of all networks that the node carries, in the order of their tables."""
+        """Return the sorted IDs of the networks that the node needs."""
         state = self.state()
         services, networks, on_all_nodes = self._on_all_nodes
         if services is not state.services or networks is not state.networks:
-            on_all_nodes = tables.cluster_wide_networks(
-                state
-            )  # asked for each node, and takes a look at each service
+            on_all_nodes = tables.cluster_wide_networks(state)
             self._on_all_nodes = state.services, state.networks, on_all_nodes
         return sorted(tables.workload_networks(state, node_id) | on_all_nodes)
 
     def get(self, network_id: str) -> NetworkTable | None:
-        """The network's table; None where there is no such network any more."""
+        """Return the network's table, or None if the network no longer exists."""
         state = self.state()
         network = state.networks.get(network_id)
         if network is None:
@@ -78,13 +75,13 @@ class TableCache:
         table = tables.build_table(state, network)
         self.build_count += 1
         if cached is not None and cached[1] == table:
-            table = cached[1]  # the same object: sessions see at once that nothing changed
+            table = cached[1]  # keep the identity so that sessions can skip the comparison
         self._cache[network_id] = (inputs, table)
         self._stale.discard(network_id)
         return table
 
     def prune(self) -> None:
-        """Drop the tables of networks that are gone."""
+        """Drop the tables of deleted networks."""
         state = self.state()
         for network_id in [key for key in self._cache if key not in state.networks]:
             del self._cache[network_id]
@@ -93,24 +90,26 @@ class TableCache:
 
 @dataclass(slots=True)
 class NetworkSync:
-    """What one agent was told of its networks, and how far its kernel has followed."""
+    """The network tables sent to one agent, and how much of that it has applied."""
 
     tables: dict[str, NetworkTable] = field(default_factory=dict)
     started_at: float = -inf
-    """When its session began, in seconds of the leader's monotonic clock."""
+    """Session start, in seconds on the leader's monotonic clock."""
     applied_version: int = 0
-    """The world's version that its kernel is known to be up to."""
+    """The cluster state version that the node's kernel is known to reflect."""
     _in_progress: frozenset[str] = frozenset()
-    """Networks of the message that is being made."""
+    """Networks in the update that is being built."""
     _unacked: list[tuple[int, int, frozenset[str]]] = field(default_factory=list)
-    """(sequence number, the world's version, networks whose tables it takes away) of what was sent and not
-    answered."""
+    """(sequence number, cluster state version, removed networks) of each unacknowledged update."""
 
     def next_update(
         self, cache: TableCache, node_id: str, seq: int, *, full: bool
     ) -> Generator[None, None, NetworkUpdates | None]:
-        """The message with number `seq` that brings the agent up to the world; None where it knows all. One
-        table at a time: the world may move meanwhile, so each is as new as the world was first, or newer."""
+        """Build update number `seq` for the agent, or return None if the agent is up to date.
+
+        Yields between tables. The cluster state may advance meanwhile, so each table is at least as new as
+        the state at the start.
+        """
         state_version, network_ids = cache.state().version, cache.networks_of(node_id)
         self._in_progress = frozenset(network_ids)
         desired: dict[str, NetworkTable] = {}
@@ -131,7 +130,7 @@ class NetworkSync:
             self._mark_unchanged(state_version)
             return None
         self._unacked.append((seq, state_version, frozenset(removed)))
-        if len(self._unacked) > MAX_UNACKED:  # the oldest two count as answered together
+        if len(self._unacked) > MAX_UNACKED:  # merge the two oldest entries
             (_, _, one), (last, version, other) = self._unacked[:2]
             self._unacked[:2] = [(last, version, one | other)]
         return NetworkUpdates(seq=seq, full=full, deltas=tuple(deltas), removed=removed)
@@ -144,16 +143,18 @@ class NetworkSync:
             self.applied_version = version
 
     def acknowledge(self, seq: int) -> None:
-        """The agent's kernel is as everything up to `seq` says."""
+        """Record that the agent has applied all updates up to `seq`."""
         while self._unacked and self._unacked[0][0] <= seq:
             self.applied_version = self._unacked.pop(0)[1]
 
     def may_be_stale(self, now: float, networks: Set[str], version: int) -> bool:
-        """Whether the agent's kernel may still hold of these networks what was so before the world's version:
-        tables that it was told or is being told, those that it was told to drop and has not answered for, and
-        at the beginning of a session, before the first answer, whatever an earlier one left there. Not for
-        longer: one whose kernel refuses something never answers, and delays those only who share a network
-        with it."""
+        """Return whether the node's kernel may hold state for `networks` that is older than `version`.
+
+        This covers tables that were sent or are being built, and unacknowledged removals. Until a session's
+        first acknowledgement it also covers anything left by an earlier session, but only for ACK_TIMEOUT: a
+        node whose kernel rejects an update never acks, and should delay only the tasks that share a network
+        with it.
+        """
         if self.applied_version >= version:
             return False
         if not self.applied_version and now < self.started_at + ACK_TIMEOUT:

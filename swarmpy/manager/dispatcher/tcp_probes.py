@@ -1,8 +1,4 @@
-"""Asks silent nodes' machines whether they are there: a kernel answers though its daemon is slow or away.
-
-What belongs here: knocking, and recording who answered. What does not: noticing silence (heartbeats.py), whom
-to ask and what an answer is worth (plan/liveness).
-"""
+"""TCP liveness probes for unresponsive nodes. The kernel answers even if the daemon is slow or down."""
 
 from __future__ import annotations
 
@@ -20,14 +16,16 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 PROBE_TIMEOUT = 1.5
-"""Seconds that a machine may take to answer: TCP repeats a first packet that was lost after one."""
+"""Probe timeout in seconds. It allows for one SYN retransmission, which happens after 1 s."""
 MAX_PROBES_PER_WINDOW, PROBE_WINDOW = 256, 0.1
-"""So many knocks begin in so many seconds at most: a whole site may be silent, and each takes a descriptor
-and some of the leader's time. None waits for another's end, or the dead would use up the time of the slow."""
+"""Rate limit: probes started per window, and the window in seconds. A whole site may be down, and each probe
+costs a file descriptor and leader CPU. Concurrency is not limited, or probes of dead nodes would delay probes
+of slow ones.
+"""
 
 
 class TcpProber:
-    """`now` tells the time by which the leader decides, in ns since the epoch."""
+    """Probes nodes and commits the results. `now` returns the cluster time in ns since the epoch."""
 
     def __init__(
         self,
@@ -39,11 +37,13 @@ class TcpProber:
         self._transport, self._submit, self._state, self._now = transport, submit, state, now
         self._rate_limit = asyncio.Semaphore(MAX_PROBES_PER_WINDOW)
         self._in_flight: dict[asyncio.Task[None], str] = {}
-        """Questions and their nodes, until the answer is recorded."""
+        """Node ID of each probe task, kept until the result is committed."""
 
     async def run(self, interval: Callable[[], float]) -> None:
-        """Ask those that are in doubt until cancelled, with so many seconds between looks. No look waits for
-        the log: where nodes are slow, that is, too."""
+        """Probe suspect nodes every `interval()` seconds until cancelled.
+
+        The loop never waits for a commit, because the Raft log tends to be slow when nodes are.
+        """
         try:
             while True:
                 now, state, in_flight = self._now(), self._state(), set(self._in_flight.values())
@@ -58,8 +58,8 @@ class TcpProber:
                 await asyncio.wait(list(self._in_flight))
 
     def probe(self, node_id: str) -> None:
-        """Begin to ask this one. The writer takes in the answer before it plans again."""
-        task = asyncio.create_task(self._probe(node_id), name="knock")
+        """Start probing a node. The writer admits the result before it next plans."""
+        task = asyncio.create_task(self._probe(node_id), name="tcp-probe")
         self._in_flight[task] = node_id
         task.add_done_callback(self._in_flight.pop)
 
@@ -68,10 +68,10 @@ class TcpProber:
         asyncio.get_running_loop().call_later(PROBE_WINDOW, self._rate_limit.release)
         node = self._state().nodes.get(node_id)
         if node is None or node.status.state is NodeState.DOWN:
-            return  # settled while it waited for its turn
+            return  # removed or marked down while rate-limited
         if not await self._transport.tcp_probe(node.status.address, node.listen_port, timeout=PROBE_TIMEOUT):
             return
         try:
             await self._submit(ObserveHostAlive(node=node_id))
         except ClusterError as error:
-            logger.info("that the machine of node %s answers could not be recorded: %s", node_id, error)
+            logger.info("cannot record TCP probe result: node=%s error=%s", node_id, error)

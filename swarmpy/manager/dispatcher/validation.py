@@ -1,7 +1,4 @@
-"""What nodes say of themselves, before it is believed: it ends up in every node's kernel.
-
-What belongs here: checks of single values. What does not: who may say them (pki/authorization.py).
-"""
+"""Validation of addresses reported by nodes, which are programmed into every node's kernel."""
 
 from __future__ import annotations
 
@@ -9,8 +6,10 @@ import ipaddress
 
 
 def usable_address(text: str) -> str:
-    """The IP address, in its usual form, if it is one that other nodes could send to, else "". With a zone
-    (fe80::1%eth0) it means something on one machine only."""
+    """Return the canonical form of an IP address that other nodes can send to, or "" for anything else.
+
+    An address with a zone (fe80::1%eth0) is rejected because it is only meaningful on one host.
+    """
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -23,8 +22,11 @@ def usable_address(text: str) -> str:
 
 
 def resolve_node_address(advertised: str, peer_address: str, known: str) -> str:
-    """Where a node is, by what it says, what its connection shows, and what was known: a manager that has no
-    network at the moment comes to itself by loopback."""
+    """Return `advertised` if it is usable, otherwise `peer_address`.
+
+    `known` is preferred to a loopback peer address: a manager without a network connects to itself over
+    loopback.
+    """
     if usable_address(advertised):
         return usable_address(advertised)
     return known if known and ipaddress.ip_address(peer_address).is_loopback else peer_address

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Cluster membership on the leader: joins, certificates, node roles and Raft members."""

@@ -1,8 +1,4 @@
-"""The certificate service of the leader: lets machines in with a token, renews nodes' certificates.
-
-What belongs here: the two calls and their checks against the cluster's state. What does not: cryptography
-(pki/), what a new node becomes (plan/admission/node).
-"""
+"""The leader's certificate service: token-authenticated joins and node certificate renewal."""
 
 from __future__ import annotations
 
@@ -26,15 +22,18 @@ Submit = Callable[[AnyCommand], Awaitable[Result]]
 
 
 class CertificateService:
-    """Serves `join` and `ca.renew` while this manager leads."""
+    """Serves `join` and `ca.renew` while this manager is the leader."""
 
     def __init__(self, submit: Submit, state: Callable[[], ClusterState], clock: Clock) -> None:
         self._submit, self._state, self._clock = submit, state, clock
 
     async def join(self, peer: Peer, body: Body) -> Body:
-        """`join`: {token, csr, address, hostname, availability, data_address, listen_port, unfit} ->
-        {node_id, cluster_id, role, certificate, root, managers}. `unfit`: why the machine cannot be a
-        manager, "" where it can; only we know which role its token gives."""
+        """Serve `join`: {token, csr, address, hostname, availability, data_address, listen_port, unfit} ->
+        {node_id, cluster_id, role, certificate, root, managers}.
+
+        `unfit` is the reason the node cannot be a manager, or "". It is checked here because the joining node
+        does not know which role its token grants.
+        """
         cluster = self._cluster()
         try:
             role = role_of_token(
@@ -50,9 +49,9 @@ class CertificateService:
         existing = self._state().nodes.get(node_id)
         if existing is not None and existing.role.api_name != role:
             raise RemoteError(
-                "FailedPrecondition", f"node {node_id} joined as a {role}, and is none any more"
+                "FailedPrecondition", f"node {node_id} joined as a {role}, but its role has since changed"
             )
-        if existing is None:  # else it did not hear the answer
+        if existing is None:  # otherwise this is a retry after a lost response
             await self._submit(
                 JoinNode(
                     id=node_id,
@@ -77,14 +76,17 @@ class CertificateService:
         }
 
     async def renew(self, peer: Peer, body: Body) -> Body:
-        """`ca.renew`: {csr, role} -> {certificate, root}, for the caller's node in the role that it has;
-        refused where it thinks that it has another one."""
+        """Serve `ca.renew`: {csr, role} -> {certificate, root}. Fails if `role` is not the caller's current
+        role.
+        """
         cluster = self._cluster()
         node = self._state().nodes.get(peer.node_id)
         if node is None:
             raise RemoteError("NotFound", f"node {peer.node_id} is not a member of this cluster")
         if body.get("role", node.role.api_name) != node.role.api_name:
-            raise RemoteError("FailedPrecondition", f"this node is a {node.role.api_name} to this manager")
+            raise RemoteError(
+                "FailedPrecondition", f"role mismatch: this node is registered as a {node.role.api_name}"
+            )
         try:
             certificate = self._issue(cluster, _string_field(body, "csr"), node.id, node.role.api_name)
         except PkiError as error:
@@ -107,7 +109,7 @@ class CertificateService:
 
 
 def _node_id(cluster: Cluster, role: str, csr: str) -> str:
-    """The same request makes the same node, but not one that was removed: its certificates are refused."""
+    """Derive the node ID from the request, so that retries are idempotent. Revoked IDs are skipped."""
     removed = {item.node_id for item in cluster.revoked}
     return next(one for number in count() if (one := derive_id("node", role, csr, number)) not in removed)
 
@@ -115,26 +117,28 @@ def _node_id(cluster: Cluster, role: str, csr: str) -> str:
 def _string_field(body: Body, key: str, default: str | None = None) -> str:
     value = body.get(key, default)
     if not isinstance(value, str):
-        raise RemoteError("InvalidArgument", f"{key} must be a text")
+        raise RemoteError("InvalidArgument", f"{key} must be a string")
     return value
 
 
 def _parse_data_address(address: str) -> str:
-    """The address of a VXLAN endpoint, "" for none. Raises RefusedError for what none could be."""
+    """Validate a VXLAN endpoint address; "" means none. Raises RemoteError."""
     if address and not usable_address(address):
-        raise RemoteError("InvalidArgument", f"invalid data path address {address[:64]!r}: an IP is expected")
+        raise RemoteError(
+            "InvalidArgument", f"invalid data path address {address[:64]!r}: must be an IP address"
+        )
     return usable_address(address)
 
 
 def _parse_feature_level(value: object) -> int:
-    """A feature level; nodes of version 0.1 send none. Raises RefusedError."""
+    """Validate a feature level. Version 0.1 nodes send none. Raises RemoteError."""
     if type(value) is not int or not 0 <= value < 2**31:
-        raise RemoteError("InvalidArgument", "feature_level must be a number from 0")
+        raise RemoteError("InvalidArgument", "feature_level must be a non-negative integer")
     return value
 
 
 def _parse_port(value: object) -> int:
-    """A port, 0 for none. Raises RefusedError."""
+    """Validate a port number; 0 means none. Raises RemoteError."""
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= 65535:
         raise RemoteError("InvalidArgument", "listen_port must be a number from 1 to 65535")
     return value

@@ -1,7 +1,7 @@
-"""Whether managers can be dialled where they say they are: somebody else tries it. SwarmKit asks back, too.
+"""Checks that managers are reachable at their advertised addresses, by connecting from another manager.
 
-What belongs here: trying, and a leader that nobody reaches handing over. What does not: seats and roles
-(roles.py), which address a node has (node/address_monitor).
+SwarmKit also connects back to a joining manager. A leader that no other manager can reach transfers
+leadership.
 """
 
 from __future__ import annotations
@@ -26,36 +26,41 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 UNREACHABLE = "Unreached"
-"""The code of a refusal: the manager is not reached at its address."""
+"""Error code: the manager is not reachable at its address."""
 PROBE_TIMEOUT = 3.0
-"""Seconds within which a manager must answer another one that asks for the leader."""
+"""Seconds within which a manager must respond to a probe made on the leader's behalf."""
 MIN_TRANSFER_BACKOFF, MAX_TRANSFER_BACKOFF = 60.0, 600.0
-"""Seconds before a leader that nobody reaches has another one lead once more: twice as many each time, until
-there was no need for as long..."""
+"""Backoff in seconds between leadership transfers by an unreachable leader. It doubles each time, and resets
+once no transfer has been needed for a further backoff period.
+"""
 TRANSFER_RETRY_INTERVAL = 10.0
-"""...and where that did not work."""
+"""Seconds before retrying a failed leadership transfer."""
 CHECK_INTERVAL = 10.0
-"""Seconds between a leader's looks whether it is reached: one other manager tries. Each time is a handshake,
-which costs as much as all else that an idle leader does in a second."""
+"""Seconds between the leader's reachability checks, each made by one other manager. A check costs a
+handshake, about as much CPU as an idle leader uses in a second.
+"""
 RECHECK_INTERVAL = 3.0
-"""Seconds until all of them try, where that one did not get through..."""
+"""Seconds until all other managers probe the leader after a failed check."""
 MAX_FAILED_CHECKS = 3
-"""...and so many looks in a row must find that nobody does."""
+"""Consecutive failed checks after which the leader transfers leadership."""
 
 
 class ReachabilityChecker:
-    """See the file's charter. `seat` is this manager's own."""
+    """Verifies the reachability of joining managers and of the leader. `member_id` is this manager's."""
 
-    def __init__(self, seat: str, log: ReplicatedLog, transport: RpcTransport) -> None:
-        self._member_id, self._log, self._transport = seat, log, transport
+    def __init__(self, member_id: str, log: ReplicatedLog, transport: RpcTransport) -> None:
+        self._member_id, self._log, self._transport = member_id, log, transport
         self._next_transfer_at, self._backoff = 0.0, MIN_TRANSFER_BACKOFF
         self._transfer_attempts: Counter[str] = Counter()
-        """How often each other manager was to lead in place of this one."""
+        """Number of leadership transfers attempted to each other manager."""
 
     async def verify(self, member_id: str, address: str) -> None:
-        """See that this very manager answers at its address: that it reaches us says nothing of that, and
-        if it led where nobody reaches it, no node could follow it. Raises RefusedError, and LogError where
-        that manager is this one, which leads, and no other can take over."""
+        """Verify that `member_id` responds at `address`.
+
+        An outbound connection from that manager does not prove this, and no node could connect to it if it
+        became an unreachable leader. Raises RemoteError, or RaftError if the member is this leader and the
+        leadership transfer fails.
+        """
         if member_id == self._member_id:
             witnesses, reason = await self._find_witnesses(address, self._other_voters())
             if witnesses:
@@ -65,13 +70,17 @@ class ReachabilityChecker:
         if reason:
             raise RemoteError(
                 UNREACHABLE,
-                f"The other managers do not reach this one at its address {address}, so it has no seat "
-                f"there: {reason}. Let them reach it, or leave and join again with another --advertise-addr.",
+                f"Cannot become a Raft member: the other managers cannot connect to {address}: "
+                f"{reason}. Allow that connection, or leave and rejoin with a different "
+                "--advertise-addr.",
             )
 
     async def run(self) -> None:
-        """While this manager leads, see that it is reached. Where a firewall shuts its port, the log goes on
-        over the connections that this manager opened itself, and no node gets to its leader any more."""
+        """Check periodically that this leader is reachable, and transfer leadership if it is not.
+
+        If a firewall blocks its port, Raft keeps working over the leader's outbound connections, but no agent
+        can connect to it.
+        """
         failures, reason = 0, ""
         for number in itertools.count():
             own_address = next(
@@ -85,11 +94,11 @@ class ReachabilityChecker:
                 try:
                     await self._transfer_leadership(witnesses, reason)
                 except RaftError as error:
-                    logger.warning("no other manager takes over yet: %s", error)
+                    logger.warning("leadership transfer failed: error=%s", error)
             await asyncio.sleep(RECHECK_INTERVAL if reason else CHECK_INTERVAL)
 
     async def serve(self, _peer: Peer, body: Body) -> Body:
-        """`node.probe`: who answers here, or at the `address` that the leader asks about. -> {seat}."""
+        """Serve `node.probe`: return {seat}, the member ID of this manager or of the one at `address`."""
         address = body.get("address")
         if not isinstance(address, str):
             return {"seat": self._member_id}
@@ -104,9 +113,11 @@ class ReachabilityChecker:
         ]
 
     async def _find_witnesses(self, address: str, others: Sequence[RaftMember]) -> tuple[list[str], str]:
-        """The seats of those managers that tried to reach this one there, in vain, and why. None and no
-        reason where one got through; none, but a reason, where nobody could be asked: they may be the ones
-        that are not reached."""
+        """Have `others` probe this manager at `address`. Return the IDs of those that failed, and the reason.
+
+        Both are empty if any probe succeeded. If no manager could run the probe, only the reason is set: the
+        others may be the unreachable ones.
+        """
         probes = (self._probe(self._member_id, other.address, {"address": address}) for other in others)
         results = await asyncio.gather(*probes)
         if not others or any(reached for reached, _ in results):
@@ -118,20 +129,27 @@ class ReachabilityChecker:
         ]
         return [member_id for member_id, _ in failed], failed[0][1] if failed else results[0][1]
 
-    async def _probe(self, seat: str, address: str, body: Body) -> tuple[bool | None, str]:
-        """Whether that seat is reached, by the word of who answers at the address; None without a word. And
-        why not."""
+    async def _probe(self, member_id: str, address: str, body: Body) -> tuple[bool | None, str]:
+        """Call `node.probe` at `address`. Return whether `member_id` was reached (None if unknown), and if
+        not, why.
+        """
         try:
             responder = (await self._transport.call(address, "node.probe", body)).get("seat")
         except RemoteError as remote_error:
             return (False if remote_error.code == UNREACHABLE else None), remote_error.message
         except TransportError as error:
             return None, str(error)
-        return responder == seat, "" if responder == seat else "another manager answers there"
+        return (
+            responder == member_id,
+            "" if responder == member_id else "a different manager responded at that address",
+        )
 
     async def _transfer_leadership(self, witnesses: Collection[str], reason: str) -> None:
-        """To one that was reached just now and whose log goes on; not again at once, where that one is not
-        reached by the rest. Raises LogError where it does not take over: the next time it is another one."""
+        """Transfer leadership to a witness that is reachable in Raft.
+
+        Transfers back off, because the successor may be unreachable too. Raises RaftError if the transfer
+        fails; the next attempt prefers another manager.
+        """
         now = asyncio.get_running_loop().time()
         candidates = self._log.status().reachable.intersection(witnesses)
         if now < self._next_transfer_at or not candidates:
@@ -140,8 +158,10 @@ class ReachabilityChecker:
             self._backoff = MIN_TRANSFER_BACKOFF
             self._transfer_attempts.clear()
         successor = min(sorted(candidates), key=lambda member_id: self._transfer_attempts[member_id])
-        logger.warning("this leader is not reached, so manager %s is to lead: %s", successor, reason)
-        # Where it works this manager leads no more, and nothing that follows is done.
+        logger.warning(
+            "leader unreachable, transferring leadership: successor=%s reason=%s", successor, reason
+        )
+        # Update the backoff first: a successful transfer cancels this task.
         self._transfer_attempts[successor] += 1
         previous_backoff, self._next_transfer_at = self._backoff, now + self._backoff
         self._backoff = min(2 * previous_backoff, MAX_TRANSFER_BACKOFF)

@@ -1,4 +1,4 @@
-"""`docker run --network` and `network connect`: what the leader, the Engine and the user get to see."""
+"""`docker run --network` and `network connect`, as seen by the leader, the Engine and the client."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RUN: dict[str, Any] = {"Image": "x", "HostConfig": {"NetworkMode": "front", "Dns
        "NetworkingConfig": {"EndpointsConfig": {"front": {"Aliases": ["a"], "DriverOpts": {OPTION_PREFIX + "task": "z"}}}}}  # fmt: skip
 
 
-async def test_a_container_on_a_network_of_ours_gets_its_place_and_the_engine_is_told(rig: Rig) -> None:
+async def test_create_attaches_and_rewrites_request(rig: Rig) -> None:
     key = await create(rig, "front", Attachable=True)
     for body in (RUN, json.loads(json.dumps(RUN).replace('"front"', f'"{key}"'))):
         status, _ = await rig.call("POST", "/v1.41/containers/create?name=box", body)
@@ -48,10 +48,8 @@ async def test_a_container_on_a_network_of_ours_gets_its_place_and_the_engine_is
     assert rig.local.expected == set()
 
 
-async def test_a_worker_knows_networks_by_the_beginning_of_their_id(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As managers do: `docker run --network ID-PREFIX` was refused there."""
+async def test_worker_resolves_network_id_prefix(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`docker run --network ID-PREFIX` must work on workers as it does on managers."""
     key = await create(rig, "front", Attachable=True)
     monkeypatch.setattr(FakeLocal, "control", None)
     body = {"Image": "x", "HostConfig": {"NetworkMode": key[:10]}}
@@ -63,7 +61,7 @@ async def test_a_worker_knows_networks_by_the_beginning_of_their_id(
     )
 
 
-async def test_a_name_server_on_the_container_s_network_is_asked_after_ours(rig: Rig) -> None:
+async def test_user_dns_server_on_container_network_is_queried_second(rig: Rig) -> None:
     await create(rig, "front", Attachable=True)
     body = {"Image": "x", "HostConfig": {"NetworkMode": "front", "Dns": ["10.0.1.53"]}}
     assert (await rig.call("POST", "/containers/create", body))[0] == 201
@@ -72,7 +70,7 @@ async def test_a_name_server_on_the_container_s_network_is_asked_after_ours(rig:
     assert sent["NetworkingConfig"]["EndpointsConfig"]["front"]["DriverOpts"][DNS_OPTION] == ""
 
 
-async def test_what_is_refused_leaves_nothing(rig: Rig) -> None:
+async def test_failed_create_leaves_no_attachment(rig: Rig) -> None:
     await create(rig, "closed")
     await create(rig, "front", Attachable=True)
     body = {"Image": "x", "HostConfig": {"NetworkMode": "closed"}}
@@ -80,16 +78,16 @@ async def test_what_is_refused_leaves_nothing(rig: Rig) -> None:
         500, "Could not attach to network closed: rpc error: code = PermissionDenied desc = network closed "
         "not manually attachable",
     )  # fmt: skip
-    rig.engine.refusing = True  # it has no such image
+    rig.engine.refusing = True  # as if the image were missing
     assert (await rig.call("POST", "/containers/create", RUN))[0] == 404
     status, text = await error(rig, "POST", "/containers/create", {**RUN, "MacAddress": "02:00:00:00:00:01"})
-    assert (status, "MAC address cannot be chosen" in text) == (400, True)
+    assert (status, "cannot set a MAC address" in text) == (400, True)
     assert not rig.control.current.standalone_containers.rows
     assert rig.local.expected == set()
 
 
 @pytest.mark.parametrize("mode", ["bridge", "default", "host", "none", "container:x", "own", "nope"])
-async def test_what_is_not_ours_reaches_the_engine_untouched(rig: Rig, mode: str) -> None:
+async def test_local_network_request_is_forwarded_unchanged(rig: Rig, mode: str) -> None:
     rig.engine.networks["own"] = local("own")
     body = {"Image": "x", "HostConfig": {"NetworkMode": mode}}
     assert (await rig.call("POST", "/containers/create", body))[0] == 201
@@ -97,8 +95,8 @@ async def test_what_is_not_ours_reaches_the_engine_untouched(rig: Rig, mode: str
     assert not rig.control.commands
 
 
-async def test_a_name_of_ours_is_no_beginning_of_another_network_s_id(rig: Rig) -> None:
-    """The container was put into a network that nobody had named."""
+async def test_network_name_takes_precedence_over_id_prefix(rig: Rig) -> None:
+    """The container must not join another network whose ID starts with that name."""
     await create(rig, "db", Attachable=True)
     rig.engine.networks["own"] = {**local("own"), "Id": "db" + "0" * 62}
     body = {"Image": "x", "HostConfig": {"NetworkMode": "db"}}
@@ -106,9 +104,7 @@ async def test_a_name_of_ours_is_no_beginning_of_another_network_s_id(rig: Rig) 
     assert len(rig.control.current.standalone_containers.rows) == 1
 
 
-async def test_a_container_whose_volumes_take_long_to_fill_is_waited_for(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_waits_for_slow_container_create(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forward, "GET_TIMEOUT", 0.1)
     monkeypatch.setattr(forward, "ENGINE_IDLE_TIMEOUT", 0.1, raising=False)
     rig.engine.slow = 0.5
@@ -137,8 +133,8 @@ async def test_connect_and_disconnect(rig: Rig) -> None:
     assert not rig.control.current.standalone_containers.rows
 
 
-async def test_a_list_shows_networks_as_inspect_does(rig: Rig) -> None:
-    """Compose compares the network's id with that of the list, and made every container anew."""
+async def test_list_shows_networks_like_inspect(rig: Rig) -> None:
+    """Compose compares the network ID with the one in the list, and recreates containers on a mismatch."""
     key = await create(rig, "front", Attachable=True)
     assert (await rig.call("POST", "/containers/create", RUN))[0] == 201
     sent = json.loads(rig.engine.bodies[-1])["NetworkingConfig"]["EndpointsConfig"]["front"]
@@ -155,9 +151,7 @@ async def test_a_list_shows_networks_as_inspect_does(rig: Rig) -> None:
         assert json.loads(query["filters"][0]) == wanted
 
 
-async def test_the_address_of_a_container_that_was_just_removed_is_waited_for(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_waits_for_static_ip_of_removed_container(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """`docker rm -f db; docker run --ip ... --name db`."""
     await create(rig, "front", Attachable=True, IPAM={"Config": [{"Subnet": "10.77.0.0/24"}]})
     fixed = {"front": {"IPAMConfig": {"IPv4Address": "10.77.0.50"}}}
@@ -178,14 +172,14 @@ async def test_the_address_of_a_container_that_was_just_removed_is_waited_for(
     assert (status, "Address already in use: 10.77.0.50 in network front" in text) == (500, True)
 
 
-async def test_tasks_are_connected_by_their_services(rig: Rig) -> None:
+async def test_connecting_a_task_is_rejected(rig: Rig) -> None:
     await create(rig, "front", Attachable=True)
     rig.engine.labels = {"com.docker.swarm.task.id": "t"}
     status, text = await error(rig, "POST", "/networks/front/connect", {"Container": "c1"})
-    assert (status, "is a task of the cluster" in text) == (403, True)
+    assert (status, "is a swarm task" in text) == (403, True)
 
 
-def test_bodies_of_any_shape_are_read() -> None:
+def test_malformed_bodies_are_tolerated() -> None:
     for odd in ({}, {"HostConfig": None}, {"HostConfig": {"NetworkMode": 5}},
                 {"NetworkingConfig": {"EndpointsConfig": None}}, {"NetworkingConfig": []}):  # fmt: skip
         assert endpoints.requested_networks(odd) == {}

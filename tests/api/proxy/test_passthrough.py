@@ -1,4 +1,4 @@
-"""What is not the cluster's reaches the Engine as bytes: streams, uploads, upgrades, half-closed ends."""
+"""Engine pass-through: streams, uploads, upgrades and half-closed connections."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ async def test_headers_pass(rig: Rig) -> None:
     assert seen == {"X": ["X-Registry-Auth: abc"]}
 
 
-async def test_a_large_head_reaches_the_engine(rig: Rig) -> None:
-    """As `docker build` sends it: with the credentials for every registry."""
+async def test_large_head_reaches_engine(rig: Rig) -> None:
+    """`docker build` sends the credentials for every registry in a header."""
     sent = {"X-Registry-Config": "a" * 300_000}
     assert await rig.call("POST", "/images/create", headers=sent) == (
         200,
@@ -51,8 +51,8 @@ async def test_a_large_head_reaches_the_engine(rig: Rig) -> None:
 @pytest.mark.parametrize(
     "path", ["info", "services", "containers/c1/json", "networks", "version", "networks/prune"]
 )
-async def test_a_whole_url_is_its_path(rig: Rig, path: str) -> None:
-    """Clients that believe to talk to a proxy send it."""
+async def test_absolute_url_is_routed_by_path(rig: Rig, path: str) -> None:
+    """Clients that are configured for a proxy send absolute URLs."""
     method = "POST" if path == "networks/prune" else "GET"
     reader, writer = await connect(rig)
     writer.write(
@@ -62,13 +62,13 @@ async def test_a_whole_url_is_its_path(rig: Rig, path: str) -> None:
     writer.close()
 
 
-async def test_one_client_mixes_ours_and_the_engines(rig: Rig) -> None:
+async def test_one_client_mixes_cluster_and_engine_requests(rig: Rig) -> None:
     for _ in range(3):
         assert (await rig.call("GET", "/containers/json"))[0] == 200
         assert (await rig.call("GET", "/nodes"))[0] == 200
 
 
-async def test_networks_of_the_engine_are_made_by_the_engine(rig: Rig) -> None:
+async def test_local_networks_are_created_by_engine(rig: Rig) -> None:
     body = {"Name": "n", "Driver": "bridge"}
     assert await rig.call("POST", "/v1.41/networks/create", body) == (201, {"Id": "n1"})
     assert json.loads(rig.engine.bodies[-1]) == body
@@ -90,7 +90,7 @@ async def test_upgrade_is_a_duplex_tunnel_with_half_close(rig: Rig) -> None:
     writer.close()
 
 
-async def test_much_data_flows_both_ways_at_the_readers_pace(rig: Rig) -> None:
+async def test_tunnel_applies_backpressure_both_ways(rig: Rig) -> None:
     reader, writer = await connect(rig)
     writer.write(
         b"POST /containers/c1/attach HTTP/1.1\r\nHost: d\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
@@ -131,20 +131,20 @@ async def test_stream_is_flushed_at_once(rig: Rig) -> None:
     writer.close()
 
 
-async def test_absent_engine_is_a_sentence(rig: Rig) -> None:
+async def test_missing_engine_returns_error(rig: Rig) -> None:
     await rig.engine.stop()
     status, body = await rig.call("GET", "/containers/json")
     assert status == 503
-    assert body["message"].startswith("the Docker Engine of this node does not answer")
+    assert body["message"].startswith("the Docker Engine on this node is not responding")
     status, body = await rig.call("GET", "/info")
     assert status == 200
     assert body["Swarm"]["LocalNodeState"] == "active"
-    assert "does not answer" in body["Warnings"][0]
+    assert "is not responding" in body["Warnings"][0]
     async with rig.session.head("http://docker/_ping") as reply:
         assert (reply.status, reply.headers["Api-Version"]) == (200, "1.44")
 
 
-async def test_nonsense_and_endless_heads_are_refused(rig: Rig) -> None:
+async def test_malformed_and_oversized_heads_are_rejected(rig: Rig) -> None:
     for data, status in (
         (b"what is this\r\n\r\n", b"400"),
         (b"GET /x HTTP/1.1\r\n" + b"A: b\r\n" * 200_000, b"431"),
@@ -158,7 +158,7 @@ async def test_nonsense_and_endless_heads_are_refused(rig: Rig) -> None:
 async def test_socket_mode_stale_socket_and_second_server(rig: Rig) -> None:
     assert stat.S_IMODE(os.stat(rig.socket).st_mode) == 0o660
     other = ApiServer(FakeLocal(None), "unix:///nowhere", clock=FakeClock(), entropy=FakeEntropy())
-    with pytest.raises(AddressInUseError, match="another server answers"):
+    with pytest.raises(AddressInUseError, match="another server is listening"):
         await other.start(rig.socket)
     stale = rig.socket.with_name("stale.sock")
     import socket
@@ -188,11 +188,11 @@ def test_engine_addresses() -> None:
         ("GET", "/servicesx", False), ("GET", "/", False), ("GET", "/swarmpy/v1/status", True),
     ],
 )  # fmt: skip
-def test_who_answers(method: str, path: str, ours: bool) -> None:
+def test_request_routing(method: str, path: str, ours: bool) -> None:
     assert is_cluster_request(method, path) is ours
 
 
-def test_heads_ask_to_close() -> None:
+def test_connection_close_is_added() -> None:
     assert with_connection_close(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n") == (
         b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     )
@@ -202,13 +202,13 @@ def test_heads_ask_to_close() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_path_is_decided(data: bytes) -> None:
+def test_any_path_is_routed(data: bytes) -> None:
     assert is_cluster_request("GET", data.decode("latin-1")) in {True, False}
 
 
 @asynccontextmanager
 async def door_to(engine: Path, front: Path) -> AsyncIterator[ConnectionRouter]:
-    """A front door with nothing but an Engine behind it."""
+    """Run a connection router with only an Engine behind it."""
     door = ConnectionRouter(str(engine), asyncio.Protocol)
     server = await asyncio.get_running_loop().create_unix_server(door, str(front))
     try:
@@ -227,9 +227,7 @@ async def ask(front: Path) -> bytes:
         writer.close()
 
 
-async def test_an_engine_that_hangs_is_told_in_a_sentence(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_hung_engine_returns_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(passthrough, "ENGINE_IDLE_TIMEOUT", 0.1)
     monkeypatch.setattr(passthrough, "PING_TIMEOUT", 0.1)
     monkeypatch.setattr(passthrough, "LINGER_TIMEOUT", 0.1)
@@ -240,15 +238,13 @@ async def test_an_engine_that_hangs_is_told_in_a_sentence(
             answer = await asyncio.wait_for(ask(tmp_path / "f"), 10)
             assert answer.startswith(b"HTTP/1.1 504 ")
             assert json.loads(answer.partition(b"\r\n\r\n")[2])["message"].startswith(
-                "the Docker Engine of this node takes requests but does not answer them"
+                "the Docker Engine on this node accepts connections but does not respond"
             )
             await asyncio.sleep(0)
             assert not door.connecting
 
 
-async def test_an_engine_that_takes_its_time_is_waited_for(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_waits_for_slow_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(passthrough, "ENGINE_IDLE_TIMEOUT", 0.05)
     pings: list[bytes] = []
 
@@ -271,8 +267,8 @@ async def test_an_engine_that_takes_its_time_is_waited_for(
 
 
 @pytest.mark.parametrize("first", ["client", "engine"])
-async def test_nothing_is_left_of_an_upgraded_connection(tmp_path: Path, first: str) -> None:
-    """Each `docker exec` and `docker attach` is one; both of its ends are half-closed, in any order."""
+async def test_upgraded_connection_is_cleaned_up(tmp_path: Path, first: str) -> None:
+    """`docker exec` and `docker attach` use upgraded connections, whose ends half-close in either order."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
@@ -295,8 +291,8 @@ async def test_nothing_is_left_of_an_upgraded_connection(tmp_path: Path, first: 
                 await asyncio.sleep(0.01)
 
 
-async def test_an_upload_that_the_engine_refuses_half_way_hears_why(tmp_path: Path) -> None:
-    """As Go's server does it: answer, end, and take what still comes for half a second."""
+async def test_client_reads_error_for_rejected_upload(tmp_path: Path) -> None:
+    """Like Go's server, the Engine responds, half-closes and keeps reading for 0.5 s."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

@@ -1,4 +1,4 @@
-"""The cluster's events: what following them says when it cannot."""
+"""Logging by the event hub while cluster events are unavailable."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarmpy.ports import ControlPlane
 
 
 class Leaderless:
-    """A manager that knows of nobody who leads."""
+    """A control plane without a leader."""
 
     def __init__(self) -> None:
         self.asked, self.enough = 0, asyncio.Event()
@@ -25,8 +25,8 @@ class Leaderless:
         raise Unavailable("nobody leads" if self.asked < 10 else "the disk is full")
 
 
-async def test_a_reason_to_wait_is_said_once(caplog: pytest.LogCaptureFixture, monkeypatch) -> None:
-    """A manager without room for its log wrote it there each second."""
+async def test_repeated_error_is_logged_once(caplog: pytest.LogCaptureFixture, monkeypatch) -> None:
+    """A manager with a full disk must not log the same error every second."""
     monkeypatch.setattr(events, "RETRY_INTERVAL", 0)
     caplog.set_level("INFO", "swarmpy.api")
     hub, control = events.EventHub(), Leaderless()
@@ -34,6 +34,6 @@ async def test_a_reason_to_wait_is_said_once(caplog: pytest.LogCaptureFixture, m
     await control.enough.wait()
     await hub.close()
     assert [record.message for record in caplog.records] == [
-        "cluster events wait: nobody leads",
-        "cluster events wait: the disk is full",
+        "cluster events unavailable, retrying: error=nobody leads",
+        "cluster events unavailable, retrying: error=the disk is full",
     ]

@@ -1,4 +1,4 @@
-"""`/swarmpy/v1/net/doctor`, and how far nodes follow a network in its verbose inspection."""
+"""`/swarmpy/v1/net/doctor`, and node sync status in verbose network inspect."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def made(rig: Rig) -> str:
     return str(body["Id"])
 
 
-async def test_all_networks_or_one_are_examined(rig: Rig) -> None:
+async def test_diagnoses_one_or_all_networks(rig: Rig) -> None:
     key = await made(rig)
     finding = Finding("problem", "host2", "front", "it is ill", "a rest")
     rig.control.examination = Diagnosis((key,), (NODES[0],), (NODES[1],), 4, (finding,))
@@ -48,7 +48,7 @@ async def test_all_networks_or_one_are_examined(rig: Rig) -> None:
     assert rig.control.examined == [(), (key,)]
 
 
-async def test_unknown_networks_and_clusters_without_a_leader_are_refused(rig: Rig) -> None:
+async def test_unknown_network_and_no_leader_fail(rig: Rig) -> None:
     status, said = await rig.call("GET", f"{PATH}?network=nope")
     assert (status, "nope not found" in said["message"]) == (404, True)
     rig.control.broken = Unavailable("The swarm does not have a leader.")
@@ -58,7 +58,7 @@ async def test_unknown_networks_and_clusters_without_a_leader_are_refused(rig: R
     assert (status, "Worker nodes" in said["message"]) == (503, True)
 
 
-async def test_verbose_inspection_shows_how_far_each_node_is(rig: Rig) -> None:
+async def test_verbose_inspect_shows_sync_status(rig: Rig) -> None:
     key = await made(rig)
     template = {**SPEC["TaskTemplate"], "Networks": [{"Target": key}]}
     await rig.create(TaskTemplate=template)

@@ -1,4 +1,4 @@
-"""Networks over the API: the cluster's beside the Engine's, and what is said on nodes of every kind."""
+"""Network endpoints: cluster and local networks, on managers, workers and inactive nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ HEX = "ab" * 32
 
 
 def local(name: str, key: str = HEX, **labels: str) -> dict[str, Any]:
-    """A network as the Engine shows it."""
+    """Return a network in the Engine's format."""
     return {"Name": name, "Id": key, "Scope": "local", "Driver": "bridge", "Labels": labels, "Containers": {},
             "IPAM": {"Driver": "default", "Config": []}, "Options": {}}  # fmt: skip
 
@@ -50,11 +50,11 @@ async def error(rig: Rig, method: str, path: str, body: object = None) -> tuple[
     return status, said["message"]
 
 
-async def test_an_empty_scope_is_any(rig: Rig) -> None:
+async def test_empty_scope_matches_any(rig: Rig) -> None:
     assert (await rig.call("GET", "/networks/ingress?scope="))[0] == 200
 
 
-async def test_create_and_what_it_looks_like(rig: Rig) -> None:
+async def test_create_and_inspect(rig: Rig) -> None:
     status, said = await rig.call("POST", "/v1.41/networks/create", {
         "Name": "back", "Driver": "overlay", "Internal": True, "EnableIPv6": True, "CheckDuplicate": True,
         "Labels": {"a": "b"}, "Options": {"com.docker.network.driver.mtu": "1400"},
@@ -78,7 +78,7 @@ async def test_create_and_what_it_looks_like(rig: Rig) -> None:
     })  # fmt: skip
 
 
-async def test_from_version_1_52_an_inspected_network_has_address_counts(rig: Rig) -> None:
+async def test_inspect_has_address_counts_from_api_1_52(rig: Rig) -> None:
     config = {"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25"}
     await rig.call(
         "POST", "/networks/create", {"Name": "back", "Driver": "overlay", "IPAM": {"Config": [config]}}
@@ -95,7 +95,7 @@ async def test_from_version_1_52_an_inspected_network_has_address_counts(rig: Ri
     }
 
 
-async def test_a_service_without_a_vip_has_an_empty_one(rig: Rig) -> None:
+async def test_service_without_vip_has_empty_vip(rig: Rig) -> None:
     """docker 29 parses it as an address."""
     await rig.call("POST", "/networks/create", {"Name": "back", "Driver": "overlay"})
     await rig.create(
@@ -106,7 +106,7 @@ async def test_a_service_without_a_vip_has_an_empty_one(rig: Rig) -> None:
     assert shown["Services"]["web"]["VIP"] == ""
 
 
-async def test_scope_swarm_is_ours_without_a_driver(rig: Rig) -> None:
+async def test_swarm_scope_without_driver_creates_cluster_network(rig: Rig) -> None:
     status, said = await rig.call("POST", "/networks/create", {"Name": "x", "Scope": "swarm"})
     assert (status, the(rig, "x").id) == (201, said["Id"])
     body = {"Name": "y", "Scope": "swarm", "Driver": "macvlan", "ConfigFrom": {"Network": "lan"}}
@@ -115,18 +115,18 @@ async def test_scope_swarm_is_ours_without_a_driver(rig: Rig) -> None:
     assert {key: shown[key] for key in body} == body
 
 
-async def test_fields_in_another_case(rig: Rig) -> None:
-    """Go reads them in any: the Engine got such an overlay network, which it cannot make."""
+async def test_field_names_are_case_insensitive(rig: Rig) -> None:
+    """Go ignores case in field names. Such an overlay network must not be forwarded to the Engine."""
     status, said = await rig.call(
         "POST", "/networks/create", {"name": "x", "driver": "overlay", "ATTACHABLE": True}
     )
     assert (status, the(rig, "x").id, the(rig, "x").view.attachable) == (201, said["Id"], True)
 
 
-async def test_warnings_of_what_has_no_effect(rig: Rig) -> None:
+async def test_ignored_options_produce_warnings(rig: Rig) -> None:
     body = {"Name": "x", "Driver": "overlay", "Options": {"odd": "1"}}
     _, said = await rig.call("POST", "/networks/create", body)
-    assert "does not know the option odd" in said["Warning"]
+    assert "unknown overlay driver option odd" in said["Warning"]
 
 
 @pytest.mark.parametrize(
@@ -141,15 +141,15 @@ async def test_warnings_of_what_has_no_effect(rig: Rig) -> None:
          "rpc error: code = InvalidArgument desc = name must be valid as a DNS name component"),
         ({"Name": 5}, 400, "Expected `str`, got `int` - at `$.Name`"),
         ({"Name": "x", "Ingress": True}, 409, "is already present: remove it first"),
-        ({"Name": "x", "ConfigOnly": True}, 501, "config-only networks are for drivers of a single node"),
+        ({"Name": "x", "ConfigOnly": True}, 501, "config-only networks are only supported with node-local drivers"),
         ({"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}}, 400,
          "subnet 10.0.0.0/24 overlaps 10.0.0.0/24, which is in use"),
         ({"Name": "web"}, 409, "network with name web already exists"),
     ],
 )  # fmt: skip
-async def test_refused(rig: Rig, body: dict[str, Any], status: int, text: str) -> None:
+async def test_invalid_create_is_rejected(rig: Rig, body: dict[str, Any], status: int, text: str) -> None:
     await create(rig)
-    rig.engine.networks["web"] = local("web")  # the Engine's own: the name is taken on this node
+    rig.engine.networks["web"] = local("web")  # a local network takes the name on this node
     before = rig.control.current
     got, said = await error(rig, "POST", "/networks/create", {"Driver": "overlay", **body})
     assert got == status
@@ -157,7 +157,7 @@ async def test_refused(rig: Rig, body: dict[str, Any], status: int, text: str) -
     assert rig.control.current is before
 
 
-async def test_one_space_of_names(rig: Rig) -> None:
+async def test_cluster_and_local_networks_share_namespace(rig: Rig) -> None:
     await create(rig)
     status, text = await error(rig, "POST", "/networks/create", {"Name": "back", "Driver": "bridge"})
     assert (status, text) == (409, "network with name back already exists")
@@ -165,7 +165,7 @@ async def test_one_space_of_names(rig: Rig) -> None:
 
 
 async def leaving(rig: Rig) -> Task:
-    """A task on network back whose service is gone, and which has not stopped yet."""
+    """Return a task on network `back` whose service was removed and which has not stopped yet."""
     await create(rig)
     on = {"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]}
     service = await rig.create(TaskTemplate=on, Mode={"Replicated": {"Replicas": 1}})
@@ -175,7 +175,7 @@ async def leaving(rig: Rig) -> Task:
     return stopping
 
 
-async def test_removal_answers_at_once_and_the_subnet_is_free_when_the_tasks_have_stopped(
+async def test_removal_returns_at_once_and_frees_subnet_after_tasks_stop(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`docker stack rm` removes the services and then their networks, and `stack deploy` may follow."""
@@ -195,9 +195,7 @@ async def test_removal_answers_at_once_and_the_subnet_is_free_when_the_tasks_hav
     assert old.id not in rig.control.current.networks
 
 
-async def test_removal_does_not_wait_for_ever_for_a_node_that_is_down(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_removal_wait_for_down_node_times_out(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarmpy.api.resources.networks.TASK_STOP_TIMEOUT", 0.2)
     task = await leaving(rig)
     node = rig.control.current.nodes[task.node_id]
@@ -209,14 +207,14 @@ async def test_removal_does_not_wait_for_ever_for_a_node_that_is_down(
 async def test_removal_waits_for_containers_that_were_just_removed(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`docker rm -f shell && docker network rm back`: the node gives the place up a moment later."""
+    """`docker rm -f shell && docker network rm back`: the node releases the attachment a moment later."""
     key = await create(rig, Attachable=True)
     body = {"Image": "x", "HostConfig": {"NetworkMode": "back"}}
     assert (await rig.call("POST", "/containers/create?name=shell", body))[0] == 201
     service = await rig.create(
         TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]}
     )
-    async with asyncio.timeout(DETACH_TIMEOUT / 2):  # a service keeps it anyway
+    async with asyncio.timeout(DETACH_TIMEOUT / 2):  # in use by a service anyway
         assert f"is in use by service {service}" in (await error(rig, "DELETE", "/networks/back"))[1]
     await rig.call("DELETE", f"/services/{service}")
     removal = asyncio.ensure_future(rig.call("DELETE", "/networks/back"))
@@ -247,7 +245,7 @@ async def test_removal(rig: Rig) -> None:
     assert await error(rig, "GET", f"/networks/{key}") == (404, f"network {key} not found")
 
 
-async def test_the_mesh_stays_while_a_service_needs_it(rig: Rig) -> None:
+async def test_ingress_cannot_be_removed_while_in_use(rig: Rig) -> None:
     service = await rig.create(EndpointSpec={"Ports": [{"TargetPort": 80}]})
     ingress = the(rig, "ingress").id
     assert await error(rig, "DELETE", "/networks/ingress") == (
@@ -264,7 +262,7 @@ async def test_the_mesh_stays_while_a_service_needs_it(rig: Rig) -> None:
 
 async def test_names_ids_and_prefixes(rig: Rig) -> None:
     key = await create(rig, "back")
-    await create(rig, key[:5])  # a name that is the beginning of another's id
+    await create(rig, key[:5])  # a name that is a prefix of another network's ID
     for reference, found in (
         ("back", "back"), (key, "back"), (key[:7], "back"), (key[:5], key[:5]),
     ):  # fmt: skip
@@ -285,25 +283,25 @@ async def test_scopes(rig: Rig) -> None:
     assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
 
 
-# ------------------------------------------------------------ ours and the Engine's
+# ------------------------------------------------------------ cluster and local networks
 
 
-async def test_counterparts_are_seen_as_the_clusters(rig: Rig) -> None:
+async def test_backing_network_is_shown_as_cluster_network(rig: Rig) -> None:
     key = await create(rig, Labels={"a": "b"})
     below = local("back", HEX, **{NETWORK_LABEL: key})
     below["Containers"] = {"c1": {"Name": "web.1.x"}}
     rig.engine.networks = {"back": below, "bridge": local("bridge", "cd" * 32)}
     assert await listed(rig) == ["back", "bridge", "ingress"]
-    for reference in ("back", key, HEX):  # also by the Engine's own id, as containers show it
+    for reference in ("back", key, HEX):  # including the Engine's ID, which containers show
         status, shown = await rig.call("GET", f"/networks/{reference}")
         assert (status, shown["Id"], shown["Scope"]) == (200, key, "swarm")
         assert (shown["Labels"], shown["Containers"]) == ({"a": "b"}, below["Containers"])
     assert (await rig.call("DELETE", f"/networks/{HEX}"))[0] == 204
     assert rig.control.current.network_named("back") is None
-    assert "back" in rig.engine.networks  # taking it down is the agent's business
+    assert "back" in rig.engine.networks  # the agent removes it
 
 
-async def test_a_namesake_of_the_engine_lends_no_containers(rig: Rig) -> None:
+async def test_local_network_with_same_name_adds_no_containers(rig: Rig) -> None:
     await create(rig)
     rig.engine.networks["back"] = {**local("back"), "Containers": {"c1": {}}}
     assert (await rig.call("GET", "/networks/back"))[1]["Containers"] == {}
@@ -313,7 +311,7 @@ async def test_filters(rig: Rig) -> None:
     key = await create(rig, "back", Labels={"a": "b"})
     await create(rig, "front")
     rig.engine.networks["bridge"] = local("bridge")
-    own = "bridge"  # the Engine filters its own, this one does not: it is always there
+    own = "bridge"  # the fake Engine does not filter, so this is always listed
     assert await listed(rig, name=["ac"]) == sorted(["back", own])
     assert await listed(rig, name=["back", "front"]) == sorted(["back", "front", own])
     assert await listed(rig, id=[key[:6]]) == sorted(["back", own])
@@ -331,7 +329,7 @@ async def test_filters(rig: Rig) -> None:
     assert (status, text) == (400, "Invalid filter 'x'")
 
 
-async def test_a_list_has_no_containers_and_comes_without_an_engine_too(rig: Rig) -> None:
+async def test_list_omits_containers_and_works_without_engine(rig: Rig) -> None:
     await create(rig)
     status, found = await rig.call("GET", "/networks")
     assert [item["Containers"] for item in found] == [None, None]
@@ -342,7 +340,7 @@ async def test_a_list_has_no_containers_and_comes_without_an_engine_too(rig: Rig
     assert (await rig.call("DELETE", "/networks/back"))[0] == 204
 
 
-async def test_verbose_shows_who_is_there(rig: Rig) -> None:
+async def test_verbose_inspect_shows_services_and_peers(rig: Rig) -> None:
     await create(rig, Attachable=False)
     service = await rig.create(
         TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back", "Aliases": ["www"]}]},
@@ -364,7 +362,7 @@ async def test_verbose_shows_who_is_there(rig: Rig) -> None:
     assert (status, "verbose" in text) == (400, True)
 
 
-async def test_services_and_tasks_show_their_places(rig: Rig) -> None:
+async def test_services_and_tasks_show_attachments(rig: Rig) -> None:
     key = await create(rig)
     service = await rig.create(
         TaskTemplate={"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]},
@@ -422,7 +420,7 @@ async def test_events(rig: Rig) -> None:
         "connect",
         "disconnect",
         "destroy",
-    ):  # of the Engine's counterpart: nobody's news
+    ):  # events of the backing network are hidden
         event = {"Type": "network", "Action": action, "Actor": {"ID": HEX, "Attributes": attributes}}
         await rig.engine.events.put(json.dumps(event).encode() + b"\n")
     own = {"Type": "network", "Action": "create",
@@ -443,10 +441,10 @@ async def test_events(rig: Rig) -> None:
     networks = [item for item in seen if item["Type"] == "network"]
     assert [(network["Action"], network["scope"], network["Actor"]) for network in networks] == [
         (action, "swarm", {"ID": key, "Attributes": {"name": "back"}}) for action in ("create", "remove")
-    ]  # giving addresses away is no update of the network
+    ]  # allocating addresses is not a network update
 
 
-# ------------------------------------------------------------ nodes of every kind
+# ------------------------------------------------------------ node states
 
 
 async def test_on_a_worker(rig: Rig) -> None:
@@ -460,7 +458,7 @@ async def test_on_a_worker(rig: Rig) -> None:
         ("back", key, "swarm", "overlay"), ("bridge", "cd" * 32, "local", "bridge"),
     ]  # fmt: skip
     for asked in ({"driver": ["overlay"]}, {"scope": ["swarm"]}, {"label": ["a=b"]}, {"id": [key[:12]]}):
-        # The Engine filters its own; this one does not.
+        # The fake Engine does not filter.
         assert await listed(rig, **asked) == ["back", "bridge"]
     for asked in ({"driver": ["bridge"]}, {"scope": ["local"]}, {"label": [NETWORK_LABEL]}, {"id": [HEX]}):
         assert await listed(rig, **asked) == ["bridge"]
@@ -510,7 +508,7 @@ async def test_pools_can_be_added(rig: Rig) -> None:
         (["10.9.0.0/16"], "address pool 10.9.0.0/16 overlaps 10.0.0.0/8"),
         (["172.31.0.0/16", "172.31.5.0/24"], "address pool 172.31.5.0/24 overlaps 172.31.0.0/16"),
         (["nope"], "invalid address pool 'nope'"),
-        ([], "no address pool is named"),
+        ([], "no address pool specified"),
     ):
         status, said = await error(rig, *add, {"Add": pools})
         assert (status, text in said) == (400, True), said
@@ -519,7 +517,7 @@ async def test_pools_can_be_added(rig: Rig) -> None:
     assert (await rig.call(*add, {"Add": ["172.29.0.0/16"]}))[0] == 503
 
 
-async def test_a_services_way_to_the_nodes_own_networks(rig: Rig) -> None:
+async def test_service_attaches_to_node_local_networks(rig: Rig) -> None:
     rig.engine.networks["host"] = local("host")
     status, found = await rig.call("GET", "/networks/host?scope=swarm")
     assert (status, found["Id"], found["Name"], found["Scope"]) == (200, "host", "host", "swarm")
@@ -533,8 +531,8 @@ async def test_a_services_way_to_the_nodes_own_networks(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("beginnings", [1, 2])
-async def test_a_name_of_the_engine_goes_before_the_beginning_of_an_id(rig: Rig, beginnings: int) -> None:
-    """`network rm db` removed an overlay whose id began with db."""
+async def test_local_name_takes_precedence_over_id_prefix(rig: Rig, beginnings: int) -> None:
+    """`network rm db` must not remove an overlay network whose ID starts with db."""
     for number in range(beginnings):
         rig.control.evolve([Put(Network(id=f"db{number}".ljust(25, "x"), name=f"back{number}", spec="{}"))])
     rig.engine.networks["db"] = local("db")
@@ -555,9 +553,7 @@ async def test_a_name_of_the_engine_goes_before_the_beginning_of_an_id(rig: Rig,
         ("^$", []),
     ],
 )
-async def test_a_name_is_looked_for_from_its_beginning_or_to_its_end(
-    rig: Rig, asked: str, found: list[str]
-) -> None:
+async def test_name_filter_supports_anchors(rig: Rig, asked: str, found: list[str]) -> None:
     for number, name in enumerate(("back", "back.end", "my-back")):
         rig.control.evolve([Put(Network(id=str(number).ljust(25, "x"), name=name, spec="{}"))])
     assert await listed(rig, name=[asked]) == found

@@ -47,7 +47,7 @@ async def update(rig, query=""):
 
 @pytest.mark.filterwarnings("ignore:Sending a large body")
 @pytest.mark.parametrize(("kind", "limit"), [("secret", 511_999), ("config", 1_023_999)])
-async def test_dockers_endpoints(rig, kind, limit):
+async def test_docker_endpoints(rig, kind, limit):
     spec = {"Name": "a.b", "Labels": {"k": "v"}, "Data": encoded(b"x" * limit)}
     for bad in ({"Data": encoded(b"x" * (limit + 1))}, {"Data": ""}, {"Data": "%"}, {"Name": "-a"}):
         assert (await rig.call("POST", f"/{kind}s/create", spec | bad))[0] == 400
@@ -66,7 +66,7 @@ async def test_dockers_endpoints(rig, kind, limit):
     assert (await rig.call("GET", f"/{kind}s/a.b"))[0] == 404
 
 
-async def test_a_revision_moves_services_and_is_kept_for_as_long_as_a_rollback_needs_it(rig):
+async def test_revision_updates_services_and_is_kept_for_rollback(rig):
     first = await in_use(rig)
     _, said = await rig.call("POST", "/swarmpy/v1/secrets/pw/revisions", {"Data": encoded(b"two")})
     assert ([item["Name"] for item in said["Services"]], content(rig)) == (["web"], b"two")
@@ -83,7 +83,7 @@ async def test_a_revision_moves_services_and_is_kept_for_as_long_as_a_rollback_n
     assert first not in rig.control.current.secrets
 
 
-async def test_a_rollback_to_a_removed_secret_is_refused(rig):
+async def test_rollback_to_removed_secret_is_rejected(rig):
     await in_use(rig)
     _, service = await rig.call("GET", "/services/web")
     await rig.call(
@@ -101,7 +101,7 @@ async def test_a_rollback_to_a_removed_secret_is_refused(rig):
     ("file", "message"),
     [({"Name": ""}, "must name a file"), ({"Name": "/data"}, "conflicting target"), ({"Name": "a", "UID": "www"}, "must be a number"), ({"Name": "a", "Mode": 0o4755}, "invalid mode")],
 )  # fmt: skip
-async def test_a_bad_target_is_refused(rig, file, message):
+async def test_invalid_target_is_rejected(rig, file, message):
     reference = {"SecretID": await in_use(rig), "SecretName": "pw", "File": file}
     spec = {
         "Name": "b",
@@ -137,13 +137,13 @@ async def test_an_invalid_stack_changes_nothing(rig):
     assert rig.control.current is before
 
 
-async def test_a_stack_does_not_take_over_anothers_object(rig):
+async def test_stack_does_not_take_over_foreign_object(rig):
     await rig.call("POST", "/secrets/create", {"Name": "s_pw", "Data": encoded(b"theirs")})
     status, said = await rig.call("POST", "/swarmpy/v1/stacks/s/deploy", stack())
     assert (status, "not part of this stack" in said["message"]) == (409, True)
 
 
-async def test_a_plan_shows_fields_and_restarts_and_an_unchanged_stack_writes_nothing(rig):
+async def test_plan_shows_changes_and_unchanged_stack_writes_nothing(rig):
     assert list(await deploy(rig, stack())) == ["s_net", "s_pw", "s_a", "s_b"]
     before = rig.control.current
     assert await deploy(rig, stack()) == {}
@@ -157,7 +157,7 @@ async def test_a_plan_shows_fields_and_restarts_and_an_unchanged_stack_writes_no
     assert encoded(b"two") not in json.dumps(planned)
 
 
-async def test_a_volume_that_a_task_could_leave_behind_gets_a_warning(rig):
+async def test_local_volume_of_movable_task_warns(rig):
     body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data"}])
     assert (
         "volume s_data is local to each node" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
@@ -166,12 +166,12 @@ async def test_a_volume_that_a_task_could_leave_behind_gets_a_warning(rig):
     assert (await deploy(rig, body))["s_a"]["warnings"] == []
 
 
-async def test_a_missing_external_network_is_named_with_the_command_that_creates_it(rig):
+async def test_missing_external_network_error_has_create_command(rig):
     _, said = await rig.call("POST", "/swarmpy/v1/stacks/s/deploy", stack() | {"Networks": []})
     assert said["message"].endswith("'swarmpy network create -d overlay s_net'")
 
 
-async def test_progress_names_the_failure_of_an_earlier_spec(rig):
+async def test_progress_reports_failure_of_earlier_spec(rig):
     key = await rig.create()
     state = rig.control.current
     failed = replace(
@@ -196,7 +196,7 @@ async def test_a_port_can_move_to_an_earlier_service_and_prune_removes_the_rest(
 
 @pytest.fixture
 async def read_only(rig):
-    """Calls over a socket such as a task with the label read-only gets."""
+    """Send requests over the socket that a task with the read-only label gets."""
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(rig.socket.with_name("task.sock")))
     server = await asyncio.get_running_loop().create_server(
@@ -225,5 +225,5 @@ async def test_the_read_only_api_shows_no_environment_values_or_driver_options(r
      "GET /containers/a/archive", "GET /containers/a%2Fb/json", "GET /images/json", "GET /swarmpy/v1/net/doctor",
      "POST /services/create", "POST /containers/create", "DELETE /services/web"],
 )  # fmt: skip
-async def test_the_read_only_api_refuses_all_else(read_only, request_line):
+async def test_read_only_api_rejects_other_requests(read_only, request_line):
     assert (await read_only.call(*request_line.split()))[0] == 403

@@ -1,4 +1,4 @@
-"""Services, tasks and nodes over the real server."""
+"""Service, task and node endpoints on the real server."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_create_and_inspect_echo_what_was_sent(rig: Rig) -> None:
     assert shown["CreatedAt"] == "2023-11-14T22:13:20.123456Z"
 
 
-async def test_insert_defaults_only_when_asked(rig: Rig) -> None:
+async def test_defaults_are_inserted_only_on_request(rig: Rig) -> None:
     await rig.create()
     _, shown = await rig.call("GET", "/services/web?insertDefaults=true")
     assert shown["Spec"]["UpdateConfig"] == {
@@ -50,7 +50,7 @@ async def test_insert_defaults_only_when_asked(rig: Rig) -> None:
     assert "UpdateConfig" not in plain["Spec"]
 
 
-async def test_status_is_counted_only_when_asked(rig: Rig) -> None:
+async def test_status_is_included_only_on_request(rig: Rig) -> None:
     await rig.create()
     _, with_status = await rig.call("GET", "/v1.41/services?status=true")
     assert with_status[0]["ServiceStatus"] == {"RunningTasks": 2, "DesiredTasks": 2, "CompletedTasks": 0}
@@ -81,21 +81,21 @@ async def test_update_scales_and_rolls_back(rig: Rig) -> None:
     ({"replicated": {"Replicas": 4}}, {"Replicated": {"Replicas": 4}}, 4),
     ({"global": {}}, {"Global": {}}, 3),
 ])  # fmt: skip
-async def test_fields_are_known_in_any_case(rig: Rig, sent: object, stored: object, tasks: int) -> None:
-    """docker-py, and so Ansible, writes the mode like this; Go's decoder does not mind."""
+async def test_field_names_are_case_insensitive(rig: Rig, sent: object, stored: object, tasks: int) -> None:
+    """docker-py, and therefore Ansible, sends the mode like this. Go's decoder ignores case."""
     await rig.create(Mode=sent, Labels={"mode": "x", "Mode": "y"})
     _, shown = await rig.call("GET", "/services/web")
     assert (shown["Spec"]["Mode"], shown["Spec"]["Labels"]) == (stored, {"mode": "x", "Mode": "y"})
     assert len((await rig.call("GET", "/tasks"))[1]) == tasks
 
 
-async def test_an_update_that_is_monitored_for_no_time_is_so_for_the_usual_one(rig: Rig) -> None:
+async def test_zero_update_monitor_uses_default(rig: Rig) -> None:
     key = await rig.create(UpdateConfig={"Parallelism": 1, "FailureAction": "rollback", "Monitor": 0})
     assert rig.control.current.services[key].view.update.monitor == 5_000_000_000
 
 
 async def test_scaling_with_the_defaults_written_out_restarts_nothing(rig: Rig) -> None:
-    """As docker-py's Service.scale() does it."""
+    """This is what docker-py's Service.scale() sends."""
     await rig.create()
     before = {item["ID"] for item in (await rig.call("GET", "/tasks"))[1]}
     _, shown = await rig.call("GET", "/services/web?insertDefaults=true")
@@ -126,7 +126,7 @@ async def test_request_id_reaches_the_command(rig: Rig) -> None:
     assert rig.control.commands[-1].request_id == "retry-1"
 
 
-async def test_nameless_services_get_names(rig: Rig) -> None:
+async def test_unnamed_service_gets_generated_name(rig: Rig) -> None:
     key = await rig.create(Name="")
     assert "_" in rig.control.current.services[key].name
 
@@ -192,8 +192,8 @@ async def test_task_shape(rig: Rig) -> None:
     assert (await rig.call("GET", f"/tasks/{task['ID']}"))[1] == task
 
 
-async def test_a_task_shows_the_generic_resources_that_it_has(rig: Rig) -> None:
-    """Docker's reference and what Docker sends have different names for them."""
+async def test_task_shows_generic_resources(rig: Rig) -> None:
+    """Docker's API reference and Docker's responses use different field names."""
     [node, *_] = rig.control.current.nodes
     generic = (Resource("gpu", names=("UUID1", "UUID2")), Resource("ssd", 4))
     rig.control.evolve([Put(replace(node, description=replace(node.description, generic=generic)))])
@@ -225,7 +225,7 @@ async def test_nodes(rig: Rig) -> None:
         assert len(found) == count, text
 
 
-async def test_node_update_and_refusals(rig: Rig) -> None:
+async def test_node_update_and_errors(rig: Rig) -> None:
     _, node = await rig.call("GET", "/nodes/host2")
     path = f"/nodes/host2/update?version={node['Version']['Index']}"
     assert (await rig.call("POST", path, {**node["Spec"], "Availability": "drain"}))[0] == 200
@@ -313,10 +313,12 @@ async def test_no_quorum_is_unavailable(rig: Rig) -> None:
         ("GET", "/services/web/logs", None, 400, "you must choose at least one stream"),
         ("GET", "/swarm/nope", None, 404, "page not found"),
         ("GET", "/events?since=yesterday", None, 400, "invalid value for since"),
-        ("GET", "/swarmpy/v1/explain", None, 400, "the parameter ref is missing"),
+        ("GET", "/swarmpy/v1/explain", None, 400, "missing parameter ref"),
     ],
 )
-async def test_refusals(rig: Rig, method: str, path: str, body: object, status: int, text: str) -> None:
+async def test_error_responses(
+    rig: Rig, method: str, path: str, body: object, status: int, text: str
+) -> None:
     found, said = await rig.call(method, path, body)
     assert (found, text in said["message"]) == (status, True), said
 

@@ -1,4 +1,4 @@
-"""Logs and events: framing, following, filters, replay, hanging up."""
+"""Log and event streams: framing, following, filters, replay and disconnects."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_lines_are_framed(rig: Rig) -> None:
     assert rig.control.queries[-1].tail == -1
 
 
-async def test_details_come_behind_the_time(rig: Rig) -> None:
+async def test_details_follow_timestamp(rig: Rig) -> None:
     task = await first_task(rig)
     rig.control.frames = [frame(task, b"a\n", time="2024-01-01T00:00:00Z")]
     source = f"com.docker.swarm.node.id={'n' * 25},com.docker.swarm.service.id={'s' * 25}"
@@ -53,7 +53,7 @@ async def test_details_come_behind_the_time(rig: Rig) -> None:
     assert (query.tail, query.timestamps, query.stderr) == (5, True, False)
 
 
-async def test_terminals_are_not_framed(rig: Rig) -> None:
+async def test_tty_output_is_not_framed(rig: Rig) -> None:
     await rig.create(TaskTemplate={"ContainerSpec": {"Image": "x", "TTY": True}})
     task = next(iter(rig.control.current.tasks)).id
     rig.control.frames = [frame(task, b"raw\r\n")]
@@ -61,7 +61,7 @@ async def test_terminals_are_not_framed(rig: Rig) -> None:
         assert await reply.read() == b"raw\r\n"
 
 
-async def test_what_is_missing_is_said_at_the_end(rig: Rig) -> None:
+async def test_incomplete_logs_end_with_warning(rig: Rig) -> None:
     task = await first_task(rig)
     rig.control.frames = [frame(task, b"", problem="node n is not available"), frame(task, b"a\n")]
     async with rig.session.get("http://d/services/web/logs?stdout=1") as reply:
@@ -71,7 +71,7 @@ async def test_what_is_missing_is_said_at_the_end(rig: Rig) -> None:
     assert b"node n is not available" in data
 
 
-async def test_following_delivers_at_once_takes_up_new_tasks_and_ends_with_the_client(rig: Rig) -> None:
+async def test_follow_flushes_includes_new_tasks_and_ends_on_disconnect(rig: Rig) -> None:
     task = await first_task(rig)
     reply = await rig.session.get("http://d/services/web/logs?stdout=1&follow=1")
     await rig.control.follow.put(frame(task, b"now\n"))
@@ -105,8 +105,8 @@ async def test_events_of_both_sources_in_one_stream(rig: Rig) -> None:
     await asyncio.wait_for(rig.engine.hung_up.wait(), 5)
 
 
-async def test_events_end_with_an_engine_that_goes(rig: Rig) -> None:
-    """They stayed open, and told nothing more of any container."""
+async def test_event_stream_ends_when_engine_stops(rig: Rig) -> None:
+    """A stream that stayed open would silently miss all container events."""
     reply = await rig.session.get("http://d/v1.41/events")
     await rig.engine.events.put(b'{"Type":"container","scope":"local"}\n')
     assert json.loads(await reply.content.readline())["scope"] == "local"
@@ -131,12 +131,12 @@ async def test_event_attributes_and_filters(rig: Rig) -> None:
         "replicas.old": "2",
         "replicas.new": "3",
     }
-    assert wanted.items() <= event["Actor"]["Attributes"].items()  # the update's state may come along
+    assert wanted.items() <= event["Actor"]["Attributes"].items()  # the update state may be included too
     reply.close()
 
 
-async def test_what_comes_and_goes_within_one_turn_is_told(rig: Rig) -> None:
-    """Events were what the newest world differed in: a service that was soon removed was never heard of."""
+async def test_short_lived_object_produces_events(rig: Rig) -> None:
+    """A service that is created and removed in one event loop iteration must produce both events."""
     reply = await rig.session.get('http://d/events?filters={"type":["service"]}')
     service = Service(id="short".ljust(25, "0"), name="short", spec=json.dumps(SPEC))
     rig.control.evolve([Put(service)])
@@ -147,16 +147,16 @@ async def test_what_comes_and_goes_within_one_turn_is_told(rig: Rig) -> None:
     reply.close()
 
 
-async def test_a_snapshot_is_no_news(rig: Rig) -> None:
-    """A manager that had lagged behind told of each node and service as updated."""
+async def test_snapshot_produces_no_events_for_unchanged_objects(rig: Rig) -> None:
+    """A lagging manager that installs a snapshot must not report every node and service as updated."""
     key = await rig.create()
     old = rig.control.current
     new = load(save(old)).with_changes([Put(old.services[key])], old.version + 1)
     assert [(event["Action"], event["Actor"]["ID"]) for event in diff_events(old, new)] == [("update", key)]
 
 
-async def test_who_has_the_streams_head_misses_nothing_from_then_on(rig: Rig) -> None:
-    """The stream began to follow while its client already changed things."""
+async def test_no_event_is_missed_after_response_headers(rig: Rig) -> None:
+    """The hub must be watching before the client starts to make changes."""
     rig.local.control_plane = control = FakeControl()
     read, asked, answered = control.read_state, asyncio.Event(), asyncio.Event()
 
@@ -165,7 +165,7 @@ async def test_who_has_the_streams_head_misses_nothing_from_then_on(rig: Rig) ->
         await answered.wait()
         return await read()
 
-    control.read_state = slow  # type: ignore[method-assign]  # this one takes its time
+    control.read_state = slow  # type: ignore[method-assign]  # slow read
     opening = asyncio.create_task(rig.session.get("http://d/events"))
     await asked.wait()
     await asyncio.sleep(0.05)
@@ -178,16 +178,16 @@ async def test_who_has_the_streams_head_misses_nothing_from_then_on(rig: Rig) ->
 
 
 async def test_no_event_falls_between_history_and_stream(rig: Rig) -> None:
-    """Those of the last minute were told to nobody where the cluster's clock was a minute ahead of this one."""
+    """Events must not be lost when the cluster time is a minute ahead of the local clock."""
     seen = rig.server._events.subscribe()
-    await rig.call("GET", "/nodes")  # the events are followed from here on
+    await rig.call("GET", "/nodes")  # starts the event hub
     await rig.create()
     await seen.get()
     rig.clock.time -= 60 * 10**9
     reply = await rig.session.get('http://d/events?since=1&filters={"type":["service"],"event":["create"]}')
     rig.control.evolve([Put(Service(id="s".ljust(25, "0"), name="new", spec=json.dumps(SPEC)))])
     async with asyncio.timeout(5):
-        events = [json.loads(await reply.content.readline()) for _ in range(3)]  # one is the Engine's
+        events = [json.loads(await reply.content.readline()) for _ in range(3)]  # one is from the Engine
     told = [event["Actor"]["Attributes"]["name"] for event in events if event["scope"] == "swarm"]
     assert told == ["web", "new"]
     reply.close()
@@ -195,7 +195,7 @@ async def test_no_event_falls_between_history_and_stream(rig: Rig) -> None:
 
 async def test_history_is_merged_by_time_and_ends(rig: Rig) -> None:
     seen = rig.server._events.subscribe()
-    await rig.call("GET", "/nodes")  # the events are followed from here on
+    await rig.call("GET", "/nodes")  # starts the event hub
     await rig.create()
     await seen.get()
     rig.clock.time += 10**12
@@ -205,7 +205,7 @@ async def test_history_is_merged_by_time_and_ends(rig: Rig) -> None:
     assert [event["scope"] for event in events][:2] == ["local", "swarm"]
 
 
-async def test_events_survive_an_absent_engine_and_workers_have_none_of_ours(rig: Rig) -> None:
+async def test_events_without_engine_and_on_workers(rig: Rig) -> None:
     await rig.engine.stop()
     reply = await rig.session.get("http://d/events")
     await rig.create()
@@ -213,6 +213,6 @@ async def test_events_survive_an_absent_engine_and_workers_have_none_of_ours(rig
     reply.close()
     rig.local.become("active")
     status, body = await rig.call("GET", "/events")
-    assert (status, "does not answer" in body["message"]) == (503, True)
+    assert (status, "is not responding" in body["message"]) == (503, True)
     status, body = await rig.call("POST", "/services/create", SPEC)
     assert (status, "Worker nodes can't be used" in body["message"]) == (503, True)

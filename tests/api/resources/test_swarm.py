@@ -1,4 +1,4 @@
-"""Membership, /info, /_ping, and what nodes say that are not managers."""
+"""Swarm membership endpoints, /info, /_ping, and errors on non-managers."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ async def test_init_and_join_reach_the_node(rig: Rig) -> None:
     assert (joined.remote_addresses, joined.token) == (("10.0.0.1:2377",), "SWMTKN-x")
 
 
-async def test_fields_in_another_case(rig: Rig) -> None:
-    """Go reads them in any; they were stored and had no effect."""
+async def test_field_names_are_case_insensitive(rig: Rig) -> None:
+    """Go ignores case in field names, so they must take effect in any case."""
     spec = {"orchestration": {"taskhistoryretentionlimit": 9}, "labels": {"a": "b"}}
     stored = {"Orchestration": {"TaskHistoryRetentionLimit": 9}, "Labels": {"a": "b"}}
     version = (await rig.call("GET", "/swarm"))[1]["Version"]["Index"]
@@ -84,7 +84,7 @@ async def test_malformed_membership(rig: Rig, path: str, wish: object, text: str
     assert (status, said["message"]) == (400, text)
 
 
-async def test_refusals_of_the_node_are_its_own_words(rig: Rig) -> None:
+async def test_local_node_errors_have_no_rpc_prefix(rig: Rig) -> None:
     rig.local.become("inactive")
     rig.local.error = InvalidArgument("the token is not one")
     wish = {"ListenAddr": "x", "RemoteAddrs": ["y"]}
@@ -100,10 +100,8 @@ async def test_leave(rig: Rig) -> None:
     assert (await rig.call("POST", "/swarm/leave"))[1] == {"message": "This node is not part of a swarm"}
 
 
-async def test_a_node_is_not_left_by_half_where_the_client_hangs_up(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It had said goodbye and ran nothing any more, but was a member for itself, without a word of it."""
+async def test_leave_completes_after_client_disconnects(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An interrupted leave would stop the node's tasks while it still considers itself a member."""
     begun, may, over = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def leave(*, force: bool = False) -> None:
@@ -116,7 +114,7 @@ async def test_a_node_is_not_left_by_half_where_the_client_hangs_up(
     await begun.wait()
     asking.cancel()
     await asyncio.wait({asking})
-    await asyncio.sleep(0.1)  # the server notices
+    await asyncio.sleep(0.1)  # let the server see the disconnect
     may.set()
     async with asyncio.timeout(2):
         await over.wait()
@@ -186,7 +184,7 @@ async def test_not_a_manager(rig: Rig, state: str, manager: bool, text: str) -> 
         assert (status, text in said["message"]) == (503, True), path
 
 
-async def test_a_log_driver_for_all_tasks_is_refused(rig: Rig) -> None:
+async def test_default_log_driver_is_rejected(rig: Rig) -> None:
     _, shown = await rig.call("GET", "/swarm")
     spec = {**shown["Spec"], "TaskDefaults": {"LogDriver": {"Name": "syslog"}}}
     path = f"/swarm/update?version={shown['Version']['Index']}"
@@ -195,7 +193,7 @@ async def test_a_log_driver_for_all_tasks_is_refused(rig: Rig) -> None:
     assert (await rig.call("POST", path, {**spec, "TaskDefaults": {"LogDriver": None}}))[0] == 200
 
 
-async def test_own_endpoints(rig: Rig) -> None:
+async def test_extension_endpoints(rig: Rig) -> None:
     await rig.create()
     _, status = await rig.call("GET", "/swarmpy/v1/status")
     assert status["cluster"]["tasks_running"] == 2
@@ -212,7 +210,7 @@ async def test_own_endpoints(rig: Rig) -> None:
         lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=8), inner, max_size=3),
     ).map(json.dumps)
 )
-def test_any_filter_text_is_parsed_or_refused(text: str) -> None:
+def test_any_filter_is_parsed_or_rejected(text: str) -> None:
     status, found = 400, filters.Filters()
     try:
         found = filters.parse(text)
@@ -224,7 +222,7 @@ def test_any_filter_text_is_parsed_or_refused(text: str) -> None:
 
 
 @given(st.binary(max_size=80))
-def test_any_body_is_an_object_or_refused(data: bytes) -> None:
+def test_any_body_is_parsed_or_rejected(data: bytes) -> None:
     status, found = 400, {}
     try:
         found = request.parse_object(data)
@@ -266,14 +264,14 @@ _SHAPES = st.recursive(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(spec=st.dictionaries(st.sampled_from(["Name", "TaskTemplate", "Mode", "EndpointSpec", "X"]), _SHAPES))
-async def test_any_spec_is_admitted_or_refused_in_a_sentence(rig: Rig, spec: object) -> None:
+async def test_any_spec_is_admitted_or_rejected_with_message(rig: Rig, spec: object) -> None:
     status, said = await rig.call("POST", "/services/create", spec)
     assert status in {201, 400, 409, 500, 501}
     assert status == 201 or (said["message"] and "internal error" not in said["message"])
 
 
-async def test_what_fails_after_the_client_hung_up_is_nobodys_trouble() -> None:
-    """Each request without a leader whose client had gone left a traceback in the daemon's log."""
+async def test_error_after_client_disconnect_is_not_logged() -> None:
+    """Without a leader, abandoned requests must not each leave a traceback in the daemon log."""
     loop, told, go = asyncio.get_running_loop(), list[object](), asyncio.Event()
     loop.set_exception_handler(lambda _, context: told.append(context))
 

@@ -1,4 +1,4 @@
-"""The dispatcher's end of a session: registration, differences, reports."""
+"""Dispatcher sessions: registration, incremental assignments and status reports."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ BOSS = Peer("m1", "manager", "c", "1", "10.0.0.1")
 
 
 class Doors:
-    """A wire on which no machine answers."""
+    """A transport on which every TCP probe fails."""
 
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         return False
 
 
 class Cluster(Running):
-    """A leader with its dispatcher, and nodes that are only ends of sessions."""
+    """A leader with its dispatcher. Nodes are only session endpoints."""
 
     async def begin(self) -> None:
         await super().begin()
@@ -87,7 +87,7 @@ async def cluster() -> AsyncIterator[Cluster]:
     ("said", "taken"),
     [
         ("10.0.0.7", "10.0.0.7"),
-        ("fd00::7", "10.0.0.2"),  # the others' networks go over IPv4
+        ("fd00::7", "10.0.0.2"),  # the other nodes' networks use IPv4
         ("", "10.0.0.2"),
         ("10.0.0.7:60254", "10.0.0.2"),
         ("0.0.0.0", "10.0.0.2"),
@@ -97,8 +97,8 @@ async def cluster() -> AsyncIterator[Cluster]:
         ("} flush ruleset", "10.0.0.2"),
     ],
 )
-async def test_a_nodes_address_is_an_address(cluster: Cluster, said: str, taken: str) -> None:
-    """It is written into every node's rule set: one bad word of one node would stop the networks of all."""
+async def test_node_address_is_validated(cluster: Cluster, said: str, taken: str) -> None:
+    """The address goes into every node's ruleset, so one invalid value would break networking everywhere."""
     hello = m.Hello(node_id="w1", description=NodeDescription(hostname="w1"), address=said)
     _, serving = cluster.dial("w1", m.to_body(hello))
     await cluster.node_is("w1", NodeState.READY)
@@ -113,7 +113,7 @@ async def hear(end: Pipe, kind: type) -> m.LeaderMessage:
     return message
 
 
-async def test_an_agent_of_a_later_version_keeps_its_session(cluster: Cluster) -> None:
+async def test_newer_agent_keeps_its_session(cluster: Cluster) -> None:
     hello = m.to_body(m.Hello(node_id="w1", description=NodeDescription(hostname="w1")))
     hello["description"]["mood"] = hello["mood"] = "fine"
     end, serving = cluster.dial("w1", hello)
@@ -125,7 +125,7 @@ async def test_an_agent_of_a_later_version_keeps_its_session(cluster: Cluster) -
     serving.cancel()
 
 
-async def test_a_session_registers_the_node_and_gets_everything(cluster: Cluster) -> None:
+async def test_session_registers_node_and_gets_full_update(cluster: Cluster) -> None:
     end, serving = cluster.dial("w1")
     welcome = await hear(end, m.Welcome)
     first = await hear(end, m.Assignments)
@@ -146,7 +146,7 @@ async def drained(cluster: Cluster) -> None:
     await cluster.writer.submit(UpdateNode(node="m1", version=node.version, spec=spec))
 
 
-async def test_differences_and_reports(cluster: Cluster) -> None:
+async def test_incremental_assignments_and_reports(cluster: Cluster) -> None:
     await drained(cluster)
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
@@ -160,7 +160,7 @@ async def test_differences_and_reports(cluster: Cluster) -> None:
     )
     assert (await hear(end, m.StatusAck)) == m.StatusAck(number=1)
     assert cluster.store.state.tasks[task.id].status.pid == 7
-    # A service's labels change nothing of its tasks; an agent needs to know them all the same.
+    # Service labels do not change the tasks, but the agent still needs them.
     spec = json.loads(SPEC % ("web", 1)) | {"Labels": {"io.swarmpy.listen-wait": "0s"}}
     version = cluster.store.state.services["s1"].version
     await cluster.writer.submit(UpdateService(service="s1", version=version, spec=json.dumps(spec)))
@@ -169,9 +169,10 @@ async def test_differences_and_reports(cluster: Cluster) -> None:
     await end.close()
 
 
-async def test_a_node_with_much_to_run_is_told_in_parts(cluster: Cluster) -> None:
-    """A session carries messages of 16 MiB at most: a node that had to be told more than that got none, was taken
-    for dead, and its tasks went to the next node."""
+async def test_large_assignments_are_split(cluster: Cluster) -> None:
+    """Session messages are limited to 16 MiB. Without splitting, the node would get nothing and be marked
+    down.
+    """
     await drained(cluster)
     spec = json.loads(SPEC % ("web", 70))
     spec["TaskTemplate"]["ContainerSpec"]["Env"] = ["A=" + "x" * 250_000]
@@ -192,10 +193,10 @@ async def test_a_node_with_much_to_run_is_told_in_parts(cluster: Cluster) -> Non
     await end.close()
 
 
-async def test_the_log_names_nodes_that_another_does_not_hear_and_nothing_else(
+async def test_unreachable_peer_log_lists_only_known_nodes(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A node may say anything: megabytes, and lines that look like the manager's own."""
+    """The report is untrusted: it may be megabytes long or imitate the manager's log lines."""
     for number in range(3, 33):
         address = f"10.0.0.{number}"
         await cluster.writer.submit(JoinNode(id=address, role=Role.WORKER, address=address, certificate=""))
@@ -207,15 +208,15 @@ async def test_the_log_names_nodes_that_another_does_not_hear_and_nothing_else(
         for lost in (junk, (*junk, "10.0.0.3", "10.0.0.3"), ("10.0.0.3",), everybody, junk[:1], ()):
             await end.send(m.to_body(m.Heartbeat(seq=2, unreachable=lost)))
             await hear(end, m.StatusAck)
-    assert [record.getMessage() for record in caplog.records if "does not hear" in record.getMessage()] == [
-        "node w1 does not hear: 10.0.0.3",
-        f"node w1 does not hear: {', '.join(everybody[:20])} and 10 more",
-        "node w1 does not hear: nobody any more",
+    assert [record.getMessage() for record in caplog.records if "overlay peers" in record.getMessage()] == [
+        "overlay peers unreachable: node=w1 count=1 peers=10.0.0.3",
+        f"overlay peers unreachable: node=w1 count=30 peers={','.join(everybody[:20])}",
+        "all overlay peers reachable again: node=w1",
     ]
     await end.close()
 
 
-def test_the_largest_message_of_an_agent_fits_a_session() -> None:
+def test_largest_agent_message_fits_session_limit() -> None:
     status = TaskStatus(
         state=TaskState.REJECTED,
         at=2**62,
@@ -231,7 +232,7 @@ def test_the_largest_message_of_an_agent_fits_a_session() -> None:
     )
 
 
-async def test_a_service_that_concerns_no_node_wakes_no_session(cluster: Cluster) -> None:
+async def test_unrelated_service_wakes_no_session(cluster: Cluster) -> None:
     await drained(cluster)
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
@@ -252,7 +253,7 @@ async def test_a_service_that_concerns_no_node_wakes_no_session(cluster: Cluster
     await end.close()
 
 
-async def test_another_nodes_task_cannot_be_reported(cluster: Cluster) -> None:
+async def test_node_cannot_report_other_nodes_task(cluster: Cluster) -> None:
     own, _ = cluster.dial("m1")
     await cluster.node_is("m1", NodeState.READY)
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC % ("web", 1)))
@@ -267,9 +268,8 @@ async def test_another_nodes_task_cannot_be_reported(cluster: Cluster) -> None:
     await own.close()
 
 
-async def test_a_slow_log_makes_no_node_look_silent(cluster: Cluster) -> None:
-    """Beats waited behind reports for their turn in the log: a disk that took three seconds cost every busy node its
-    session, and none could begin one."""
+async def test_slow_commits_do_not_delay_heartbeats(cluster: Cluster) -> None:
+    """Heartbeats must not queue behind status reports, or a slow disk would end every busy node's session."""
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     await cluster.writer.submit(JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate=""))
@@ -285,8 +285,8 @@ async def test_a_slow_log_makes_no_node_look_silent(cluster: Cluster) -> None:
     assert await hear(end, m.StatusAck) == m.StatusAck(number=1)
 
 
-async def test_a_session_ends_though_much_of_it_waits_for_the_log(cluster: Cluster) -> None:
-    """Who read it waited for room among what was to be written down, and whoever wrote had given up."""
+async def test_session_ends_with_full_commit_queue(cluster: Cluster) -> None:
+    """The receive loop must not stay blocked on the queue after the commit loop has failed."""
     end, serving = cluster.dial("w1")
     await hear(end, m.Assignments)
     cluster.log.hold = asyncio.Event()
@@ -301,7 +301,7 @@ async def test_a_session_ends_though_much_of_it_waits_for_the_log(cluster: Clust
         await serving
 
 
-async def test_a_new_session_replaces_the_old(cluster: Cluster) -> None:
+async def test_new_session_replaces_old(cluster: Cluster) -> None:
     first, _ = cluster.dial("w1")
     await hear(first, m.Assignments)
     second, _ = cluster.dial("w1")
@@ -312,7 +312,7 @@ async def test_a_new_session_replaces_the_old(cluster: Cluster) -> None:
     await second.close()
 
 
-async def test_a_removed_node_hears_of_it(cluster: Cluster) -> None:
+async def test_removed_node_is_notified(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     await cluster.writer.submit(RemoveNode(node="w1", force=True))
@@ -330,7 +330,7 @@ async def test_a_removed_node_hears_of_it(cluster: Cluster) -> None:
         ("w9", None, "NotFound"),
     ],
 )
-async def test_strangers_are_refused(
+async def test_invalid_hello_is_rejected(
     cluster: Cluster, node_id: str, hello: dict[str, object] | None, code: str
 ) -> None:
     _, serving = cluster.dial(node_id, {"x": 1} if hello == {} else hello)
@@ -339,7 +339,7 @@ async def test_strangers_are_refused(
     assert caught.value.code == code
 
 
-async def test_malformed_messages_end_the_session(cluster: Cluster) -> None:
+async def test_malformed_message_ends_session(cluster: Cluster) -> None:
     end, serving = cluster.dial("w1")
     await hear(end, m.Assignments)
     await end.send({"type": "statuses", "number": "x"})
@@ -347,7 +347,7 @@ async def test_malformed_messages_end_the_session(cluster: Cluster) -> None:
     await cluster.node_is("w1", NodeState.DISCONNECTED)
 
 
-async def test_a_change_wakes_the_sessions_that_it_concerns(cluster: Cluster) -> None:
+async def test_change_wakes_only_affected_sessions(cluster: Cluster) -> None:
     await drained(cluster)
     await cluster.writer.submit(JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate=""))
     ends = {name: cluster.dial(name)[0] for name in ("m1", "w1", "w2")}
@@ -368,7 +368,7 @@ async def test_a_change_wakes_the_sessions_that_it_concerns(cluster: Cluster) ->
     nodes, service = state.nodes, state.services["s1"]
     assert woken(Put(task)) == {task.node_id}
     assert woken(Delete("task", task.id)) == {task.node_id}
-    assert woken(Put(service)) == {task.node_id}  # its labels are told with its tasks
+    assert woken(Put(service)) == {task.node_id}  # assignments include the service labels
     assert woken(Put(nodes["w2"])) == {"w2"}
     assert woken(Put(replace(nodes["w2"], manager_address="10.0.0.3:2377"))) == {"m1", "w1", "w2"}
     assert woken() == set()

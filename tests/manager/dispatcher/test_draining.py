@@ -1,4 +1,4 @@
-"""A task leaves traffic before it is told to stop: nodes answer, or patience ends."""
+"""Draining: a task is stopped only after all nodes confirm its removal or the timeout expires."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ SPEC = (
 )
 
 
-def test_a_clock_that_lags_behind_the_timers_ends_the_wait_in_a_few_steps() -> None:
-    """What was left became ever less, and at last too little to move the clock: the dispatcher spun."""
+def test_wait_terminates_when_clock_lags_timers() -> None:
+    """The remaining wait must not become too small to advance the clock, or the dispatcher would spin."""
     leaver = draining.DrainingTask("t1", 1, since=0.0, delay=1.0, acked_at=0.0)
     now, steps = 0.0, 0
     while left := draining.remaining_wait(now, leaver, ()):
@@ -39,7 +39,7 @@ def test_a_clock_that_lags_behind_the_timers_ends_the_wait_in_a_few_steps() -> N
 
 
 async def running(cluster: Cluster) -> tuple[Pipe, str]:
-    """A service on w1 in a network; w1's session, told and answered."""
+    """Run a service on w1 in a network, with w1's session up to date and acknowledged."""
     await drained(cluster)
     await cluster.writer.submit(CreateNetwork(id=NET, spec='{"Name":"front","Driver":"overlay"}'))
     end, _ = cluster.dial("w1")
@@ -62,8 +62,9 @@ async def running(cluster: Cluster) -> tuple[Pipe, str]:
 
 
 async def pass_time(cluster: Cluster, end: Pipe, seconds: float) -> None:
-    """The node lives, and says so every half second. The dispatcher's timers run by the real clock: it is
-    told to look."""
+    """Advance the clock with a heartbeat every 0.5 s. The dispatcher's timers use real time, so wake it
+    too.
+    """
     started = cluster.clock.mono
     while cluster.clock.mono - started < seconds:
         cluster.clock.mono += 0.5
@@ -73,7 +74,7 @@ async def pass_time(cluster: Cluster, end: Pipe, seconds: float) -> None:
 
 
 async def told_to_stop(cluster: Cluster, end: Pipe) -> m.Assignments:
-    """Let time pass until the node is told."""
+    """Advance time until the node receives the stop."""
     hearing = asyncio.ensure_future(hear(end, m.Assignments))
     while not hearing.done():
         await pass_time(cluster, end, 0.5)
@@ -82,7 +83,7 @@ async def told_to_stop(cluster: Cluster, end: Pipe) -> m.Assignments:
     return told
 
 
-async def test_the_node_hears_of_the_stop_after_everyone_has_answered(cluster: Cluster) -> None:
+async def test_stop_is_sent_after_all_nodes_ack(cluster: Cluster) -> None:
     end, key = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
@@ -97,8 +98,8 @@ async def test_the_node_hears_of_the_stop_after_everyone_has_answered(cluster: C
     await end.close()
 
 
-async def test_a_node_that_is_slow_is_waited_for(cluster: Cluster) -> None:
-    """On machines with twelve times the work that they have cores for, answers took three seconds."""
+async def test_waits_for_slow_node(cluster: Cluster) -> None:
+    """On hosts overloaded 12 times, acknowledgements take 3 s."""
     end, key = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
     gone = await hear(end, m.NetworkUpdates)
@@ -111,7 +112,7 @@ async def test_a_node_that_is_slow_is_waited_for(cluster: Cluster) -> None:
     await end.close()
 
 
-async def test_a_node_that_does_not_answer_is_not_waited_for_for_ever(cluster: Cluster) -> None:
+async def test_wait_for_missing_ack_times_out(cluster: Cluster) -> None:
     end, _ = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
@@ -123,11 +124,12 @@ async def test_a_node_that_does_not_answer_is_not_waited_for_for_ever(cluster: C
 
 
 @pytest.mark.parametrize(("down_for", "waits"), [(0.0, True), (draining.DOWN_NODE_GRACE + 1, False)])
-async def test_a_node_whose_daemon_is_away_is_waited_for_until_it_is_long_down(
+async def test_waits_for_disconnected_node_until_down_grace_ends(
     cluster: Cluster, down_for: float, waits: bool
 ) -> None:
-    """Its kernel goes on balancing by what it last heard: were the task stopped now, requests by that node would
-    find nobody."""
+    """Its kernel keeps load balancing with its last tables, so stopping the task early would fail
+    requests.
+    """
     end, key = await running(cluster)
     join = JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate="", hostname="w2")
     await cluster.writer.submit(join)
@@ -153,8 +155,8 @@ async def test_a_node_whose_daemon_is_away_is_waited_for_until_it_is_long_down(
     await end.close()
 
 
-async def test_a_task_whose_node_is_down_is_waited_for_no_more(cluster: Cluster) -> None:
-    """As long as it was, each answer of a node made the leader look through the tasks of all."""
+async def test_task_on_down_node_is_no_longer_tracked(cluster: Cluster) -> None:
+    """While any task is tracked, every acknowledgement makes the leader scan the tasks of all nodes."""
     end, _ = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
     await hear(end, m.NetworkUpdates)

@@ -1,4 +1,4 @@
-"""Who is silent, and who is not: what the leader takes for a lost node."""
+"""Heartbeat monitoring: when the leader considers a node unresponsive."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, hear
 __all__ = ["cluster"]
 
 
-async def test_silence_makes_suspect_and_a_beat_cures(cluster: Cluster) -> None:
+async def test_missed_heartbeats_make_suspect_until_next_heartbeat(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     cluster.dispatcher.sessions["w1"].last_seen -= 2.5
@@ -25,24 +25,23 @@ async def test_silence_makes_suspect_and_a_beat_cures(cluster: Cluster) -> None:
     await end.close()
 
 
-async def test_a_node_that_is_told_much_is_not_silent(cluster: Cluster) -> None:
-    """Over a slow connection all tables of a large network take longer than a node may be silent, and nobody read what
-    it said before the answer to what it had said had its turn."""
+async def test_node_is_not_suspect_during_long_send(cluster: Cluster) -> None:
+    """On a slow link, sending a large network's tables can outlast the heartbeat timeout and delay reads."""
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
-    async with session.send_lock:  # as while something is sent
+    async with session.send_lock:  # simulate a send in progress
         await end.send(m.to_body(m.Heartbeat(seq=1)))
         await asyncio.sleep(0.1)
         session.last_seen -= 2.5
-        await asyncio.sleep(1.2)  # the dispatcher looks every half second
+        await asyncio.sleep(1.2)  # the dispatcher checks every 0.5 s
         assert cluster.store.state.nodes["w1"].status.state is NodeState.READY
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await end.close()
 
 
-async def test_nodes_that_fall_silent_together_are_suspect_together(cluster: Cluster) -> None:
-    """One commit after the other, five hundred nodes of a lost site took ten seconds."""
+async def test_simultaneous_failures_are_committed_together(cluster: Cluster) -> None:
+    """With one commit per node, a lost site of 500 nodes would take 10 s."""
     names = [f"x{number}" for number in range(20)]
     for name in names:
         await cluster.writer.submit(JoinNode(id=name, role=Role.WORKER, address="10.9.0.2", certificate=""))
@@ -59,8 +58,8 @@ async def test_nodes_that_fall_silent_together_are_suspect_together(cluster: Clu
         item.cancel()
 
 
-async def test_a_shorter_heartbeat_does_not_count_for_a_node_that_keeps_the_longer(cluster: Cluster) -> None:
-    """A node went on beating as it had been told, and was down again and again."""
+async def test_shorter_period_applies_only_once_node_confirms(cluster: Cluster) -> None:
+    """A node that still uses the longer period must not be marked down repeatedly."""
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
@@ -71,15 +70,15 @@ async def test_a_shorter_heartbeat_does_not_count_for_a_node_that_keeps_the_long
     assert not session.suspect
     session.last_seen -= 13
     await cluster.node_is("w1", NodeState.DISCONNECTED)
-    cluster.clock.mono += 0.5  # in which its machine might have answered
+    cluster.clock.mono += 0.5  # time for the TCP probe
     await cluster.node_is("w1", NodeState.DOWN)
     await end.close()
 
 
-async def test_a_leader_that_stood_still_takes_no_node_for_silent(
+async def test_stalled_leader_marks_no_node_suspect(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All that its nodes had said meanwhile was still to be read."""
+    """Heartbeats that arrived during the stall are still unread."""
     end, _ = cluster.dial("w1")
     await hear(end, m.Assignments)
     heartbeats = cluster.dispatcher._heartbeats
@@ -99,9 +98,10 @@ async def test_a_leader_that_stood_still_takes_no_node_for_silent(
     await end.close()
 
 
-async def test_the_machine_that_led_is_silent_since_it_was_last_heard_as_leader(cluster: Cluster) -> None:
-    """A new leader gives all nodes their time to come back; the one whose silence made it the leader had a part
-    of its time already, or it would be down an election later than any other."""
+async def test_previous_leader_timeout_counts_from_last_raft_contact(cluster: Cluster) -> None:
+    """With a full grace period, the previous leader would be marked down one election later than other
+    nodes.
+    """
     await cluster.writer.submit(ObserveNode(node="w1", state=NodeState.UNKNOWN))
     now = cluster.store.state.at
     cluster.log.silence = {"w1.1": 1.5}

@@ -1,4 +1,4 @@
-"""Many who want to do something at once do it a few in each turn of the event loop."""
+"""TickLimiter: a bounded number of callers proceed per event loop iteration."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 from swarmpy.manager.dispatcher.limiter import TickLimiter
 
 
-async def test_so_many_in_a_turn_and_in_order() -> None:
+async def test_limit_per_iteration_in_fifo_order() -> None:
     turns, done, after = TickLimiter(3), [], []
 
     async def one(number: int) -> None:
@@ -21,13 +21,13 @@ async def test_so_many_in_a_turn_and_in_order() -> None:
     assert done == list(range(10))
     assert max(b - a for a, b in zip([0, *after], after, strict=False)) <= 3
     await asyncio.gather(*tasks)
-    # Who comes when nobody waits goes on at once.
+    # With no waiters, a caller proceeds immediately.
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     await asyncio.wait_for(turns.wait(), 1)
 
 
-async def test_who_gave_up_takes_nobodys_place() -> None:
+async def test_cancelled_waiter_uses_no_permit() -> None:
     turns, done = TickLimiter(1), []
 
     async def one(number: int) -> None:

@@ -1,5 +1,4 @@
-"""The leader's memory of tables, and of what agents were told: whose kernel may still hold what has left
-traffic."""
+"""Network table cache and per-session sync state: which nodes may still route to a draining task."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from tests.plan.harness import PlanHarness, make_node, spec
 
 
 class Scene:
-    """Two nodes in the routing mesh; a published service runs on one of them, and the other knows of it."""
+    """Two nodes in the routing mesh, with a published service running on one of them."""
 
     def __init__(self) -> None:
         self.stage = PlanHarness(make_node("w1"), make_node("w2"))
@@ -39,7 +38,7 @@ class Scene:
         self.leaving = DrainTracker(SimClock(lambda: self.now), lambda: [(self.other, self.told)], list)
 
     def tell(self, *, full: bool = False) -> bool:
-        """The other node hears what is new to it; whether anything is."""
+        """Build the other node's next update, and return whether there was one."""
         message = run_to_completion(self.told.next_update(self.tables, self.other, self.seq + 1, full=full))
         self.seq += message is not None
         return message is not None
@@ -49,21 +48,21 @@ class Scene:
         self.told.acknowledge(self.seq)
 
     def remove(self) -> None:
-        """The only published service goes: nobody is in the routing mesh any more but who has its task."""
+        """Remove the only published service, leaving only its task's node in the routing mesh."""
         self.stage.remove(self.service)
         self.task = self.stage.state.tasks[self.task.id]
         assert self.task.desired > TaskState.RUNNING
 
     def waits(self) -> bool:
-        """Whether the task's stop waits for anybody's answer."""
+        """Return whether stopping the task waits for an acknowledgement."""
         return (
             self.leaving.stop_delay(self.stage.state, self.task, TaskState.RUNNING)
             > draining.DEFAULT_DRAIN_DELAY
         )
 
 
-def test_a_node_that_is_to_drop_the_network_is_waited_for_until_it_has() -> None:
-    """It no longer was told of the network, but its mesh still held the task."""
+def test_waits_for_ack_of_network_removal() -> None:
+    """The node no longer gets the network's table, but its mesh routes to the task until it acks."""
     scene = Scene()
     scene.told_all()
     assert scene.ingress in scene.told.tables
@@ -76,7 +75,7 @@ def test_a_node_that_is_to_drop_the_network_is_waited_for_until_it_has() -> None
     assert not scene.waits()
 
 
-def test_what_a_new_session_left_in_the_kernel_is_not_known_before_its_first_answer() -> None:
+def test_new_session_is_stale_until_first_ack() -> None:
     scene = Scene()
     scene.remove()
     assert scene.waits(), "it was told nothing"
@@ -87,7 +86,7 @@ def test_what_a_new_session_left_in_the_kernel_is_not_known_before_its_first_ans
     assert not scene.waits()
 
 
-def test_later_news_of_other_networks_do_not_make_up_for_an_answer() -> None:
+def test_update_of_other_network_does_not_replace_ack() -> None:
     scene = Scene()
     scene.told_all()
     scene.remove()
@@ -101,17 +100,17 @@ def test_later_news_of_other_networks_do_not_make_up_for_an_answer() -> None:
     assert not scene.waits(), "what came later has nothing to do with it"
 
 
-def test_a_node_that_is_just_being_told_is_waited_for() -> None:
-    """Its news come in portions: between two of them it counted as one that never heard of the network."""
+def test_waits_for_node_while_update_is_built() -> None:
+    """Between two steps of building an update, the node must still count as having the network."""
     scene = Scene()
     portions = scene.told.next_update(scene.tables, scene.other, 1, full=True)
     next(portions)
-    scene.told.applied_version = scene.stage.state.version  # of an earlier time, without this network
+    scene.told.applied_version = scene.stage.state.version  # an earlier version, without this network
     scene.remove()
     assert scene.waits()
 
 
-def test_who_never_had_the_network_is_not_waited_for() -> None:
+def test_does_not_wait_for_node_without_network() -> None:
     scene = Scene()
     mine = frozenset({"another"})
     scene.told_all()
@@ -122,8 +121,8 @@ def test_who_never_had_the_network_is_not_waited_for() -> None:
     assert not scene.told.may_be_stale(scene.now, frozenset({scene.ingress}), 1), "it is beyond that"
 
 
-def test_who_never_answers_delays_those_only_who_share_a_network_with_it() -> None:
-    """Its kernel refuses something, say: all of the cluster's stops must not wait for it every time."""
+def test_node_without_acks_delays_only_shared_networks() -> None:
+    """A node whose kernel rejects an update must not delay every task stop in the cluster."""
     scene = Scene()
     assert scene.tell(full=True)
     scene.remove()
@@ -135,8 +134,8 @@ def test_who_never_answers_delays_those_only_who_share_a_network_with_it() -> No
 
 
 @pytest.mark.slow
-def test_what_a_node_never_answers_for_is_remembered_in_a_bounded_way() -> None:
-    """A day of it made the leader stand still once the node answered at last."""
+def test_unacked_updates_are_bounded() -> None:
+    """An unbounded backlog would stall the leader when the node finally acks."""
     scene = Scene()
     scene.told_all()
     scene.remove()
@@ -156,14 +155,15 @@ def test_what_a_node_never_answers_for_is_remembered_in_a_bounded_way() -> None:
     assert not scene.waits()
 
 
-# ---------------------------------------------------------------- what tables cost
+# ---------------------------------------------------------------- table build cost
 
 NETWORKS = 8
 
 
 def crowded() -> tuple[PlanHarness, TableCache, NetworkSync]:
-    """A service in each of several networks, all of them on one node, which was told of all; a second node has
-    a task in the first network."""
+    """Build several networks with a service each, all on one synced node. A second node is in the first
+    network.
+    """
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     for number in range(NETWORKS):
         stage.create_network(f"n{number}")
@@ -179,8 +179,8 @@ def crowded() -> tuple[PlanHarness, TableCache, NetworkSync]:
     return stage, known, told
 
 
-def test_a_change_costs_the_tables_in_which_it_may_show() -> None:
-    """With a thousand networks the leader was silent for seconds whenever a service or a node changed."""
+def test_change_rebuilds_only_affected_tables() -> None:
+    """With 1,000 networks, rebuilding all tables would block the leader for seconds on every change."""
     stage, known, told = crowded()
 
     def made() -> int:
@@ -199,7 +199,7 @@ def test_a_change_costs_the_tables_in_which_it_may_show() -> None:
     assert made() == NETWORKS
 
 
-def test_a_table_costs_the_services_of_its_network() -> None:
+def test_table_build_visits_only_its_networks_services() -> None:
     class Counted(dict):
         def values(self):
             raise AssertionError("all services are looked at")
@@ -212,7 +212,7 @@ def test_a_table_costs_the_services_of_its_network() -> None:
         assert tables.build_table(state, network) == tables.build_table(stage.state, network)
 
 
-def test_a_node_is_told_of_many_networks_in_portions_while_the_world_moves() -> None:
+def test_update_is_built_in_steps_while_state_changes() -> None:
     stage, known, _ = crowded()
     told, version = NetworkSync(), stage.state.version
     portions = told.next_update(known, "node-w1", 1, full=True)

@@ -1,4 +1,4 @@
-"""Asking the machines of silent nodes, in virtual time, where very many are silent at once."""
+"""TCP liveness probes in virtual time, with many nodes unresponsive at once."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ALIVE = "192.0.2.2"
 
 
 class Site:
-    """A wire on which one address answers, after so many seconds."""
+    """A transport on which one address answers after `delay` seconds."""
 
     def __init__(self, delay: float) -> None:
         self.delay, self.open, self.most = delay, 0, 0
@@ -33,7 +33,7 @@ class Site:
 
 
 @pytest.mark.parametrize(("dead", "slow", "delay"), [(10, 1, 1.1), (5000, 1, 0.5), (0, 5000, 0.2)])
-def test_slow_nodes_are_asked_in_time_however_many_are_silent(dead: int, slow: int, delay: float) -> None:
+def test_dead_nodes_do_not_delay_probes_of_slow_nodes(dead: int, slow: int, delay: float) -> None:
     silent = [make_node(f"n{n:05}", state=NodeState.DISCONNECTED) for n in range(dead + slow)]
     living = [replace(item, status=replace(item.status, address=ALIVE)) for item in silent[dead:]]
     state = PlanHarness(*silent[:dead], *living).state
