@@ -1,1 +1,1 @@
-"""The command line: a file per noun. Imports model and the standard library only."""
+"""The `swarmpy` command-line interface."""

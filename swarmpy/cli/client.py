@@ -1,8 +1,4 @@
-"""Talking to the daemon: HTTP over its unix socket.
-
-What belongs here: where the daemon is, one call after the other on one connection, streams, and how a
-failure is worded. What does not: what the calls mean (a file per noun).
-"""
+"""HTTP client for the daemon's unix socket: sequential requests on one connection, and streaming."""
 
 from __future__ import annotations
 
@@ -19,23 +15,23 @@ from swarmpy.unixhttp import UnixHTTPConnection
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
-"""Seconds to wait for an answer; the daemon itself gives up after 20 (a join may take the whole of it)."""
+"""Response timeout in seconds. The daemon's own timeout is 20 s, but a join may take the full 60 s."""
 START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 
 
 class ApiError(CommandError):
-    """The daemon refused: its HTTP status and its sentence (`text` as it was sent)."""
+    """An error response from the daemon, with its HTTP `status` and unmodified message `text`."""
 
     def __init__(self, status: int, text: str, details: dict[str, Any] | None = None) -> None:
         super().__init__(f"Error response from daemon: {rewrite_docker_commands(text)}")
         self.status = status
         self.text = text
         self.details = details or {}
-        """The whole JSON body."""
+        """The full JSON body."""
 
 
 class DaemonUnreachableError(CommandError):
-    """No daemon answers at that address."""
+    """No daemon is listening at the address."""
 
     def __init__(self, host: str) -> None:
         super().__init__(
@@ -44,25 +40,25 @@ class DaemonUnreachableError(CommandError):
 
 
 def resolve_host(flag: str) -> str:
-    """The daemon's address: the flag, else SWARMPY_HOST, else the default."""
+    """Return the daemon address from `flag`, SWARMPY_HOST or the default, in that order."""
     return flag or os.environ.get("SWARMPY_HOST", "") or DEFAULT_HOST
 
 
 def socket_path(host: str) -> str:
-    """The path in `unix://PATH`. Raises CommandError for any other scheme."""
+    """Return the path in `unix://PATH`. Raises CommandError for any other scheme."""
     scheme, separator, path = host.partition("://")
     if not separator and host.startswith("/"):
         return host
     if scheme != "unix" or not path:
         raise CommandError(
-            f'cannot use "{host}" as the daemon\'s address: this version of swarmpy talks to its daemon only '
-            f"over a unix socket; use unix:///path/to/swarmpy.sock"
+            f'invalid daemon address "{host}": this version of swarmpy supports only unix sockets; '
+            "use unix:///path/to/swarmpy.sock"
         )
     return path
 
 
 class Client:
-    """The daemon at an address. Not for use by several threads. `timeout`: in seconds, for long calls."""
+    """API client for one daemon. Not thread-safe. `timeout` is in seconds."""
 
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
         self.host = resolve_host(host)
@@ -74,18 +70,19 @@ class Client:
         self._connection.close()
 
     def __del__(self) -> None:
-        # A command uses its client until it ends; this closes the socket then, whichever way it ended.
+        # Commands do not close their client, so close the socket here on every exit path.
         connection = getattr(self, "_connection", None)
         if connection is not None:
             connection.close()
 
     def ping(self) -> None:
-        """Return if a daemon answers at all. Raises Unreachable, or CommandError where
-        the socket does not speak HTTP."""
+        """Check that the daemon responds. Raises DaemonUnreachableError, or CommandError if the socket does
+        not serve HTTP.
+        """
         self._read_body(self._send_request("GET", "/_ping", None, None, None))
 
     def get(self, path: str, **query: str) -> Any:
-        """GET and decode JSON."""
+        """Send a GET request and return the decoded JSON."""
         return self.call("GET", path, query=query)
 
     def call(
@@ -97,7 +94,10 @@ class Client:
         query: dict[str, str] | None = None,
         headers: dict[str, str] | None = None,
     ) -> Any:
-        """One call. Returns the decoded JSON, or None for an empty answer. Raises ApiError, Unreachable."""
+        """Send a request and return the decoded JSON, or None for an empty body.
+
+        Raises ApiError or DaemonUnreachableError.
+        """
         response = self._send_request(method, path, body, query, headers)
         data = self._read_body(response)
         if response.status >= 400:
@@ -108,12 +108,12 @@ class Client:
             return json.loads(data)
         except ValueError:
             raise CommandError(
-                f"the daemon at {self.host} answered {method} {path} with something that is "
-                "not JSON; is it really swarmpy's daemon?"
+                f"the response to {method} {path} from {self.host} is not JSON; check that this is the "
+                "swarmpy daemon's socket"
             ) from None
 
     def stream(self, path: str, query: dict[str, str]) -> Iterator[bytes]:
-        """The pieces of an endless answer, as they come."""
+        """Yield the chunks of a streaming response as they arrive."""
         response = self._send_request("GET", path, None, query, None)
         if response.status >= 400:
             raise ApiError(response.status, _error_message(self._read_body(response), response))
@@ -123,7 +123,7 @@ class Client:
                 chunk = response.read1(65536)
             except (OSError, HTTPException) as error:
                 raise CommandError(
-                    f"the daemon at {self.host} broke off: {error or type(error).__name__}"
+                    f"lost the connection to the daemon at {self.host}: {error or type(error).__name__}"
                 ) from None
             if not chunk:
                 return
@@ -151,16 +151,17 @@ class Client:
         except TimeoutError:
             self._connection.close()
             raise CommandError(
-                f"the daemon at {self.host} did not answer {method} {path} within {self._timeout:.0f} "
-                "seconds; the request may still be carried out"
+                f"the daemon at {self.host} did not respond to {method} {path} within "
+                f"{self._timeout:.0f} seconds; the request may still take effect"
             ) from None
         except (OSError, HTTPException) as error:
             self._connection.close()
             if not is_new_connection and method in ("GET", "HEAD"):
-                # The daemon closed the idle connection between two calls; reading again is harmless.
+                # The daemon closed the idle connection. Reads are idempotent, so retry.
                 return self._send_request(method, path, body, query, headers)
             raise CommandError(
-                f"the daemon at {self.host} broke off {method} {path}: {error or type(error).__name__}"
+                f"lost the connection to the daemon at {self.host} during {method} {path}: "
+                f"{error or type(error).__name__}"
             ) from None
 
     def _read_body(self, response: HTTPResponse) -> bytes:
@@ -169,12 +170,12 @@ class Client:
         except (OSError, HTTPException) as error:
             self._connection.close()
             raise CommandError(
-                f"the daemon at {self.host} broke off: {error or type(error).__name__}"
+                f"lost the connection to the daemon at {self.host}: {error or type(error).__name__}"
             ) from None
 
 
 def _error_message(data: bytes, response: HTTPResponse) -> str:
-    """The message in an error answer."""
+    """Extract the message from an error response."""
     try:
         message = json.loads(data)["message"]
     except (ValueError, KeyError, TypeError):
@@ -191,15 +192,16 @@ def _error_details(data: bytes) -> dict[str, Any]:
 
 
 def path_segment(reference: str) -> str:
-    """A user's reference as one part of a path. Raises CommandError for an empty one, which would be another
-    path."""
+    """Escape `reference` as a URL path segment. Raises CommandError if it is empty, as that would select
+    another route.
+    """
     if not reference:
         raise CommandError("invalid name or ID: value is empty")
     return quote(reference, safe="")
 
 
 def filter_query(pairs: list[tuple[str, str]]) -> dict[str, str]:
-    """The query that carries --filter flags; empty without any."""
+    """Encode --filter flags as query parameters."""
     if not pairs:
         return {}
     table: dict[str, dict[str, bool]] = {}

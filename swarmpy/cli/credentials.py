@@ -1,7 +1,7 @@
-"""Registry credentials for --with-registry-auth, looked up by Docker's SDK.
+"""Registry credentials for --with-registry-auth, looked up with the Docker SDK.
 
 The sources are, in Docker's order: $DOCKER_AUTH_CONFIG, the registry's credential helper or the default
-credential store, and `auths` in config.json. The SDK takes long to import, so only that flag loads it.
+credential store, and `auths` in config.json. The SDK is slow to import, so only that flag loads it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _FIELDS = ("username", "password", "identitytoken", "registrytoken")
 
 
 def auth_header(image: str) -> str:
-    """X-Registry-Auth for an image. Raises CommandError if a source is malformed or a helper fails."""
+    """Return X-Registry-Auth for `image`. Raises CommandError if a source is malformed or a helper fails."""
     registry = auth.resolve_index_name(auth.split_repo_name(image)[0])
     path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
     auth_config: dict[str, str] = {}
@@ -42,9 +42,9 @@ def auth_header(image: str) -> str:
 
 
 def _find_credentials(text: str, registry: str) -> dict[str, str]:
-    """The registry's credentials by a configuration's text; empty if it has none."""
+    """Return the credentials for `registry` from the Docker config JSON in `text`, or an empty dict."""
     config = _auth_sections(json.loads(text))
-    # Only this registry's entry is decoded, so that a broken one for another does not matter.
+    # Decode only this registry's entry, so that a malformed entry for another one is ignored.
     entries = {
         key: one for key, one in config.pop("auths", {}).items() if auth.resolve_index_name(key) == registry
     }
@@ -52,7 +52,7 @@ def _find_credentials(text: str, registry: str) -> dict[str, str]:
         if not isinstance(entry, dict) or not all(
             isinstance(entry.get(name, ""), str) for name in ("auth", *_FIELDS)
         ):
-            raise ValueError(f"the entry of {key} is not an object of strings")
+            raise ValueError(f"the entry for {key} is not an object of strings")
         decoded = auth.parse_auth({key: {"auth": entry["auth"]}})[key] if entry.get("auth") else {}
         entries[key] = entry | decoded
     sources = auth.AuthConfig(config | {"auths": entries})
@@ -69,7 +69,7 @@ def _find_credentials(text: str, registry: str) -> dict[str, str]:
 
 
 def _auth_sections(config: Any) -> dict[str, Any]:
-    """The parts that concern credentials. The SDK would take a malformed file for an empty one."""
+    """Validate and return the credential sections. The SDK would treat a malformed file as empty."""
     if not isinstance(config, dict):
         raise ValueError("it is not a JSON object")
     sections = {key: config[key] for key in _SECTIONS if config.get(key) is not None}

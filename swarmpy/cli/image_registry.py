@@ -1,7 +1,7 @@
-"""Registries: names of images and their digests.
+"""Image reference normalization and digest pinning.
 
-Docker's clients pin digests, not its servers: the image is looked up through the daemon before a service is
-created, and its digest and platforms go into the spec. What does not belong here: pulling (the Engine does).
+In Docker, the client pins digests, not the server. The image is looked up through the daemon before a service
+is created, and its digest and platforms are stored in the spec.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ UNRESOLVED_WARNING = (
 
 
 def with_default_tag(image: str) -> str:
-    """The image as people write it, with `:latest` where it has neither tag nor digest."""
+    """Return the familiar image name, adding `:latest` if it has neither tag nor digest."""
     if "@" in image:
         return image
     name = familiar_image(image)
@@ -37,12 +37,14 @@ def with_default_tag(image: str) -> str:
 
 
 def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool) -> None:
-    """Give the image its tag and, with `ask`, pin its digest and platforms. A registry that cannot be asked
-    is a warning, not an error."""
+    """Add the default tag and, with `query_registry`, pin the digest and platforms.
+
+    A failed registry lookup is a warning, not an error.
+    """
     container = ensure_section(spec, "TaskTemplate.ContainerSpec")
     image = str(container.get("Image", ""))
     if not _IMAGE_REFERENCE.match(image):
-        return  # the daemon says what is wrong with it
+        return  # the daemon reports the invalid reference
     image = container["Image"] = with_default_tag(image)
     if not query_registry:
         return
@@ -55,12 +57,12 @@ def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool
 
 
 def is_reference(image: str) -> bool:
-    """Whether the text is a valid image reference."""
+    """Return whether `image` is a valid image reference."""
     return _IMAGE_REFERENCE.match(image) is not None
 
 
 def lookup_digest(client: Client, image: str, auth: str) -> tuple[str, list[dict[str, str]] | None] | None:
-    """The image with its digest, and its platforms if the registry lists any; None if it cannot be asked."""
+    """Return the pinned image and its platforms (None if it lists none), or None if the lookup fails."""
     headers = {"X-Registry-Auth": auth} if auth else None
     try:
         info = client.call("GET", f"/distribution/{image}/json", headers=headers) or {}
@@ -73,7 +75,9 @@ def lookup_digest(client: Client, image: str, auth: str) -> tuple[str, list[dict
 
 
 def _normalize_platform(info: dict[str, Any]) -> dict[str, str]:
-    """A platform as placement compares it: arm has too many variants to compare; unknown is none."""
+    """Normalize a platform for placement. Drops the arm architecture (too many variants) and unknown
+    platforms.
+    """
     architecture = info.get("architecture", "")
     system = info.get("os", "")
     if "unknown" in (architecture, system):

@@ -1,8 +1,7 @@
-"""The `swarmpy` command: finds the command's table, parses, runs, and turns every end into an exit code.
+"""Entry point of the `swarmpy` command: dispatch, error reporting and exit codes.
 
-Exit codes are Docker's: 0 done; 1 refused by the daemon, or wrong arguments; 64 bad --format template; 125 a
-flag that does not parse or is not supported; 130 interrupted. What does not belong here: commands (a file
-per noun), grammar (`flags`).
+Exit codes match Docker's: 0 success, 1 daemon error or invalid arguments, 64 invalid --format template, 125
+invalid or unsupported flag, 130 interrupted.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ EXIT_BROKEN_PIPE = 141
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run one command line; returns the exit code. Never raises for what a user can do."""
-    sys.stdout = sys.stdout or _open_devnull()  # who closed them wants to read nothing
+    """Run one command line and return the exit code. User errors never raise."""
+    sys.stdout = sys.stdout or _open_devnull()  # None if the caller closed the descriptor
     sys.stderr = sys.stderr or _open_devnull()
-    if isinstance(sys.stdout, io.TextIOWrapper):  # users' text may not fit the locale's encoding
+    if isinstance(sys.stdout, io.TextIOWrapper):  # user data may not fit the locale's encoding
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         try:
@@ -46,12 +45,12 @@ def main(argv: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         code = EXIT_INTERRUPTED
     except BrokenPipeError:
-        # The reader of our output (`| head`) went away; nothing more can be said to it.
+        # The reader closed the pipe, as `| head` does.
         _discard_stdout()
         code = EXIT_BROKEN_PIPE
     except OSError as error:
         _discard_stdout()
-        context = error.filename or "reading or writing failed, though what was asked for may be done"
+        context = error.filename or "I/O error (the operation may have succeeded)"
         sys.stderr.write(f"swarmpy: {context}: {error.strerror or error}\n")
         code = 1
     return code
@@ -62,12 +61,12 @@ def _open_devnull() -> TextIO:
 
 
 def _discard_stdout() -> None:
-    """What is still to be written is not tried again at the end of the process."""
+    """Redirect stdout to /dev/null so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _require_utf8(argv: list[str]) -> list[str]:
-    """The words, which are UTF-8: no name that is not could be sent to the daemon. Raises CommandError."""
+    """Return `argv`. Raises CommandError for an argument that is not UTF-8, which the API cannot carry."""
     for arg in argv:
         try:
             arg.encode()
@@ -78,14 +77,17 @@ def _require_utf8(argv: list[str]) -> list[str]:
 
 
 def _dispatch(argv: list[str]) -> int:
-    root = Command("swarmpy", "", "", args="COMMAND", count=(0, -1), flags=commands.GLOBAL_FLAGS,
-                 options_first=True)  # fmt: skip
+    root = Command(
+        "swarmpy", "", "", args="COMMAND", count=(0, -1), flags=commands.GLOBAL_FLAGS, options_first=True
+    )
     global_args = ParsedArgs("swarmpy", "")
     try:
         flags.parse(root, argv, global_args)
     except FlagError as error:
-        raise CommandError(f"{error}\n\nUsage:  swarmpy [OPTIONS] COMMAND\n\n"
-                           "Run 'swarmpy --help' for more information", EXIT_BAD_FLAG) from None  # fmt: skip
+        raise CommandError(
+            f"{error}\n\nUsage:  swarmpy [OPTIONS] COMMAND\n\nRun 'swarmpy --help' for more information",
+            EXIT_BAD_FLAG,
+        ) from None
     if global_args.get_bool("version"):
         from swarmpy import __version__
 
@@ -113,8 +115,9 @@ def _dispatch_command(argv: list[str], host: str) -> int:
     if name in commands.UNSUPPORTED_GROUPS:
         raise commands.unsupported_group_error(name)
     if name not in commands.GROUPS:
-        raise CommandError(f"swarmpy: unknown command: swarmpy {name}\n\n"
-                           "Run 'swarmpy --help' for more information")  # fmt: skip
+        raise CommandError(
+            f"swarmpy: unknown command: swarmpy {name}\n\nRun 'swarmpy --help' for more information"
+        )
     return _run_group(commands.load_group(name), rest, host)
 
 
@@ -126,12 +129,16 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
         print(group_help(group))
         return 0
     if argv[0].startswith("-"):
-        raise CommandError(f"unknown flag: {argv[0]}\n\nUsage:  {path} COMMAND\n\n"
-                           f"Run '{path} --help' for more information", EXIT_BAD_FLAG)  # fmt: skip
+        raise CommandError(
+            f"unknown flag: {argv[0]}\n\nUsage:  {path} COMMAND\n\nRun '{path} --help' for more information",
+            EXIT_BAD_FLAG,
+        )
     command = group.find(argv[0])
     if command is None:
-        raise CommandError(f"swarmpy: unknown command: {path} {argv[0]}\n\n"
-                           f"Usage:  {path}\n\nRun '{path} --help' for more information")  # fmt: skip
+        raise CommandError(
+            f"swarmpy: unknown command: {path} {argv[0]}\n\n"
+            f"Usage:  {path}\n\nRun '{path} --help' for more information"
+        )
     return _run_command(command, f"{path} {command.name}", argv[1:], host)
 
 

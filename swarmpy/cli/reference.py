@@ -1,7 +1,4 @@
-"""The reference page of the command line, made from the tables: `python -m swarmpy.cli.reference FILE`.
-
-What does not belong here: anything a table does not say.
-"""
+"""Generator for the CLI reference page: `python -m swarmpy.cli.reference FILE`."""
 
 from __future__ import annotations
 
@@ -16,36 +13,35 @@ from swarmpy.cli.parser.help_text import flag_help
 
 _INTRODUCTION = """# The `swarmpy` command
 
-This page is made from the command tables; write it again with
+This page is generated from the command definitions. To regenerate it, run
 `python -m swarmpy.cli.reference docs/reference/cli.md`.
 
-`swarmpy` talks to the daemon of this machine over a unix socket: `-H`/`--host`, else the variable
-`SWARMPY_HOST`, else `unix:///run/swarmpy/swarmpy.sock`.
+`swarmpy` connects to the local daemon over a unix socket. The address comes from `-H`/`--host`, then
+`SWARMPY_HOST`, and defaults to `unix:///run/swarmpy/swarmpy.sock`.
 
 | Exit code | Meaning |
 |---|---|
-| 0 | done |
-| 0 | also: an update that failed and was rolled back, and a wait for a service that Ctrl-C ended |
-| 1 | refused by the daemon (`Error response from daemon: ...`), no daemon, or wrong arguments |
-| 1 | also: an update that paused, and trouble that `net doctor` found |
-| 64 | the `--format` template is wrong |
-| 125 | a flag or its value is wrong, or not supported by this version |
-| 130 | interrupted (Ctrl-C), except while waiting for a service |
+| 0 | Success |
+| 0 | A service update failed and was rolled back, or Ctrl-C ended the wait for a service |
+| 1 | Daemon error (`Error response from daemon: ...`), daemon not running, or invalid arguments |
+| 1 | A service update was paused, or `net doctor` found a problem |
+| 64 | Invalid `--format` template |
+| 125 | Invalid or unsupported flag or flag value |
+| 130 | Interrupted (Ctrl-C), except while waiting for a service |
 
-Scripts that update a service ask how it went: `swarmpy service inspect -f '{{.UpdateStatus.State}}' NAME`
-says `completed`, `paused` or `rollback_completed`.
+To check an update's outcome in a script, run `swarmpy service inspect -f '{{.UpdateStatus.State}}' NAME`.
+It prints `completed`, `paused` or `rollback_completed`.
 
-`--format` takes `table`, `table TEMPLATE`, `json`, or a template: text with `{{.Field}}`, pipes, the
-functions `json upper lower title len join split truncate index println printf eq ne and or not`, and `if`,
-`with` and `range` with `else` and `end`, also with variables: `{{range $key, $value := .Spec.Labels}}`.
-A field that does not exist is an error; one that is empty, or a label that is not there, is not.
+`--format` takes `table`, `table TEMPLATE`, `json`, or a Go template, with Go's built-in functions and
+`json upper lower title join split truncate`.
+An unknown field is an error; an empty field or a missing label is not.
 """
 
 
 def _command_section(command: Command, path: str) -> list[str]:
     lines = [f"## {path}", "", f"{command.help}.", "", f"    {command.usage(path)}", ""]
     if command.aliases:
-        lines += [f"Also: {', '.join(command.aliases)}.", ""]
+        lines += [f"Aliases: {', '.join(command.aliases)}.", ""]
     if command.flags:
         lines += ["| Flag | Value | Meaning |", "|---|---|---|"]
         for flag in sorted(command.flags, key=lambda item: item.name):
@@ -65,11 +61,11 @@ def _capture_help(name: str) -> str:
 
 
 def render_page() -> str:
-    """The whole page."""
+    """Render the page as Markdown."""
     lines = [_INTRODUCTION]
     for name in commands.TOP_LEVEL:
         lines += _command_section(commands.load_top_level(name), f"swarmpy {name}")
-        if name in ("daemon", "lab", "sim"):  # they speak for themselves
+        if name in ("daemon", "lab", "sim"):  # these have their own argparse help
             lines += ["```", _capture_help(name), "```", ""]
     for name in commands.GROUPS:
         for command in commands.load_group(name).commands:
@@ -78,7 +74,7 @@ def render_page() -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Write the page to the file named, or print it."""
+    """Write the page to the given file, or to stdout."""
     if not arguments:
         echo(render_page().rstrip("\n"))
         return 0

@@ -1,5 +1,5 @@
-"""Whole clusters on one machine, for tests, benchmarks and people.
+"""Real clusters on a single host, for tests, benchmarks and experiments.
 
-What belongs here: making nodes out of namespaces, their engines, their network and their faults. What does
-not: anything that runs in a real cluster.
+Nodes are built from Linux namespaces, each with its own Docker Engine, and support fault injection. Nothing
+here runs in a production cluster.
 """

@@ -1,10 +1,7 @@
-"""Control groups of the nodes: version 1, version 2 and the mixture of both.
+"""Per-node cgroups, on cgroup v1, v2 and hybrid hosts.
 
-What belongs here: finding the hierarchies this machine has, making a node's own group in each, showing the
-node those groups as its whole tree, removing them. What does not: limits; the node's Engine sets those.
-
-A node's first process enters its groups before it makes its cgroup namespace, so the node sees them as the
-root, and nothing that its Engine does can meet another node's groups.
+A node's init process enters its cgroups before creating its cgroup namespace. The node therefore sees them as
+the root, and its Engine cannot affect another node's cgroups. Resource limits are left to the Engine.
 """
 
 from __future__ import annotations
@@ -17,24 +14,24 @@ from swarmpy.lab.errors import LabError
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 LEAF = "init"
-"""Version 2 only: a group with children holds no process, so the node's own processes live in this leaf."""
+"""cgroup v2 forbids processes in a group with children, so the node's own processes run in this leaf."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hierarchy:
-    """One mounted tree: where, of which version, and (version 1) the mount options that name it."""
+    """A mounted cgroup hierarchy. For v1, `options` are the mount options that identify it."""
 
     mount: Path
     version: int
     options: str
 
     def process_dir(self, group: str) -> Path:
-        """Where the group's own processes are listed."""
+        """Return the directory that holds the group's own processes."""
         return self.mount / group / LEAF if self.version == 2 else self.mount / group
 
 
 def list_hierarchies() -> list[Hierarchy]:
-    """What this machine has mounted under /sys/fs/cgroup."""
+    """Return the hierarchies mounted under /sys/fs/cgroup."""
     found = {}
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         left, _, right = line.partition(" - ")
@@ -48,14 +45,14 @@ def list_hierarchies() -> list[Hierarchy]:
             found[mount_point] = Hierarchy(mount_point, 1, _hierarchy_options(options))
     if not found:
         raise LabError(
-            f"no control groups are mounted under {CGROUP_ROOT}, and Docker cannot run without them; "
-            "on a machine without systemd, the package cgroupfs-mount mounts them"
+            f"no cgroups are mounted under {CGROUP_ROOT}, and Docker requires them; on a host without "
+            "systemd, install the cgroupfs-mount package"
         )
     return list(found.values())
 
 
 def _hierarchy_options(options: str) -> str:
-    """Of a version 1 mount's options, those that say which hierarchy it is."""
+    """Return the v1 mount options that identify the hierarchy."""
     parts = options.split(",")
     name = [option for option in parts if option.startswith("name=")]
     if name:
@@ -65,7 +62,7 @@ def _hierarchy_options(options: str) -> str:
 
 
 def create(group: str) -> None:
-    """Make a node's group in every hierarchy, with all controllers delegated to it. Existing is fine."""
+    """Create a node's cgroup in every hierarchy and delegate all controllers to it. Idempotent."""
     for hierarchy in list_hierarchies():
         path = hierarchy.mount
         for part in group.split("/"):
@@ -79,13 +76,13 @@ def create(group: str) -> None:
 
 
 def enter(group: str) -> None:
-    """Move the calling process into the node's group itself (not yet the leaf): see `settle`."""
+    """Move the calling process into the node's cgroup. Call `enter_leaf` afterwards."""
     for hierarchy in list_hierarchies():
         (hierarchy.mount / group / "cgroup.procs").write_text("0")
 
 
 def enter_leaf(group: str) -> None:
-    """After the cgroup namespace was made: move on into the leaf, and let children have controllers."""
+    """Move into the v2 leaf and enable controllers for children. Call after creating the cgroup namespace."""
     for hierarchy in list_hierarchies():
         if hierarchy.version == 2:
             (hierarchy.process_dir(group) / "cgroup.procs").write_text("0")
@@ -93,12 +90,12 @@ def enter_leaf(group: str) -> None:
 
 
 def procs_files(group: str) -> list[Path]:
-    """The files to write 0 to, for a process of this machine that is about to run inside the node."""
+    """Return the cgroup.procs files to which a host process writes 0 to enter the node's cgroups."""
     return [hierarchy.process_dir(group) / "cgroup.procs" for hierarchy in list_hierarchies()]
 
 
 def remove(group: str) -> bool:
-    """Remove the group and all below it, everywhere; whether nothing is left of it."""
+    """Remove the cgroup and its descendants from all hierarchies. Returns whether all were removed."""
     clean = True
     for hierarchy in list_hierarchies():
         for directory, _, _ in os.walk(hierarchy.mount / group, topdown=False):
@@ -112,16 +109,16 @@ def remove(group: str) -> bool:
 
 
 def remove_parent(group: str) -> None:
-    """Remove the group that held all labs, where it is empty."""
+    """Remove the parent cgroup of all labs if it is empty."""
     for hierarchy in list_hierarchies():
         try:
             (hierarchy.mount / group).parent.rmdir()
         except OSError:
-            continue  # another lab is in it, or it is gone
+            continue  # used by another lab, or already removed
 
 
 def _delegate_controllers(path: Path) -> None:
-    """Version 2: hand every controller that `path` has to its children."""
+    """Enable all of `path`'s cgroup v2 controllers for its children."""
     available = (path / "cgroup.controllers").read_text().split()
     enabled = (path / "cgroup.subtree_control").read_text().split()
     for controller in available:
@@ -131,14 +128,14 @@ def _delegate_controllers(path: Path) -> None:
             (path / "cgroup.subtree_control").write_text(f"+{controller}")
         except OSError as error:
             raise LabError(
-                f"the kernel refuses to delegate the {controller} controller below {path} "
-                f"({error.strerror}); inside a container, run the lab where the container's own "
-                "processes are in a child of its root control group"
+                f"cannot delegate the {controller} cgroup controller below {path} ({error.strerror}); "
+                "inside a container, first move the container's processes to a child of its root "
+                "cgroup"
             ) from None
 
 
 def _inherit_cpuset(path: Path) -> None:
-    """Version 1: a new cpuset is empty and admits no process until it is given processors and memory."""
+    """Copy the parent's CPUs and memory nodes: a new v1 cpuset is empty and accepts no processes."""
     for name in ("cpuset.cpus", "cpuset.mems"):
         setting = path / name
         if setting.exists() and not setting.read_text().strip():

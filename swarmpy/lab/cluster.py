@@ -1,7 +1,4 @@
-"""Making one swarmpy cluster of a lab's nodes: daemons, init, joins, and waiting until all are Ready.
-
-What belongs here: what a person would type on the nodes. What does not: nodes and cables.
-"""
+"""Cluster bootstrap on a lab's nodes, using the same CLI commands as an operator."""
 
 from __future__ import annotations
 
@@ -19,22 +16,24 @@ READY_TIMEOUT = 60.0
 
 
 def bootstrap(lab: Lab, report: Callable[[str], None], *, wrapper: Sequence[str] = ()) -> None:
-    """Start the daemons, init on m1, join the others. Returns when every node is Ready. `under`: words before
-    the daemons' command line."""
+    """Start the daemons, run init on m1, join the other nodes and wait until all are Ready.
+
+    `wrapper` is prepended to each daemon's command line.
+    """
     with ThreadPoolExecutor(max_workers=16) as pool:
         list(pool.map(lambda node: nodes.start_daemon(lab, node, wrapper=wrapper), lab.members))
-    report("a swarmpy daemon answers on every node")
+    report("swarmpy daemon started on every node")
     first, *others = lab.members
     run_swarmpy(lab, first, "init", "--advertise-addr", first.address)
-    report(f"{first.name}: cluster made")
+    report(f"{first.name}: cluster initialized")
     tokens = {role: run_swarmpy(lab, first, "join-token", "-q", role).strip() for role in _ROLES}
 
     def join(node: Node) -> None:
-        # As most people do it: the manager sees the node's address.
+        # Omit --advertise-addr, as most users do: the manager detects the node's address.
         run_swarmpy(lab, node, "join", "--token", tokens[node.role], f"{first.address}:2377")
         report(f"{node.name}: joined as a {node.role}")
 
-    # Managers one after the other (each is a change of the voters), workers at once.
+    # Managers join sequentially because each changes the Raft membership. Workers join in parallel.
     for node in others:
         if node.role == "manager":
             join(node)
@@ -48,20 +47,20 @@ _ROLES = ("manager", "worker")
 
 
 def run_swarmpy(lab: Lab, node: Node, *args: str) -> str:
-    """Run the swarmpy command on a node; its output. Raises LabError with its words."""
+    """Run `swarmpy` on a node and return its stdout. Raises LabError with its output on failure."""
     command = nsenter_command(nodes.require_running(lab, node), [sys.executable, "-m", "swarmpy", *args])
     return run(command, env=nodes.environment())
 
 
 def node_states(lab: Lab, via: Node) -> dict[str, str]:
-    """Hostname to status, as `node ls` on `asked` says. Raises LabError when it cannot say."""
+    """Return node status by hostname, from `node ls` on `via`. Raises LabError if that fails."""
     output = run_swarmpy(lab, via, "node", "ls", "--format", "json")
     rows = [json.loads(line) for line in output.splitlines() if line.strip()]
     return {row["Hostname"]: row["Status"] for row in rows}
 
 
 def wait_ready(lab: Lab, names: list[str], *, seconds: float = READY_TIMEOUT) -> None:
-    """Return once m1's cluster shows every named node Ready. Raises LabError, saying who is not."""
+    """Wait until m1 reports all named nodes Ready. Raises LabError listing those that are not."""
     states: dict[str, str] = {}
 
     def all_ready() -> bool:

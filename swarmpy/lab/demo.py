@@ -1,8 +1,6 @@
-"""A cluster before the reader's eyes: it comes up, serves, is updated, loses machines, and heals.
+"""Demo of a lab cluster: routing mesh, rolling update, node failures and recovery.
 
-What belongs here: the story and its words. What does not: how a lab or a cluster does it (lab.py, nodes.py).
-
-    python -m swarmpy.lab.demo [--down]      needs root; takes about two minutes
+python -m swarmpy.lab.demo [--down]      needs root; takes about two minutes
 """
 
 from __future__ import annotations
@@ -35,13 +33,13 @@ _STARTED = time.monotonic()
 
 
 def main(argv: list[str]) -> int:
-    """Show the whole story; returns the exit status."""
+    """Run the demo and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m swarmpy.lab.demo", description=__doc__.splitlines()[0])
     parser.add_argument("--down", action="store_true", help="remove the cluster at the end")
     args = parser.parse_args(argv)
     if os.geteuid() != 0:
         print(
-            "demo: it makes namespaces and network links, so it needs root: sudo make demo", file=sys.stderr
+            "demo: root is required to create namespaces and network links: sudo make demo", file=sys.stderr
         )
         return 1
     interrupts.install_handlers()
@@ -56,11 +54,12 @@ def main(argv: list[str]) -> int:
     try:
         _run_demo(lab)
     except KeyboardInterrupt:
-        labs.down(NAME, _log)  # in peace: there is no second interruption
+        labs.down(NAME, _log)  # further signals do not interrupt this
         return _interrupted()
     except LabError as error:
         print(
-            f"demo: {error}; the lab is left for a look, `{_cleanup_command()}` removes it", file=sys.stderr
+            f"demo: {error}; the lab was kept for debugging, remove it with `{_cleanup_command()}`",
+            file=sys.stderr,
         )
         return 1
     if args.down:
@@ -74,21 +73,23 @@ def main(argv: list[str]) -> int:
 
 
 def _require_no_previous_demo() -> None:
-    """Raises LabError while the cluster of an earlier demo is there: it may be in use."""
+    """Raise LabError if an earlier demo's cluster exists, since it may be in use."""
     if layout.lab_dir(NAME).exists():
-        raise LabError(f"the cluster of an earlier demo is still there; `{_cleanup_command()}` removes it")
+        raise LabError(
+            f"the cluster from an earlier demo still exists; remove it with `{_cleanup_command()}`"
+        )
 
 
 def _interrupted() -> int:
-    print("demo: interrupted; nothing is left of it", file=sys.stderr)
+    print("demo: interrupted; the lab was removed", file=sys.stderr)
     return 130
 
 
 def _run_demo(lab: Lab) -> None:
-    _log(f"a service with {REPLICAS} replicas, published on port {PORT} of every node")
+    _log(f"creating a service with {REPLICAS} replicas, published on port {PORT} of every node")
     args = ["--name", "web", "--replicas", str(REPLICAS), "--publish", f"{PORT}:80", IMAGE]
     _run_and_print(lab, "m1", "service", "create", "-d", *args)
-    _wait_for(f"all {REPLICAS} replicas run", lambda: len(_replica_nodes(lab, "m1")) == REPLICAS)
+    _wait_for(f"all {REPLICAS} replicas are running", lambda: len(_replica_nodes(lab, "m1")) == REPLICAS)
     _run_and_print(lab, "m1", "node", "ls")
     _run_and_print(lab, "m1", "service", "ps", "web")
     _demo_routing_mesh(lab)
@@ -97,23 +98,23 @@ def _run_demo(lab: Lab) -> None:
     leader = _find_leader(lab, "m1")
     survivors = [node.name for node in lab.members if node.name not in ("w2", leader)]
     load = LoadProcess(lab, survivors)
-    _log(f"requests from outside to {', '.join(survivors)} go on")
-    _log("now worker w2 loses its power: kill -9, no goodbye")
+    _log(f"sending external requests to {', '.join(survivors)} in the background")
+    _log("simulating a power failure of worker w2 (kill -9)")
     labs.kill(lab, lab.node("w2"), "node")
+    _wait_for("w2 is marked down", lambda: _list_rows(lab, "m1", "node", "ls")["w2"]["Status"] == "Down")
     _wait_for(
-        "the cluster has noticed", lambda: _list_rows(lab, "m1", "node", "ls")["w2"]["Status"] == "Down"
+        "the replica from w2 is rescheduled", lambda: "w2" not in _converged_nodes(lab, "m1", dead_node="w2")
     )
-    _wait_for("its replica runs elsewhere", lambda: "w2" not in _converged_nodes(lab, "m1", dead_node="w2"))
     _run_and_print(lab, "m1", "node", "ls")
     _run_and_print(lab, "m1", "service", "ps", "web")
 
     other = next(node.name for node in lab.members if node.role == "manager" and node.name != leader)
-    _log(f"and now the leader, {leader}: kill -9 of the whole machine")
+    _log(f"simulating a power failure of the leader, {leader} (kill -9)")
     labs.kill(lab, lab.node(leader), "node")
-    _wait_for("another manager leads, and takes writes", lambda: _accepts_writes(lab, other))
+    _wait_for("a new leader accepts writes", lambda: _accepts_writes(lab, other))
     killed = {"w2", leader}
     _wait_for(
-        f"{REPLICAS} replicas run elsewhere",
+        f"{REPLICAS} replicas are running on the remaining nodes",
         lambda: not killed & _converged_nodes(lab, other, dead_node=leader),
     )
     _run_and_print(lab, other, "node", "ls")
@@ -121,7 +122,7 @@ def _run_demo(lab: Lab) -> None:
 
     load.stop()
 
-    _log("power again for both")
+    _log("restarting both nodes")
     for name in ("w2", leader):
         labs.start(lab, lab.node(name), "node")
     _wait_for("all nodes are Ready", lambda: _all_ready(lab, other))
@@ -130,10 +131,13 @@ def _run_demo(lab: Lab) -> None:
 
 
 def _demo_stack(lab: Lab, manager: str) -> None:
-    """Deploy the sample stack, which only a checkout of the repository has."""
+    """Deploy the sample stack, which exists only in a source checkout."""
     if not SAMPLE_STACK.exists():
         return
-    _log("a stack from a Compose file: a web service with a config and a secret, and a job that checks it")
+    _log(
+        "deploying a stack from a Compose file: a web service with a config and a secret, and a job "
+        "that checks it"
+    )
     variables = lab.folder / "hello.env"
     variables.write_text(f"IMAGE=registry:5000/busybox\nGREETING_PASSWORD={secrets.token_hex(8)}\n")
     files = ["-c", os.path.relpath(SAMPLE_STACK), "--env-file", str(variables)]
@@ -142,9 +146,9 @@ def _demo_stack(lab: Lab, manager: str) -> None:
 
 
 def _demo_routing_mesh(lab: Lab) -> None:
-    """Any node answers, whoever runs the replica, and the replica sees who asked."""
+    """Show that every node serves the published port and that replicas see the client's address."""
     client = lab.node(CLIENT)
-    _log(f"a client outside the cluster, {client.address}, asks every node in turn")
+    _log(f"sending requests to every node from a client outside the cluster, {client.address}")
     for node in lab.members:
         answers: set[str] = set()
 
@@ -153,32 +157,30 @@ def _demo_routing_mesh(lab: Lab) -> None:
             return len(found - {""}) > 1
 
         wait_until(
-            has_multiple_backends, 20, f"port {PORT} of {node.name} is not answered by different replicas"
+            has_multiple_backends, 20, f"port {PORT} of {node.name} is not load-balanced across replicas"
         )
         for answer in sorted(answers - {""}):
             print(f"          {node.name:3} {node.address}:{PORT}  ->  {answer}", flush=True)
 
 
 def _demo_rolling_update(lab: Lab) -> None:
-    """Scaling and a rolling update under load."""
+    """Show scaling and a rolling update under load."""
     names = [node.name for node in lab.members]
     load = LoadProcess(lab, names)
-    _log(
-        "requests from outside go on, while the service is scaled to 8 and back, and updated to another image"
-    )
+    _log("scaling the service to 8 and back, then updating its image, under external load")
     for count in (8, REPLICAS):
         _run_and_print(lab, "m1", "service", "scale", "-d", f"web={count}")
-        _wait_for(f"{count} replicas run", partial(_has_replicas, lab, count))
+        _wait_for(f"{count} replicas are running", partial(_has_replicas, lab, count))
     _run_and_print(
         lab, "m1", "service", "update", "-d", "--update-parallelism", "2", "--image", NEW_IMAGE, "web"
     )
     _wait_for("all replicas run the new image", lambda: _replica_images(lab, "m1") == [NEW_IMAGE] * REPLICAS)
     if load.stop():
-        raise LabError("requests failed, though nothing did: please report it")
+        raise LabError("requests failed although no fault was injected: please report this as a bug")
 
 
 class LoadProcess:
-    """The load generator on the client node."""
+    """A load generator process running on the client node."""
 
     def __init__(self, lab: Lab, names: list[str]) -> None:
         command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
@@ -197,13 +199,13 @@ class LoadProcess:
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
     def stop(self) -> int:
-        """Stop, and say what came of it; how many failed."""
+        """Stop the generator, print its summary and return the number of failed requests."""
         out, err = self._process.communicate(timeout=60)
         lines = out.splitlines()
         if len(lines) < 2:
             raise LabError(f"the load generator failed: {err.strip()}")
         summary = json.loads(lines[-1])
-        _log(f"{summary['sent']} requests were sent meanwhile, {summary['failed']} failed")
+        _log(f"{summary['sent']} requests sent, {summary['failed']} failed")
         for failure in summary["failures"][:5]:
             print(f"          {failure['target']}: {failure['error']}", flush=True)
         return int(summary["failed"])
@@ -213,24 +215,24 @@ def _print_next_steps(lab: Lab) -> None:
     exe = shlex.quote(_executable())
     print(
         f"""
-The cluster is yours now. What to try next:
+The cluster is still running. Things to try:
 
-  eval $({exe} lab env m1 --name {lab.name})         # talk to manager m1
+  eval $({exe} lab env m1 --name {lab.name})         # connect to manager m1
   {exe} service scale web=8
   {exe} service update --image {IMAGE} web
   {exe} lab exec --name {lab.name} {CLIENT} -- busybox wget -qO- http://{lab.node("m1").address}:{PORT}/
   {exe} explain web
-  DOCKER_HOST=$SWARMPY_HOST docker node ls            # Docker's own command line works as well
-  {exe} lab kill m2 --name {lab.name}                # and: lab start, lab partition, lab heal
+  DOCKER_HOST=$SWARMPY_HOST docker node ls            # the docker CLI works too
+  {exe} lab kill m2 --name {lab.name}                # see also: lab start, lab partition, lab heal
 
-It goes away, without a trace, with:
+To remove the cluster:
 
   {_cleanup_command()}
 """
     )
 
 
-# ---------------------------------------------------------------- words
+# ---------------------------------------------------------------- output
 
 
 def _log(line: str) -> None:
@@ -243,35 +245,35 @@ def _run_and_print(lab: Lab, node: str, *args: str) -> None:
     for line in (result.stdout + result.stderr).splitlines():
         print(f"          {line}", flush=True)
     if result.returncode:
-        raise LabError(f"`swarmpy {shlex.join(args)}` on {node} was refused")
+        raise LabError(f"`swarmpy {shlex.join(args)}` failed on {node}")
 
 
 def _wait_for(description: str, condition: Callable[[], bool]) -> None:
     started = time.monotonic()
-    wait_until(condition, 60, f"this did not come true: {description}")
+    wait_until(condition, 60, f"timed out waiting until {description}")
     _log(f"{description} (after {time.monotonic() - started:.1f} s)")
 
 
-# ---------------------------------------------------------------- questions
+# ---------------------------------------------------------------- queries
 
 
 def _executable() -> str:
-    """How the reader calls swarmpy: by its path where the shell would not find it."""
+    """Return "swarmpy", or its full path if it is not on PATH."""
     directory = os.path.dirname(sys.executable)
     return "swarmpy" if directory in os.get_exec_path() else os.path.join(directory, "swarmpy")
 
 
 def _cleanup_command() -> str:
-    """The command that removes the demo's cluster."""
+    """Return the command that removes the demo's cluster."""
     return f"{shlex.quote(_executable())} lab down --name {NAME}"
 
 
 def _run_with_timeout(command: list[str], seconds: float) -> subprocess.CompletedProcess[str]:
-    """What a program said; one that takes longer has failed."""
+    """Run a command and capture its output. A timeout is reported as exit status 1."""
     try:
         return subprocess.run(command, check=False, capture_output=True, text=True, timeout=seconds)
     except subprocess.TimeoutExpired:
-        return subprocess.CompletedProcess(command, 1, "", f"no answer for {seconds:g} s")
+        return subprocess.CompletedProcess(command, 1, "", f"timed out after {seconds:g} s")
 
 
 def _run_swarmpy(lab: Lab, node: str, *args: str) -> subprocess.CompletedProcess[str]:
@@ -281,7 +283,7 @@ def _run_swarmpy(lab: Lab, node: str, *args: str) -> subprocess.CompletedProcess
 
 
 def _list_rows(lab: Lab, node: str, *args: str) -> dict[str, dict[str, str]]:
-    """Rows of a list, by the hostname of a node or the id of a task; none while nobody can answer."""
+    """Return a list command's rows, keyed by node hostname or task ID. Empty if the command fails."""
     result = _run_swarmpy(lab, node, *args, "--format", "json")
     rows = [json.loads(line) for line in result.stdout.splitlines()] if not result.returncode else []
     return {row.get("Hostname") or row["ID"]: row for row in rows}
@@ -293,7 +295,7 @@ def _find_leader(lab: Lab, via: str) -> str:
 
 
 def _replica_nodes(lab: Lab, via: str) -> list[str]:
-    """The nodes of the replicas that run and shall run."""
+    """Return the node of each replica whose desired and current state are running."""
     rows = _list_rows(lab, via, "service", "ps", "web", "--filter", "desired-state=running").values()
     return [row["Node"] for row in rows if row["CurrentState"].startswith("Running")]
 
@@ -303,20 +305,20 @@ def _has_replicas(lab: Lab, count: int) -> bool:
 
 
 def _replica_images(lab: Lab, via: str) -> list[str]:
-    """The images of the replicas that run and shall run."""
+    """Return the image of each replica whose desired and current state are running."""
     rows = _list_rows(lab, via, "service", "ps", "web", "--filter", "desired-state=running").values()
     return [row["Image"].partition("@")[0] for row in rows if row["CurrentState"].startswith("Running")]
 
 
 def _http_get(lab: Lab, address: str) -> str:
-    """What the port of a node answers the client outside; "" where it does not."""
+    """Fetch the published port at `address` from the external client. Returns "" on failure."""
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
     command += [sys.executable, "-c", _HTTP_GET_SCRIPT, f"http://{address}:{PORT}/"]
     return _run_with_timeout(command, 30).stdout.strip()
 
 
 def _converged_nodes(lab: Lab, via: str, *, dead_node: str) -> set[str]:
-    """The nodes of the replicas once all run; until then, as if one still were on the dead node."""
+    """Return the replicas' nodes once all are running, and `{dead_node}` until then."""
     replica_nodes = _replica_nodes(lab, via)
     return set(replica_nodes) if len(replica_nodes) == REPLICAS else {dead_node}
 

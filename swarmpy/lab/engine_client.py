@@ -1,7 +1,4 @@
-"""A Docker Engine's API over its unix socket, with the standard library: what the lab itself needs of it.
-
-What belongs here: requests and their errors. What does not: which images or containers a lab wants.
-"""
+"""Minimal Docker Engine API client for the lab, using only the standard library."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ NO_AUTH = base64.urlsafe_b64encode(b"{}").decode()
 
 
 def ping(path: Path) -> bool:
-    """Whether something on the socket answers GET /_ping with 200."""
+    """Return whether GET /_ping on the socket responds with 200."""
     try:
         return request(path, "GET", "/_ping", timeout=5)[0] == 200
     except (OSError, http.client.HTTPException):
@@ -36,8 +33,10 @@ def request(
     headers: dict[str, str] | None = None,
     timeout: float = 60,
 ) -> tuple[int, bytes]:
-    """One request; (status, body). `timeout` in seconds, times `patience`. Raises OSError or
-    http.client.HTTPException."""
+    """Send a request and return (status, body). Raises OSError or http.client.HTTPException.
+
+    `timeout` is in seconds and is multiplied by `timeout_scale()`.
+    """
     connection = UnixHTTPConnection(path, timeout * timeout_scale())
     try:
         connection.request(method, target, body=body, headers=headers or {})
@@ -50,7 +49,7 @@ def request(
 def checked_request(
     path: Path, method: str, target: str, body: bytes | None = None, *, kind: str = "json"
 ) -> None:
-    """One request that must succeed, also where the failure is told in the stream. Raises LabError."""
+    """Send a request and raise LabError on an error status or an error in the response stream."""
     headers = {"X-Registry-Auth": NO_AUTH, "Content-Type": f"application/{kind}"}
     status, reply = request(path, method, target, body, headers=headers)
     output = reply.decode(errors="replace").strip()
@@ -59,7 +58,7 @@ def checked_request(
         if line.startswith("{") and "error" in json.loads(line):
             failed = True
     if failed:
-        raise LabError(f"the Engine refused {method} {target}: {output.splitlines()[-1:]}")
+        raise LabError(f"Engine request {method} {target} failed: {output.splitlines()[-1:]}")
 
 
 def load_image(path: Path, archive: bytes) -> None:
@@ -68,7 +67,7 @@ def load_image(path: Path, archive: bytes) -> None:
 
 
 def push_image(path: Path, image: str, repository: str) -> None:
-    """Push `image` (NAME:TAG) under another repository name, without leaving that name in the Engine."""
+    """Push `image` (NAME:TAG) to `repository`, then remove the temporary tag from the Engine."""
     name, _, tag = image.rpartition(":")
     remote_name = f"{repository}/{name}"
     checked_request(path, "POST", f"/images/{quote(image)}/tag?repo={quote(remote_name)}&tag={tag}")
@@ -77,6 +76,6 @@ def push_image(path: Path, image: str, repository: str) -> None:
 
 
 def pull_image(path: Path, image: str) -> None:
-    """Pull NAME:TAG from where the Engine is told to look."""
+    """Pull NAME:TAG through the Engine's configured registry mirror."""
     name, _, tag = image.rpartition(":")
     checked_request(path, "POST", f"/images/create?fromImage={quote(name)}&tag={tag}")

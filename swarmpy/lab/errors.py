@@ -1,5 +1,5 @@
-"""What the lab refuses, as sentences for its user."""
+"""Lab errors."""
 
 
 class LabError(Exception):
-    """A refusal or failure of the lab: one sentence with what, why and what would help."""
+    """A user-facing lab error. The message states what failed, why, and what to do."""

@@ -1,13 +1,11 @@
-"""The images of a lab, built from this machine's static busybox: nothing is fetched from anywhere.
+"""Lab images, built offline from the host's static busybox.
 
-What belongs here: the images' content. What does not: bringing them to engines and registries (nodes.py).
+- busybox:latest: a shell and its tools.
+- sleeper:latest: sleeps indefinitely and exits immediately on SIGTERM.
+- web:1, web:2: an HTTP server on port 80 (or $PORT) that returns its version, its hostname and the client's
+  address. `/?delay=SECONDS` delays the response. It finishes accepted requests before exiting.
 
-  busybox:latest   a shell and its tools
-  sleeper:latest   sleeps for ever, and stops at once when told to
-  web:1, web:2     answers every request on port 80 (PORT) with a line: its version, its hostname, and the
-                   client's address; `/?delay=SECONDS` answers late. Stops by answering what it had accepted.
-
-The same inputs give the same bytes, so the images have the same ids on all nodes.
+The build is reproducible, so image IDs are the same on all nodes.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from pathlib import Path
 _PLATFORMS = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "riscv64": "riscv64"}
 
 _SERVE_SCRIPT = """#!/bin/sh
-# Serves until told to stop; then takes no new connection, and ends when the last answer is out.
+# On SIGTERM or SIGINT, stop accepting connections and exit after the last response.
 httpd -f -p "${PORT:-80}" -h /www &
 server=$!
 trap 'kill $server; while pidof httpd index.cgi >/dev/null; do usleep 20000; done; exit 0' TERM INT
@@ -48,7 +46,7 @@ wait $!
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """An image to be: its reference, layers (uncompressed tar), and what it does by default."""
+    """An image definition: reference, layers (uncompressed tar) and runtime defaults."""
 
     reference: str
     layers: tuple[bytes, ...]
@@ -58,12 +56,12 @@ class Image:
 
 
 def references() -> list[str]:
-    """NAME:TAG of every image of a lab."""
+    """Return NAME:TAG for every lab image."""
     return ["busybox:latest", "sleeper:latest", "web:1", "web:2"]
 
 
 def build_archive(busybox: Path) -> bytes:
-    """All images in the form that `docker load` reads."""
+    """Build an archive of all images for `docker load`."""
     base = _base_layer(busybox)
     sleeper = _script_layer({"bin/sleeper": _SLEEP_SCRIPT})
     web = _script_layer({"bin/serve": _SERVE_SCRIPT, "www/cgi-bin/index.cgi": _CGI_SCRIPT})

@@ -1,7 +1,4 @@
-"""Being interrupted in the middle of a lab: once is heard, and what was begun is removed in peace.
-
-What belongs here: signals. What does not: the removing (lab.py).
-"""
+"""Signal handling for labs: the first signal interrupts, and later ones cannot abort the cleanup."""
 
 from __future__ import annotations
 
@@ -14,9 +11,11 @@ _TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def install_handlers() -> None:
-    """From now on Ctrl-C, SIGTERM and a terminal that closes raise one KeyboardInterrupt in the main thread.
-    More of them would cut short the removal that follows, so they are answered with a sentence only.
-    What a shell began in its background is deaf to Ctrl-C before. What nohup began outlives its terminal."""
+    """Make the first SIGINT, SIGTERM or SIGHUP raise KeyboardInterrupt in the main thread.
+
+    Later signals only print a message, so that cleanup can finish. SIGINT is handled even if it was ignored,
+    as in a shell's background job. An ignored SIGHUP (nohup) stays ignored.
+    """
     for signum in _TERMINATION_SIGNALS:
         if signum != signal.SIGHUP or signal.getsignal(signum) is not signal.SIG_IGN:
             signal.signal(signum, _on_first_signal)
@@ -26,21 +25,19 @@ def _on_first_signal(signum: int, _frame: FrameType | None) -> None:
     for other in _TERMINATION_SIGNALS:
         if signal.getsignal(other) is _on_first_signal:
             signal.signal(other, _on_repeated_signal)
-    if signum == signal.SIGHUP:  # nobody reads any more, and each line would be an error
+    if signum == signal.SIGHUP:  # the terminal is gone, so writes to it would fail
         devnull = os.open(os.devnull, os.O_RDWR)
         for fd in (0, 1, 2):
             os.dup2(devnull, fd)
         os.close(devnull)
-    _write_stderr(
-        "interrupted: what is under way comes to its end, then everything that was begun is removed\n"
-    )
+    _write_stderr("interrupted: finishing the current step, then removing the lab\n")
     raise KeyboardInterrupt
 
 
 def _on_repeated_signal(_signum: int, _frame: FrameType | None) -> None:
-    _write_stderr("still removing what was begun\n")
+    _write_stderr("cleanup is still in progress\n")
 
 
 def _write_stderr(line: str) -> None:
     with suppress(OSError):  # the terminal may be gone
-        os.write(2, line.encode())  # not by print, which may be in the middle of a line
+        os.write(2, line.encode())  # not print(), which the signal may have interrupted

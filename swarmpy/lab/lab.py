@@ -1,8 +1,4 @@
-"""A whole lab: bringing it up, taking it down, and every verb in between. Tests may use this directly.
-
-What belongs here: the order of things over all nodes. What does not: one node (nodes.py), the cluster that
-swarmpy makes of them (cluster.py), words for the terminal (main.py).
-"""
+"""Lab lifecycle and fault injection across all nodes. Used by the lab CLI and directly by tests."""
 
 from __future__ import annotations
 
@@ -32,7 +28,7 @@ from swarmpy.lab.processes import (
 
 T = TypeVar("T")
 ProgressCallback = Callable[[str], None]
-"""Where progress goes: one line at a time."""
+"""Receives progress messages, one line per call."""
 
 
 def up(
@@ -46,10 +42,10 @@ def up(
     balancer: str = "auto",
     owned: bool = False,
 ) -> Lab:
-    """Make a lab; returns when every node is Ready. Whatever goes wrong, nothing of it is left.
+    """Create a lab and wait until every node is Ready. On any failure, the lab is removed.
 
-    `ours`: this process takes it down. Where it is killed before, whoever makes the next lab does.
-    Raises LabError, or KeyboardInterrupt when interrupted.
+    `owned` means that this process will remove the lab; if it is killed first, the next `up` does. Raises
+    LabError, or KeyboardInterrupt when interrupted.
     """
     preflight.check_host()
     if balancer == "ipvs":
@@ -64,18 +60,18 @@ def up(
         if with_cluster:
             cluster.bootstrap(lab, report)
     except BaseException:
-        with suppress(OSError):  # whoever listened may be gone
-            report("that did not work out: removing what was begun")
+        with suppress(OSError):  # the output may be closed
+            report("setup did not complete: removing the lab")
         down_uninterrupted(name, report)
         raise
     return lab
 
 
 def _remove_orphaned_labs(report: ProgressCallback) -> None:
-    """Take down the labs whose owners were killed."""
+    """Remove labs whose owner process has died."""
     for lab in layout.list_labs():
         if lab.owner is not None and not Process(*lab.owner).is_alive():
-            with suppress(LabError, OSError):  # another process does the same
+            with suppress(LabError, OSError):  # another process may be removing it too
                 down(lab.name, report)
 
 
@@ -87,7 +83,7 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     switch = nodes.boot(lab, switch_node)
     network.create_switch(switch, switch_node)
     if host_link:
-        report(f"this machine reaches the nodes through {network.create_host_link(lab, switch)}")
+        report(f"nodes are reachable from this host through {network.create_host_link(lab, switch)}")
     archive = images.build_archive(preflight.find_busybox())
 
     def bring_up_node(node: Node) -> None:
@@ -102,14 +98,14 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
 
     _run_parallel(bring_up_node, [node for node in lab.nodes if node.name != SWITCH])
     engines = [nodes.engine_socket(lab, node) for node in lab.members]
-    # Under the plain name for people, and where the Engines look for a name without a registry.
+    # Push under the plain name for users, and under library/, where Engines look up unqualified names.
     for repository in ("registry:5000", "registry:5000/library"):
         _run_parallel(
             partial(engine_client.push_image, engines[0], repository=repository), images.references()
         )
-    # A pull gives each Engine the digest it needs to know `web:1@sha256:...` as the same image.
+    # Pulling records the digest, so that each Engine recognizes `web:1@sha256:...` as the same image.
     _run_parallel(_pull_all, engines)
-    report(f"images in every engine and at registry:5000: {' '.join(images.references())}")
+    report(f"images loaded into every Engine and registry:5000: {' '.join(images.references())}")
 
 
 def _pull_all(engine: Path) -> None:
@@ -119,46 +115,46 @@ def _pull_all(engine: Path) -> None:
 
 def _describe_node(node: Node) -> str:
     if node.has_engine:
-        return "its Docker Engine answers"
-    return {REGISTRY: "registries on ports 5000 and 5001 (with password)", CLIENT: "outside client"}[
+        return "Docker Engine started"
+    return {REGISTRY: "registries on ports 5000 and 5001 (with password)", CLIENT: "external client"}[
         node.name
     ]
 
 
 def _run_parallel(work: Callable[[T], None], items: Iterable[T]) -> None:
-    """Do it for all items at the same time; of several failures, the first item's is raised."""
+    """Run `work` on all items in parallel. If several fail, raise the earliest item's error."""
     with ThreadPoolExecutor(max_workers=16) as pool:
         futures = [pool.submit(work, item) for item in items]
         try:
             for future in futures:
                 future.result()
         except BaseException:
-            pool.shutdown(wait=False, cancel_futures=True)  # what has not begun yet is not wanted any more
+            pool.shutdown(wait=False, cancel_futures=True)  # skip work that has not started
             raise
 
 
 def down(name: str, report: ProgressCallback) -> None:
-    """Remove a lab, whole or half-built, with everything it ever made. Raises LabError when there is none."""
+    """Remove a complete or partial lab and all its resources. Raises LabError if it does not exist."""
     directory = layout.lab_dir(name)
     if not directory.is_dir():
-        layout.load(name)  # raises the sentence for it
-    # Twice, since a node may have been on its way up at the first look.
+        layout.load(name)  # raises the "not found" error
+    # Two passes, since a node may still have been booting during the first.
     for _ in range(2):
         for node_dir in sorted(path for path in directory.iterdir() if path.is_dir()):
             for process in find_by_cmdline(["-m", "swarmpy.lab.pid1", str(node_dir)]):
                 process.kill()
     group = f"swarmpy-lab/{name}"
-    wait_until(lambda: cgroups.remove(group), 20, f"control groups of lab {name} stay in use")
+    wait_until(lambda: cgroups.remove(group), 20, f"the cgroups of lab {name} are still in use")
     cgroups.remove_parent(group)
     wait_until(
-        lambda: _try_rmtree(directory), 20, f"{directory} cannot be removed: something still writes to it"
+        lambda: _try_rmtree(directory), 20, f"cannot remove {directory}: a process is still writing to it"
     )
     layout.clean_up_root()
-    report(f"lab {name} is gone")
+    report(f"lab {name} removed")
 
 
 def down_uninterrupted(name: str, report: ProgressCallback) -> None:
-    """The same, also where the one interruption (see interrupts.once) comes in the middle of it."""
+    """Like `down`, but finish the removal before re-raising a KeyboardInterrupt."""
     try:
         down(name, report)
     except KeyboardInterrupt:
@@ -168,7 +164,7 @@ def down_uninterrupted(name: str, report: ProgressCallback) -> None:
 
 
 def _try_rmtree(directory: Path) -> bool:
-    """Remove a folder; False when the last gasp of an Engine made or removed files in it meanwhile."""
+    """Remove a directory tree. Returns False if an exiting Engine modified it concurrently."""
     try:
         shutil.rmtree(directory)
     except FileNotFoundError:
@@ -181,12 +177,15 @@ def _try_rmtree(directory: Path) -> bool:
 
 
 def kill(lab: Lab, node: Node, component: str) -> None:
-    """kill -9 a node ("node"), or its "engine" or "daemon"."""
+    """Send SIGKILL to `component`: the whole "node", or its "engine" or "daemon"."""
     if component == "node":
         nodes.require_running(lab, node)
         switch = nodes.require_running(lab, lab.node(SWITCH))
         if node.name == SWITCH:
-            raise LabError("the switch holds the lab together; kill nodes, or take the lab down")
+            raise LabError(
+                "cannot kill the switch, which connects all nodes; kill another node or run `swarmpy "
+                "lab down`"
+            )
         network.detach_node(node, switch)
         nodes.kill(lab, node)
         network.remove_veth(node, switch)
@@ -196,8 +195,10 @@ def kill(lab: Lab, node: Node, component: str) -> None:
 
 
 def start(lab: Lab, node: Node, component: str, *, wrapper: Sequence[str] = ()) -> None:
-    """Start a node with all that belongs on it, or its Engine or its daemon. `under`: words before the
-    daemon's command line, such as `env NAME=VALUE`."""
+    """Start `component`: the "node" with all its programs, or only its "engine" or "daemon".
+
+    `wrapper`, such as `env NAME=VALUE`, is prepended to the daemon's command line.
+    """
     if component == "node":
         switch = nodes.require_running(lab, lab.node(SWITCH))
         network.attach_node(lab, node, nodes.boot(lab, node), switch)
@@ -219,52 +220,52 @@ def _require_engine_node(node: Node, component: str) -> None:
 def partition(
     lab: Lab, names: Sequence[str], others: Sequence[str], *, one_way: bool
 ) -> list[network.BlockedPath]:
-    """Cut nodes off from others (all other managers and workers where none are named)."""
+    """Partition `names` from `others`, which defaults to all other managers and workers."""
     sources = [lab.node(name).name for name in names]
     targets = [lab.node(name).name for name in others] or [
         node.name for node in lab.members if node.name not in sources
     ]
     if set(sources) & set(targets):
-        raise LabError("a node cannot be cut off from itself; name different nodes after --from")
+        raise LabError("cannot partition a node from itself; list different nodes after --from")
     if not targets:
-        raise LabError("there is no other node to cut off from; name some with --from")
+        raise LabError("no other node to partition from; list nodes with --from")
     switch = nodes.require_running(lab, lab.node(SWITCH))
     return network.partition(lab, switch, sources, targets, one_way=one_way)
 
 
 def set_packet_loss(lab: Lab, names: Sequence[str], percent: float) -> None:
-    """Lose so many per cent of the frames to and from the nodes, by chance, until `heal`."""
+    """Randomly drop `percent` percent of the frames to and from the nodes, until `heal`."""
     network.set_packet_loss(
         lab, nodes.require_running(lab, lab.node(SWITCH)), [lab.node(name).name for name in names], percent
     )
 
 
 def freeze(lab: Lab, node: Node, component: str) -> None:
-    """Stop a node's "engine" or "daemon" where it is (SIGSTOP), until `thaw`."""
+    """Suspend a node's "engine" or "daemon" with SIGSTOP, until `thaw`."""
     _require_engine_node(node, component)
     nodes.signal_program(lab, node, component, signal.SIGSTOP)
 
 
 def thaw(lab: Lab, node: Node, component: str) -> None:
-    """Let it go on."""
+    """Resume a frozen program with SIGCONT."""
     _require_engine_node(node, component)
     nodes.signal_program(lab, node, component, signal.SIGCONT)
 
 
 def heal(lab: Lab) -> None:
-    """Mend all cables."""
+    """Remove all partitions and packet loss."""
     network.heal(lab, nodes.require_running(lab, lab.node(SWITCH)))
 
 
 def node_command(lab: Lab, node: Node, command: Sequence[str]) -> list[str]:
-    """The command line that runs `command` inside the node; run it with nodes.environment()."""
+    """Return the command line that runs `command` inside the node. Run it with `nodes.environment()`."""
     return nsenter_command(nodes.require_running(lab, node), command)
 
 
 def run_on_node(
     lab: Lab, node: str, command: Sequence[str], *, timeout: float = 60, text: str | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command inside a node and return what it said; never raises for its exit status."""
+    """Run a command inside a node and capture its output. A non-zero exit status does not raise."""
     return subprocess.run(
         node_command(lab, lab.node(node), command),
         check=False,
@@ -277,7 +278,7 @@ def run_on_node(
 
 
 def shell_exports(lab: Lab, node: Node) -> dict[str, str]:
-    """How to talk to a node from outside: variables for the shell."""
+    """Return the environment variables for connecting to a node from the host."""
     env = {"NODE_ADDR": node.address, "REGISTRY_ADDR": lab.registry}
     if node.has_engine:
         env["ENGINE_HOST"] = f"unix://{nodes.engine_socket(lab, node)}"
@@ -286,7 +287,7 @@ def shell_exports(lab: Lab, node: Node) -> dict[str, str]:
 
 
 def status(lab: Lab) -> list[dict[str, str]]:
-    """One row per node: name, role, address, and what of it runs ("up", "down" or "-")."""
+    """Return a row per node: name, role, address and each component's state ("up", "down" or "-")."""
 
     def up_or_down(present: Process | Path | None) -> str:
         return "up" if present else "down"

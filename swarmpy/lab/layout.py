@@ -1,12 +1,13 @@
-"""What a lab consists of, and where its files lie: names, roles, addresses, folders.
+"""Lab layout: node names, roles, addresses and directories.
 
-What belongs here: the plan of a lab, made once by `lab up` and read by every other verb. What does not:
-anything about running processes (see processes.py).
+The layout is saved by `lab up` and read by all other commands. A lab NAME with subnet number N is stored in
+ROOT/NAME. It uses 10.99.N.0/24 and the unique local prefix fd99:0:0:N::/64, with the same host numbers:
 
-A lab NAME with subnet number N lives in ROOT/NAME and uses 10.99.N.0/24 and, with the same last numbers,
-fd99:0:0:N::/64 (a unique local prefix, as easy to tell as the other):
-managers m1.. are .1 to .49, workers w1.. are .51 to .199, the registry r1 is .250, the outside client c1 is
-.251, and the switch that joins them all is .254 (everybody's default route, which leads nowhere).
+    .1 to .49     managers m1..
+    .51 to .199   workers w1..
+    .250          registry r1
+    .251          external client c1
+    .254          the switch, which is every node's default gateway and has no uplink
 """
 
 from __future__ import annotations
@@ -28,9 +29,9 @@ DEFAULT_NAME = "lab"
 REGISTRY_PORT = 5000
 AUTH_REGISTRY_PORT = 5001
 AUTH_REGISTRY_USER = "lab"
-AUTH_REGISTRY_PASSWORD = "lab-password"  # noqa: S105 - a lab's credential, meant to be known
+AUTH_REGISTRY_PASSWORD = "lab-password"  # noqa: S105 - public test credential
 BALANCERS = ("auto", "nftables", "ipvs")
-"""As `swarmpy daemon --balancer` takes them."""
+"""Valid values for `swarmpy daemon --balancer`."""
 SWITCH = "switch"
 REGISTRY = "r1"
 CLIENT = "c1"
@@ -41,7 +42,7 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,18}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One machine of the lab. `role`: manager, worker, registry, client or switch."""
+    """A lab node. `role` is manager, worker, registry, client or switch."""
 
     name: str
     role: str
@@ -50,19 +51,19 @@ class Node:
 
     @property
     def address6(self) -> str:
-        """Its IPv6 address."""
+        """The node's IPv6 address."""
         subnet, host = self.address.split(".")[2:]
         return str(IPv6Address(f"fd99:0:0:{int(subnet):x}::{int(host):x}"))
 
     @property
     def has_engine(self) -> bool:
-        """Whether a Docker Engine and a swarmpy daemon belong on it."""
+        """Whether the node runs a Docker Engine and a swarmpy daemon."""
         return self.role in ("manager", "worker")
 
 
 @dataclass(frozen=True, slots=True)
 class Lab:
-    """A lab's plan. Nothing in it changes while the lab lives."""
+    """A lab's layout, fixed for its lifetime."""
 
     name: str
     folder: Path
@@ -70,20 +71,22 @@ class Lab:
     nodes: tuple[Node, ...]
     cluster: bool
     balancer: str = "auto"
-    """What the daemons balance with: see `swarmpy daemon --balancer`."""
+    """The value passed to `swarmpy daemon --balancer`."""
     owner: tuple[int, int] | None = None
-    """The process (number, tick of its birth) that is to take it down, as tests do; None: people do."""
+    """(PID, start time) of the process that must remove the lab, such as a test run. None for a manual
+    lab.
+    """
 
     def node(self, name: str) -> Node:
-        """The node called `name`. Raises LabError."""
+        """Return the node called `name`. Raises LabError."""
         for node in self.nodes:
             if node.name == name:
                 return node
         known = ", ".join(node.name for node in self.nodes)
-        raise LabError(f"lab {self.name} has no node {name!r}; it has {known}")
+        raise LabError(f"lab {self.name} has no node {name!r}; its nodes are {known}")
 
     def node_dir(self, node: Node) -> Path:
-        """The node's folder on this machine."""
+        """Return the node's directory on the host."""
         return self.folder / node.name
 
     @property
@@ -93,7 +96,7 @@ class Lab:
 
     @property
     def registry(self) -> str:
-        """HOST:PORT under which nodes reach the open registry."""
+        """HOST:PORT of the unauthenticated registry, as seen from the nodes."""
         return f"{self.node(REGISTRY).address}:{REGISTRY_PORT}"
 
     @property
@@ -103,32 +106,32 @@ class Lab:
 
 
 def root_dir() -> Path:
-    """Where labs live: $SWARMPY_LAB_DIR, or /var/lib/swarmpy-lab."""
+    """Return the directory of all labs: $SWARMPY_LAB_DIR or /var/lib/swarmpy-lab."""
     return Path(os.environ.get("SWARMPY_LAB_DIR") or "/var/lib/swarmpy-lab").absolute()
 
 
 def lab_dir(name: str) -> Path:
-    """Where the lab `name` lives or would live. Raises LabError for what cannot name one: `..` above all."""
+    """Return the directory for lab `name`. Raises LabError for an invalid name, such as `..`."""
     if not _NAME.fullmatch(name):
-        raise LabError(f"{name!r} cannot name a lab: use 1 to 20 lower-case letters, digits and inner dashes")
+        raise LabError(f"invalid lab name {name!r}: use 1 to 20 lower-case letters, digits and inner dashes")
     return root_dir() / name
 
 
 def plan(
     name: str, managers: int, workers: int, *, subnet: int, cluster: bool, balancer: str = "auto"
 ) -> Lab:
-    """The plan of a new lab. Raises LabError for a name or a size that cannot be."""
+    """Compute the layout of a new lab. Raises LabError for an invalid name, size or location."""
     if not _NAME.fullmatch(name):
-        raise LabError(f"{name!r} cannot name a lab: use 1 to 20 lower-case letters, digits and inner dashes")
+        raise LabError(f"invalid lab name {name!r}: use 1 to 20 lower-case letters, digits and inner dashes")
     if not 1 <= managers <= MAX_MANAGERS:
-        raise LabError(f"a lab has 1 to {MAX_MANAGERS} managers, not {managers}")
+        raise LabError(f"a lab must have 1 to {MAX_MANAGERS} managers, not {managers}")
     if not 0 <= workers <= MAX_WORKERS:
-        raise LabError(f"a lab has 0 to {MAX_WORKERS} workers, not {workers}")
+        raise LabError(f"a lab must have 0 to {MAX_WORKERS} workers, not {workers}")
     entries = [(SWITCH, "switch", 254), (REGISTRY, "registry", 250), (CLIENT, "client", 251)]
     entries += [(f"m{i}", "manager", i) for i in range(1, managers + 1)]
     entries += [(f"w{i}", "worker", 50 + i) for i in range(1, workers + 1)]
     nodes = tuple(
-        # A fixed MAC, so that a node which comes back is found under its old ARP entries.
+        # A fixed MAC keeps other nodes' ARP entries valid across a restart.
         Node(label, role, f"10.99.{subnet}.{host}", f"02:99:00:00:{subnet:02x}:{host:02x}")
         for label, role, host in entries
     )
@@ -136,13 +139,13 @@ def plan(
     longest = max(len(str(lab.node_dir(node))) for node in nodes) + len("/sockets/swarmpy/swarmpy.sock")
     if longest > 107:  # sizeof(sun_path) - 1
         raise LabError(
-            f"the folder {lab.folder} is too long for unix sockets inside it; "
-            "set SWARMPY_LAB_DIR to a shorter path"
+            f"the path {lab.folder} is too long for the unix sockets inside it; set SWARMPY_LAB_DIR to "
+            "a shorter path"
         )
     if str(lab.folder).startswith(("/run/", "/var/run/", "/proc/", "/sys/")):
         raise LabError(
-            f"a lab cannot live in {lab.folder}: its nodes have their own /run, /proc and /sys; "
-            "set SWARMPY_LAB_DIR to another place"
+            f"cannot create a lab in {lab.folder}: nodes mount their own /run, /proc and /sys; set "
+            "SWARMPY_LAB_DIR to another directory"
         )
     return lab
 
@@ -156,25 +159,25 @@ def create(
     balancer: str = "auto",
     owner: tuple[int, int] | None = None,
 ) -> Lab:
-    """Plan a lab, take its name and a free subnet, and save it. Raises LabError when the name is taken."""
+    """Reserve the name and a free subnet, and save the layout. Raises LabError if the name is taken."""
     plan(name, managers, workers, subnet=0, cluster=cluster)
     with _locked_root() as base:
         if (base / name).exists():
             raise LabError(
-                f"there is a lab {name} already: see `swarmpy lab status --name {name}`, remove it "
-                f"with `swarmpy lab down --name {name}`, or choose another --name"
+                f"lab {name} already exists: see `swarmpy lab status --name {name}`, remove it with "
+                f"`swarmpy lab down --name {name}`, or choose another --name"
             )
         taken = {lab.subnet for lab in list_labs()}
         free = [number for number in range(256) if number not in taken]
         if not free:
-            raise LabError("256 labs are up already; take one down first")
+            raise LabError("the limit of 256 labs is reached; remove one first")
         lab = plan(name, managers, workers, subnet=free[0], cluster=cluster, balancer=balancer)
         lab = replace(lab, owner=owner)
         lab.folder.mkdir(mode=0o700)
         record = asdict(lab) | {"folder": str(lab.folder)}
         try:
             (lab.folder / "lab.json.new").write_text(json.dumps(record, indent=1))
-        except OSError:  # a full disk
+        except OSError:  # e.g. a full disk
             shutil.rmtree(lab.folder)
             raise
         (lab.folder / "lab.json.new").rename(lab.folder / "lab.json")
@@ -182,26 +185,26 @@ def create(
 
 
 def load(name: str) -> Lab:
-    """The lab called `name`. Raises LabError when there is none, or only the ruins of one."""
+    """Load the lab called `name`. Raises LabError if it is missing or incomplete."""
     path = lab_dir(name) / "lab.json"
     try:
         return _decode(path.read_text())
     except FileNotFoundError:
         if path.parent.exists():
             raise LabError(
-                f"lab {name} is only half there; remove it with `swarmpy lab down --name {name}`"
+                f"lab {name} is incomplete; remove it with `swarmpy lab down --name {name}`"
             ) from None
         others = ", ".join(lab.name for lab in list_labs()) or "none"
         raise LabError(
-            f"there is no lab {name} (there are: {others}); make one with `swarmpy lab up --name {name}`"
+            f"lab {name} not found (existing labs: {others}); create it with `swarmpy lab up --name {name}`"
         ) from None
 
 
 def list_labs() -> list[Lab]:
-    """All labs on this machine, by name."""
+    """Return all labs on this host, sorted by name."""
     labs = []
     for path in sorted(root_dir().glob("*/lab.json")):
-        with suppress(FileNotFoundError):  # taken down meanwhile
+        with suppress(FileNotFoundError):  # removed concurrently
             labs.append(_decode(path.read_text()))
     return labs
 
@@ -214,7 +217,7 @@ def _decode(text: str) -> Lab:
 
 
 def create_mount_points(points: Sequence[str]) -> None:
-    """Make the mount points that this machine lacks, and note them for `leave_root`."""
+    """Create missing mount points on the host and record them for `clean_up_root`."""
     with _locked_root() as base:
         record_file = base / "made"
         created = record_file.read_text().split() if record_file.exists() else []
@@ -226,7 +229,7 @@ def create_mount_points(points: Sequence[str]) -> None:
 
 
 def clean_up_root() -> None:
-    """After a lab is gone: where it was the last one, remove what all of them shared on this machine."""
+    """Remove the shared mount points and root directory if no labs remain."""
     with _locked_root() as base:
         if list_labs():
             return
@@ -235,27 +238,27 @@ def clean_up_root() -> None:
             try:
                 Path(point).rmdir()
             except OSError:
-                continue  # in use by now, so it is not ours any more
+                continue  # now in use by something else
         record_file.unlink(missing_ok=True)
-        with suppress(OSError):  # a mount point, or files of somebody else
+        with suppress(OSError):  # it is a mount point or holds unrelated files
             base.rmdir()
 
 
 @contextmanager
 def _locked_root() -> Iterator[Path]:
-    """The folder of all labs, made where missing, locked against other `lab up`s."""
+    """Create and lock the root directory, excluding concurrent `lab up` commands."""
     base = root_dir()
     while True:
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
         with locked(base):
-            if base.exists():  # not removed between making and locking it
+            if base.exists():  # it may have been removed before the lock was acquired
                 yield base
                 return
 
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
-    """Hold an exclusive lock on a file or folder, waiting for it. Released when the process dies."""
+    """Hold a blocking exclusive flock on a file or directory. It is released if the process dies."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)

@@ -1,13 +1,12 @@
-"""A load generator: sends requests to published ports until told to stop, and counts what failed.
+"""HTTP load generator for published ports, with limits on rate, concurrency and request count.
 
-Run as `python -m swarmpy.lab.load [OPTIONS] HOST:PORT...` on a node outside the cluster (lab node c1).
-Bounded in rate, workers and requests. It says `sending` when it begins. On SIGTERM, SIGINT or after the last
-request it prints one JSON object: how many were sent, how many failed and how, which hosts, versions and
-client addresses the answers named. An answer that is not complete after --timeout is a failure. A kept
-connection that the server closed just as it was used again, before a byte of the answer, is none: the
-request is sent once more on a new one, as every HTTP client does (RFC 9112, section 9.3.1), and counted as
-`reopened`.
-What belongs here: sending and counting. What does not: what is done to the cluster meanwhile.
+Run `python -m swarmpy.lab.load [OPTIONS] HOST:PORT...` outside the cluster, on lab node c1. It prints
+`sending` at startup. On SIGTERM, SIGINT or after the last request, it prints a JSON summary: requests sent,
+failures, and the hosts, versions and client addresses seen in responses.
+
+A response that is incomplete after --timeout is a failure. If the server closes a reused connection before
+the first response byte, the request is retried once on a new connection (RFC 9112, section 9.3.1) and counted
+as `reopened`, not as failed.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 MAX_REPORTED_FAILURES = 20
-"""Failures that are described one by one."""
+"""Maximum number of failures listed individually."""
 
 
 @dataclass(slots=True)
 class LoadStats:
-    """What happened so far; filled by several threads."""
+    """Thread-safe request statistics."""
 
     sent: int = 0
     failed: int = 0
@@ -42,7 +41,7 @@ class LoadStats:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def record_success(self, body: str, seconds: float) -> None:
-        """An answer: words of the form KEY=VALUE are counted."""
+        """Record a response and count the KEY=VALUE pairs in its body."""
         with self.lock:
             self.sent += 1
             self.slowest = max(self.slowest, seconds)
@@ -52,12 +51,12 @@ class LoadStats:
                     self.seen.setdefault(key, Counter())[value] += 1
 
     def record_reopen(self) -> None:
-        """A kept connection ended before the answer began."""
+        """Record that a reused connection closed before the response started."""
         with self.lock:
             self.reopened += 1
 
     def record_failure(self, target: str, error: str, at: float, seconds: float) -> None:
-        """A request without a good answer."""
+        """Record a failed request."""
         with self.lock:
             self.sent += 1
             self.failed += 1
@@ -66,7 +65,7 @@ class LoadStats:
                 self.failures.append(entry)
 
     def summary(self, started: float) -> dict[str, Any]:
-        """For people and for tests."""
+        """Return the statistics as a JSON-serializable dict."""
         with self.lock:
             return {
                 "sent": self.sent,
@@ -80,12 +79,14 @@ class LoadStats:
 
 
 CLOSED_ERRORS = (http.client.RemoteDisconnected, ConnectionResetError, BrokenPipeError)
-"""What a connection that the server closed while it was idle answers the next request with."""
+"""Errors raised when reusing a connection that the server closed while it was idle."""
 
 
 class LoadGenerator:
-    """Workers that take turns at the targets. `keep`: each worker keeps its connections open and opens one
-    anew only when the server closed it."""
+    """Sends requests round-robin to the targets from several workers.
+
+    With `keep_alive`, each worker reuses its connections until the server closes them.
+    """
 
     def __init__(
         self, targets: list[str], *, timeout: float, rate: float, max_requests: int, keep_alive: bool
@@ -100,7 +101,7 @@ class LoadGenerator:
         self.stopped = threading.Event()
 
     def _next_target(self) -> str | None:
-        """The next target, at its time; None when there is nothing more to do."""
+        """Wait for the rate limit and return the next target, or None when finished."""
         with self._lock:
             if self.stopped.is_set() or (self._max_requests and self._issued >= self._max_requests):
                 return None
@@ -114,7 +115,7 @@ class LoadGenerator:
         return target
 
     def run_worker(self) -> None:
-        """Send until told to stop."""
+        """Send requests until stopped or the request limit is reached."""
         idle_connections: dict[str, http.client.HTTPConnection] = {}
         while (target := self._next_target()) is not None:
             self._request(target, idle_connections)
@@ -137,8 +138,8 @@ class LoadGenerator:
                 self._send(connection)
             reply, body = self._read_response(connection)
             seconds = time.monotonic() - started
-            if seconds > self._timeout:  # each wait for a part of it was short enough
-                raise TimeoutError("answered too late")
+            if seconds > self._timeout:  # the socket timeout only bounds each individual read
+                raise TimeoutError("response exceeded the timeout")
         except (OSError, http.client.HTTPException) as error:
             seconds = time.monotonic() - started
             self.stats.record_failure(target, f"{type(error).__name__}: {error}", at, seconds)
@@ -155,10 +156,12 @@ class LoadGenerator:
         return http.client.HTTPConnection(target, timeout=self._timeout)
 
     def _send(self, connection: http.client.HTTPConnection) -> None:
-        """Send a request, and wait until its answer begins. Raises what is in CLOSED where none does."""
+        """Send a request and wait for the first response byte. Raises one of `CLOSED_ERRORS` if the server
+        closes first.
+        """
         connection.request("GET", "/", headers={} if self._keep_alive else {"Connection": "close"})
         if not connection.sock.recv(1, socket.MSG_PEEK):
-            raise http.client.RemoteDisconnected("closed without an answer")
+            raise http.client.RemoteDisconnected("connection closed without a response")
 
     def _read_response(self, connection: http.client.HTTPConnection) -> tuple[http.client.HTTPResponse, str]:
         reply = connection.getresponse()
@@ -169,26 +172,28 @@ class LoadGenerator:
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The command's options."""
+    """Build the argument parser."""
     parser = argparse.ArgumentParser(
-        prog="python -m swarmpy.lab.load", description="Send requests, count failures."
+        prog="python -m swarmpy.lab.load", description="Send HTTP requests and count failures."
     )
-    parser.add_argument("targets", nargs="+", metavar="HOST:PORT", help="asked in turn")
-    parser.add_argument("--workers", type=int, default=4, help="requests under way at once (%(default)s)")
+    parser.add_argument("targets", nargs="+", metavar="HOST:PORT", help="targets, used round-robin")
+    parser.add_argument("--workers", type=int, default=4, help="concurrent requests (%(default)s)")
     parser.add_argument(
-        "--rate", type=float, default=100.0, help="requests a second, 0 for no bound (%(default)s)"
+        "--rate", type=float, default=100.0, help="requests per second, 0 for unlimited (%(default)s)"
     )
     parser.add_argument(
-        "--requests", type=int, default=0, help="stop after so many, 0 for never (%(default)s)"
+        "--requests", type=int, default=0, help="total requests, 0 for unlimited (%(default)s)"
     )
-    parser.add_argument("--timeout", type=float, default=5.0, help="seconds for an answer (%(default)s)")
-    parser.add_argument("--until-eof", action="store_true", help="stop at the end of the input")
-    parser.add_argument("--keep-alive", action="store_true", help="use connections more than once")
+    parser.add_argument(
+        "--timeout", type=float, default=5.0, help="response timeout in seconds (%(default)s)"
+    )
+    parser.add_argument("--until-eof", action="store_true", help="stop when stdin is closed")
+    parser.add_argument("--keep-alive", action="store_true", help="reuse connections")
     return parser
 
 
 def main(argv: list[str] | None = None) -> int:
-    """See the file's charter. Exits 0 whatever failed: the summary tells."""
+    """Run the load generator. Exits 0 even if requests failed; the summary reports them."""
     options = build_parser().parse_args(argv)
     load = LoadGenerator(
         options.targets,
@@ -205,7 +210,7 @@ def main(argv: list[str] | None = None) -> int:
         worker.start()
     print("sending", flush=True)
     if options.until_eof:
-        # Signals do not pass through every program that runs this one in another namespace; its end does.
+        # Not every namespace wrapper forwards signals, but EOF on stdin always arrives.
         sys.stdin.read()
         load.stopped.set()
     for worker in workers:

@@ -1,7 +1,4 @@
-"""`swarmpy lab ...`: the words for the terminal.
-
-What belongs here: arguments, progress lines, exit statuses. What does not: doing anything (lab.py).
-"""
+"""The `swarmpy lab` CLI: arguments, progress output and exit codes."""
 
 from __future__ import annotations
 
@@ -19,15 +16,15 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 
 _EPILOG = """\
-A lab is a whole cluster on this machine. Every node is a set of namespaces with its own Docker Engine and its
-own swarmpy daemon: managers m1.., workers w1.., a registry r1 (registry:5000, and registry:5001 with a
-password), and an outside client c1. Images that every node has: busybox, sleeper, web:1, web:2.
-On a slow machine everything is waited for longer; SWARMPY_LAB_PATIENCE=10 makes it ten times as long.
+A lab is a complete cluster on this host. Each node is a set of namespaces. Managers (m1..) and workers (w1..)
+run their own Docker Engine and swarmpy daemon. There is also a registry r1 (registry:5000, and registry:5001
+with a password) and an external client c1. Preloaded images: busybox, sleeper, web:1, web:2.
+Timeouts grow automatically on a slow host; SWARMPY_LAB_PATIENCE=10 multiplies them by 10.
 """
 
 
 def main(argv: list[str]) -> int:
-    """Run one lab command; returns the exit status."""
+    """Run one lab command and return the exit status."""
     parser = _build_parser()
     args = parser.parse_args(argv)
     if args.verb is None:
@@ -40,7 +37,8 @@ def main(argv: list[str]) -> int:
         return 1
     except PermissionError as error:
         print(
-            f"swarmpy lab: {error.filename} is closed to you: labs belong to root; {preflight.SUDO_HINT}",
+            f"swarmpy lab: permission denied for {error.filename}: labs are owned by root; "
+            f"{preflight.SUDO_HINT}",
             file=sys.stderr,
         )
         return 1
@@ -50,7 +48,7 @@ def main(argv: list[str]) -> int:
 
 
 class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
-    """Gives the longest verb its room, as Python does by itself from 3.13 on."""
+    """Widens the help column to fit the longest subcommand, as Python 3.13 and later do."""
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog)
@@ -60,36 +58,36 @@ class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
 def _build_parser() -> DockerStyleParser:
     parser = DockerStyleParser(
         prog="swarmpy lab",
-        description="Whole clusters on this machine, for trying things out and for tests.",
+        description="Run clusters on this host, for experiments and tests.",
         epilog=_EPILOG,
         formatter_class=_HelpFormatter,
     )
-    parser.set_defaults(verb=None)  # required, but a wrong flag before it is what is to be said first
+    parser.set_defaults(verb=None)  # required, but checked later so that a bad flag is reported first
     subparsers = parser.add_subparsers(metavar="VERB")
 
     def add(name: str, verb: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
         sub = subparsers.add_parser(name, help=text, description=text)
-        sub.add_argument("--name", default=layout.DEFAULT_NAME, help="which lab (default: %(default)s)")
+        sub.add_argument("--name", default=layout.DEFAULT_NAME, help="lab name (default: %(default)s)")
         sub.set_defaults(verb=verb)
         return sub
 
-    up = add("up", _up, "make a lab; returns when every node is Ready")
+    up = add("up", _up, "create a lab and wait until every node is Ready")
     up.add_argument("--managers", type=int, default=3, metavar="N", help="default: %(default)s")
     up.add_argument("--workers", type=int, default=2, metavar="N", help="default: %(default)s")
-    up.add_argument("--no-cluster", action="store_true", help="engines only, without swarmpy")
     up.add_argument(
-        "--host-link", action="store_true", help="let this machine reach the nodes' addresses too"
+        "--no-cluster", action="store_true", help="start only the Docker Engines, without swarmpy"
     )
+    up.add_argument("--host-link", action="store_true", help="make node addresses reachable from this host")
     up.add_argument(
         "--balancer", choices=layout.BALANCERS, default="auto",
-        help="what balances services' connections (default: %(default)s, see swarmpy daemon --help)",
+        help="load balancer for services (default: %(default)s, see swarmpy daemon --help)",
     )  # fmt: skip
-    add("down", _down, "remove a lab and everything it made")
-    add("status", _status, "what of a lab runs")
+    add("down", _down, "remove a lab and all its resources")
+    add("status", _status, "show the state of each node")
     execute = add("exec", _exec, "run a command inside a node: exec NODE -- CMD...")
     execute.add_argument("node", metavar="NODE")
     execute.add_argument("command", nargs=argparse.REMAINDER, metavar="-- CMD")
-    env = add("env", _env, "print shell exports to talk to a node: eval $(swarmpy lab env m1)")
+    env = add("env", _env, "print shell exports for connecting to a node: eval $(swarmpy lab env m1)")
     env.add_argument("node", metavar="NODE")
     for name, verb, text in (
         ("kill", _kill, "kill -9 a node, or one program on it"),
@@ -100,7 +98,7 @@ def _build_parser() -> DockerStyleParser:
         sub.add_argument(
             "--what", choices=("node", *nodes.PROGRAMS), default="node", help="default: %(default)s"
         )
-    partition = add("partition", _partition, "cut nodes off from others")
+    partition = add("partition", _partition, "partition nodes from other nodes")
     partition.add_argument("nodes", nargs="+", metavar="NODE")
     partition.add_argument(
         "--from",
@@ -108,10 +106,12 @@ def _build_parser() -> DockerStyleParser:
         nargs="+",
         default=[],
         metavar="NODE",
-        help="from whom (default: all other managers and workers)",
+        help="the other side of the partition (default: all other managers and workers)",
     )
-    partition.add_argument("--one-way", action="store_true", help="lose only what the first named send")
-    add("heal", _heal, "undo all partitions")
+    partition.add_argument(
+        "--one-way", action="store_true", help="drop only traffic sent by the NODE arguments"
+    )
+    add("heal", _heal, "remove all partitions")
     return parser
 
 
@@ -158,22 +158,20 @@ def _status(args: argparse.Namespace) -> int:
     for row in labs.status(lab):
         print("".join(f"{row[column]:<14}" for column in columns).rstrip())
     for source, target in network.blocked_paths(lab):
-        print(f"cut: {source} -> {target}")
+        print(f"blocked: {source} -> {target}")
     return 0
 
 
 def _exec(args: argparse.Namespace) -> int:
     argv = args.command[1:] if args.command[:1] == ["--"] else args.command
     if not argv:
-        raise LabError("say what to run: swarmpy lab exec NODE -- CMD...")
+        raise LabError("no command given; usage: swarmpy lab exec NODE -- CMD...")
     if argv[0].startswith("-"):
-        raise LabError(
-            f"{argv[0]} would be run in the node; flags go before it: exec --name LAB NODE -- CMD..."
-        )
+        raise LabError(f"flag {argv[0]} must come before the node name: exec --name LAB NODE -- CMD...")
     lab = layout.load(args.name)
     command = labs.node_command(lab, lab.node(args.node), argv)
     sys.stdout.flush()
-    os.execvpe(command[0], command, nodes.environment())  # noqa: S606 - terminal and signals reach the command
+    os.execvpe(command[0], command, nodes.environment())  # noqa: S606 - hands over the terminal and signals
 
 
 def _env(args: argparse.Namespace) -> int:
@@ -198,7 +196,7 @@ def _start(args: argparse.Namespace) -> int:
 def _partition(args: argparse.Namespace) -> int:
     lab = layout.load(args.name)
     for source, target in labs.partition(lab, args.nodes, args.others, one_way=args.one_way):
-        print(f"cut: {source} -> {target}")
+        print(f"blocked: {source} -> {target}")
     return 0
 
 

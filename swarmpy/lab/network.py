@@ -1,12 +1,9 @@
-"""The lab's network: one switch, a cable per node, and cables that can be cut.
+"""The lab's underlay network, with partitions and packet loss.
 
-What belongs here: links, addresses and cuts of the underlay. What does not: anything swarmpy programs.
-
-The switch is a namespace with a bridge; each node's eth0 is the far end of a port named like the node.
-Cuts are drop rules between ports, in the switch: no node can undo or even see them, they outlive a node's
-restart, and they stop everything, ARP included. Cables that lose frames at random are made the same way.
-Nothing is added to this machine's own network, but for the host's cable (`host_link`), which is made only on
-request.
+The switch is a namespace with a bridge. Each node's eth0 is the veth peer of a bridge port named after the
+node. Partitions and packet loss are nftables drop rules in the switch, so nodes cannot see or undo them, they
+survive node restarts, and they apply to all frames, including ARP. The host's network is unchanged except for
+the optional host link.
 """
 
 from __future__ import annotations
@@ -19,11 +16,11 @@ from swarmpy.lab.layout import SWITCH, Lab, Node, locked
 from swarmpy.lab.processes import Process, run
 
 BlockedPath = tuple[str, str]
-"""Frames from the first node's port to the second's are dropped."""
+"""(source, target): frames from the source node's port to the target's are dropped."""
 
 
 def create_switch(init: Process, gateway: Node) -> None:
-    """Make the bridge. It is everybody's default route and answers at once that nothing is out there."""
+    """Create the bridge. As the default gateway, it rejects external destinations as unreachable."""
     _ip(
         init,
         "link set lo up",
@@ -39,12 +36,12 @@ def create_switch(init: Process, gateway: Node) -> None:
 
 
 def has_ipv6() -> bool:
-    """Whether this machine's kernel has IPv6: a lab does without it where not."""
+    """Return whether the host kernel has IPv6. Without it, the lab is IPv4-only."""
     return Path("/proc/sys/net/ipv6").exists()
 
 
 def attach_node(lab: Lab, node: Node, init: Process, switch: Process) -> None:
-    """Lay the node's cable and give it its address. A cable of the node's former life is replaced."""
+    """Connect the node to the switch and assign its addresses, replacing any veth from a previous boot."""
     remove_veth(node, switch)
     peer = f"peer name eth0 address {node.mac} netns {init.pid}"
     _ip(
@@ -68,17 +65,17 @@ def attach_node(lab: Lab, node: Node, init: Process, switch: Process) -> None:
 
 
 def detach_node(node: Node, switch: Process) -> None:
-    """Take the node's cable out of the switch: nothing it still sends arrives, not even a goodbye."""
+    """Detach the node's veth from the bridge, so that not even a FIN or RST gets out."""
     _ip(switch, f"link set {node.name} nomaster", force=True)
 
 
 def remove_veth(node: Node, switch: Process) -> None:
-    """Remove what is left of a dead node's cable; the kernel does so by itself, but not at once."""
+    """Delete a dead node's veth. The kernel does so too, but asynchronously."""
     _ip(switch, f"link del {node.name}", force=True)
 
 
 def create_host_link(lab: Lab, switch: Process) -> str:
-    """A cable from this machine itself to the switch; returns the name of its end here."""
+    """Connect the host to the switch with a veth pair and return the host-side interface name."""
     name = f"lab{lab.subnet}"
     _ip(switch, f"link add host type veth peer name {name} netns 1", "link set host master br0 up")
     run(["ip", "addr", "add", f"10.99.{lab.subnet}.253/24", "dev", name])
@@ -87,7 +84,7 @@ def create_host_link(lab: Lab, switch: Process) -> str:
 
 
 def blocked_paths(lab: Lab) -> list[BlockedPath]:
-    """What is cut now."""
+    """Return the currently blocked paths."""
     path = lab.folder / "cuts.json"
     return [(a, b) for a, b in json.loads(path.read_text())] if path.exists() else []
 
@@ -95,7 +92,9 @@ def blocked_paths(lab: Lab) -> list[BlockedPath]:
 def partition(
     lab: Lab, switch: Process, nodes: Sequence[str], others: Sequence[str], *, one_way: bool
 ) -> list[BlockedPath]:
-    """Cut `nodes` off from `others`; with one_way only what `nodes` send is lost. Returns all cuts."""
+    """Partition `nodes` from `others` and return all blocked paths. `one_way` drops only frames from
+    `nodes`.
+    """
     with locked(lab.folder / "lab.json"):
         blocked = set(blocked_paths(lab))
         for source in nodes:
@@ -108,19 +107,19 @@ def partition(
 
 
 def loss_rates(lab: Lab) -> dict[str, float]:
-    """Per cent of the frames that are lost now in each direction of a node's cable, by the node's name."""
+    """Return the current frame loss in percent per direction, by node name."""
     path = lab.folder / "losses.json"
     return dict(json.loads(path.read_text())) if path.exists() else {}
 
 
 def set_packet_loss(lab: Lab, switch: Process, nodes: Sequence[str], percent: float) -> None:
-    """From now on lose so many of the frames to and from `nodes`, each by chance of its own."""
+    """Drop each frame to or from `nodes` independently with probability `percent`."""
     with locked(lab.folder / "lab.json"):
         _apply_faults(lab, switch, blocked_paths(lab), loss_rates(lab) | dict.fromkeys(nodes, percent))
 
 
 def heal(lab: Lab, switch: Process) -> None:
-    """Undo all cuts and losses."""
+    """Remove all partitions and packet loss."""
     with locked(lab.folder / "lab.json"):
         _apply_faults(lab, switch, [], {})
 

@@ -1,8 +1,4 @@
-"""One node's life: booting it, its programs (Engine, swarmpy daemon, registry), killing and starting them.
-
-What belongs here: what runs on a node and how. What does not: the lab as a whole (lab.py) and its cables
-(network.py).
-"""
+"""Lifecycle of one lab node and its programs: Docker Engine, swarmpy daemon and registry."""
 
 from __future__ import annotations
 
@@ -24,48 +20,51 @@ from swarmpy.lab.processes import Process, log_tail, read_pid_file, run, spawn, 
 PROGRAMS = ("engine", "daemon")
 MOUNT_POINTS = ("/var/lib/docker", "/var/lib/swarmpy")
 _BCRYPT = "$2y$05$CCCCCCCCCCCCCCCCCCCCC..gW2XyDCKbuE5UXrgvB9KCQKDwf/Sui"
-"""Of layout.LOCKED_REGISTRY_PASSWORD: the registry reads no other kind of hash."""
+"""bcrypt hash of `layout.AUTH_REGISTRY_PASSWORD`. The registry supports no other hash."""
 
 
 def init_process(lab: Lab, node: Node) -> Process | None:
-    """The node's first process, if the node is up."""
+    """Return the node's init process, or None if the node is down."""
     return read_pid_file(lab.node_dir(node) / "pid")
 
 
 def require_running(lab: Lab, node: Node) -> Process:
-    """The node's first process. Raises LabError when the node is down."""
+    """Return the node's init process. Raises LabError if the node is down."""
     init = init_process(lab, node)
     if init is None and node.name == layout.SWITCH:
         raise LabError(
-            f"the switch of lab {lab.name} is down, as after a restart of this machine: "
-            f"remove the lab with `swarmpy lab down --name {lab.name}` and make it anew"
+            f"the switch of lab {lab.name} is down, for example after a host reboot: remove the lab "
+            f"with `swarmpy lab down --name {lab.name}` and create it again"
         )
     if init is None:
         raise LabError(
-            f"node {node.name} of lab {lab.name} is down; "
-            f"`swarmpy lab start {node.name} --name {lab.name}` starts it"
+            f"node {node.name} of lab {lab.name} is down; start it with `swarmpy lab start {node.name} "
+            f"--name {lab.name}`"
         )
     return init
 
 
 def engine_socket(lab: Lab, node: Node) -> Path:
-    """The node's Engine, as a socket that works from outside."""
+    """Return the host path of the node's Engine socket."""
     return lab.node_dir(node) / "sockets" / "docker.sock"
 
 
 def swarmpy_socket(lab: Lab, node: Node) -> Path:
-    """The node's swarmpy daemon, as a socket that works from outside."""
+    """Return the host path of the node's swarmpy socket."""
     return lab.node_dir(node) / "sockets" / "swarmpy" / "swarmpy.sock"
 
 
 def log_path(lab: Lab, node: Node, component: str) -> Path:
-    """Where a program of the node writes its output."""
+    """Return the log path of one of the node's programs."""
     return lab.node_dir(node) / "log" / f"{component}.log"
 
 
 def environment() -> dict[str, str]:
-    """For whatever runs in a node: swarmpy first on the path, nothing that points at another cluster, or at a
-    proxy, which no node reaches."""
+    """Return the environment for processes in a node.
+
+    Puts swarmpy first on PATH and drops variables that point to another cluster or to a proxy, which nodes
+    cannot reach.
+    """
     excluded_prefixes = ("SWARMPY_", "DOCKER_")
     env = {
         k: v
@@ -78,11 +77,11 @@ def environment() -> dict[str, str]:
     return env
 
 
-# ---------------------------------------------------------------- the node
+# ---------------------------------------------------------------- node lifecycle
 
 
 def prepare(lab: Lab, node: Node, *, driver: str) -> None:
-    """Make the node's folder: its own /etc and data folders, and what its first process must know."""
+    """Create the node's directory with a private /etc, data directories and boot.json."""
     node_dir = lab.node_dir(node)
     for part in ("log", "sockets/swarmpy", "docker", "swarmpy"):
         (node_dir / part).mkdir(parents=True, mode=0o700)
@@ -105,11 +104,11 @@ def prepare(lab: Lab, node: Node, *, driver: str) -> None:
 
 
 def boot(lab: Lab, node: Node) -> Process:
-    """Start the node's first process in fresh namespaces; as after power-on, nothing else runs yet."""
+    """Start the node's init process in new namespaces. No other program is started."""
     if init_process(lab, node) is not None:
-        raise LabError(f"node {node.name} of lab {lab.name} runs already")
+        raise LabError(f"node {node.name} of lab {lab.name} is already running")
     node_dir = lab.node_dir(node)
-    wait_until(lambda: cgroups.remove(_cgroup(lab, node)), 10, f"groups of {node.name} are in use")
+    wait_until(lambda: cgroups.remove(_cgroup(lab, node)), 10, f"the cgroups of {node.name} are still in use")
     for stale in (node_dir / "sockets").rglob("*.sock"):
         stale.unlink()
     result = subprocess.run(
@@ -127,7 +126,7 @@ def boot(lab: Lab, node: Node) -> Process:
 
 
 def kill(lab: Lab, node: Node) -> None:
-    """Power off: kill -9 the first process, and with it all that runs in the node."""
+    """Simulate power loss: SIGKILL the init process, which kills every process in the node."""
     require_running(lab, node).kill()
 
 
@@ -136,8 +135,8 @@ def _cgroup(lab: Lab, node: Node) -> str:
 
 
 def _write(path: Path, text: str) -> None:
-    # A copy of this machine's /etc holds links: resolv.conf into a /run that the node does not have, maybe
-    # docker/ into a folder of this machine's own Engine.
+    # The copied /etc may contain symlinks: resolv.conf into a /run that the node lacks, or docker/ into the
+    # host Engine's directory.
     for link in (path.parent, path):
         if link.is_symlink():
             link.unlink()
@@ -145,23 +144,25 @@ def _write(path: Path, text: str) -> None:
     path.write_text(text)
 
 
-# ---------------------------------------------------------------- its programs
+# ---------------------------------------------------------------- programs
 
 
 def find_program(lab: Lab, node: Node, component: str) -> Process | None:
-    """The node's running Engine, daemon or registry."""
+    """Return the node's Engine, daemon or registry process, or None if it is not running."""
     return read_pid_file(lab.node_dir(node) / f"{component}.pid")
 
 
 def start_engine(lab: Lab, node: Node) -> None:
-    """Start the node's Docker Engine and wait until it answers."""
+    """Start the node's Docker Engine and wait until it responds."""
     socket = engine_socket(lab, node)
     command = ["dockerd", "-H", "unix:///run/docker.sock", "-H", f"unix://{socket}"]
     _start_program(lab, node, "engine", [*command, "--pidfile", "/run/docker.pid"], socket)
 
 
 def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = ()) -> None:
-    """Start the node's swarmpy daemon and wait until it answers. `under`: words before its command line."""
+    """Start the node's swarmpy daemon and wait until it responds. `wrapper` is prepended to its command
+    line.
+    """
     command = [*wrapper, sys.executable, "-m", "swarmpy", "daemon", "--state-dir", "/var/lib/swarmpy"]
     command += ["--socket", "/run/swarmpy/swarmpy.sock", "--engine", "unix:///run/docker.sock"]
     command += ["--balancer", lab.balancer]
@@ -169,7 +170,7 @@ def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = ()) -> None:
 
 
 def start_registries(lab: Lab, node: Node) -> None:
-    """Start the open registry and the one that asks for a password; both serve the same images."""
+    """Start the unauthenticated and the password-protected registry. Both serve the same images."""
     node_dir = lab.node_dir(node)
     _write(node_dir / "users", f"{layout.AUTH_REGISTRY_USER}:{_BCRYPT}\n")
     for component, port, auth in (
@@ -187,46 +188,46 @@ def start_registries(lab: Lab, node: Node) -> None:
         }
         if auth is not None:
             settings["auth"] = {"htpasswd": {"realm": "lab", "path": str(auth)}}
-        _write(node_dir / f"{component}.yml", json.dumps(settings))  # JSON is YAML
+        _write(node_dir / f"{component}.yml", json.dumps(settings))  # JSON is valid YAML
         _start_program(
             lab, node, component, ["docker-registry", "serve", str(node_dir / f"{component}.yml")], None
         )
 
 
 def kill_program(lab: Lab, node: Node, component: str) -> None:
-    """kill -9 one program of the node; what it had started lives on."""
+    """Send SIGKILL to one of the node's programs. Its children keep running."""
     require_running(lab, node)
     process = find_program(lab, node, component)
     if process is None:
-        raise LabError(f"the {component} of node {node.name} does not run")
+        raise LabError(f"the {component} of node {node.name} is not running")
     process.kill()
 
 
 def signal_program(lab: Lab, node: Node, component: str, signum: signal.Signals) -> None:
-    """Send one program of the node a signal. Raises LabError where it does not run."""
+    """Send a signal to one of the node's programs. Raises LabError if it is not running."""
     process = find_program(lab, node, component)
     if process is None:
-        raise LabError(f"the {component} of node {node.name} does not run")
+        raise LabError(f"the {component} of node {node.name} is not running")
     os.kill(process.pid, signum)
 
 
 def _start_program(lab: Lab, node: Node, component: str, command: list[str], socket: Path | None) -> None:
     init = require_running(lab, node)
     if find_program(lab, node, component) is not None:
-        raise LabError(f"the {component} of node {node.name} runs already")
+        raise LabError(f"the {component} of node {node.name} is already running")
     log = log_path(lab, node, component)
     procs_files = cgroups.procs_files(_cgroup(lab, node))
     process = spawn(init, command, log=log, procs=procs_files, env=environment())
     write_pid_file(lab.node_dir(node) / f"{component}.pid", process)
     if socket is None:
         return
-    message = f"the {component} of node {node.name} does not answer on its socket"
+    message = f"the {component} of node {node.name} is not responding on its socket"
     try:
         wait_until(lambda: not process.is_alive() or engine_client.ping(socket), 60, message)
     except LabError as error:
-        raise LabError(f"{error}; its last words: {log_tail(log)}") from None
+        raise LabError(f"{error}; last log lines: {log_tail(log)}") from None
     if not process.is_alive():
-        raise LabError(f"the {component} of node {node.name} ended at once: {log_tail(log)}")
+        raise LabError(f"the {component} of node {node.name} exited during startup: {log_tail(log)}")
 
 
 def _engine_config(lab: Lab, driver: str) -> Mapping[str, object]:
@@ -239,14 +240,14 @@ def _engine_config(lab: Lab, driver: str) -> Mapping[str, object]:
         "storage-driver": driver,
         "live-restore": True,
         "userland-proxy": False,
-        # Plain names (web:1) are found in the lab's registry, as they would be on the public one.
+        # Unqualified names (web:1) resolve to the lab's registry instead of Docker Hub.
         "registry-mirrors": [f"http://{lab.registry}"],
         "insecure-registries": [f"{host}:{port}" for host in (registry, "registry") for port in ports],
     }
 
 
 def detect_storage_driver(directory: Path) -> str:
-    """overlay2 where the lab's file system can carry it, else vfs (slower, works everywhere)."""
+    """Return overlay2 if the lab's file system supports it, otherwise the slower vfs."""
     probe = directory / "probe"
     for part in ("lower", "upper", "work", "merged"):
         (probe / part).mkdir(parents=True)

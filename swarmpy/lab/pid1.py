@@ -1,11 +1,8 @@
-"""The first process of a node: makes the node's namespaces and its private view of the machine, then reaps.
+"""Init process of a lab node: creates its namespaces and mounts, then reaps orphans.
 
-What belongs here: what must happen from inside, before anything else runs in the node. What does not: wiring
-and programs, which are brought in from outside (network.py, nodes.py).
-
-Run as `python -m swarmpy.lab.pid1 FOLDER`; FOLDER/boot.json says hostname, control group and binds
-([source, target] pairs). Returns as soon as the node is ready: then its identity is in FOLDER/pid, and the
-node lives until that process is killed, which takes everything in it along.
+Run as `python -m swarmpy.lab.pid1 DIR`. DIR/boot.json gives the hostname, cgroup and bind mounts ([source,
+target] pairs). The command returns once the node is ready and its PID is in DIR/pid. Killing that process
+kills everything in the node. Networking and programs are set up from outside.
 """
 
 from __future__ import annotations
@@ -36,14 +33,14 @@ _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
 
 
 def main(directory: Path) -> int:
-    """Become the parent of a node. Returns 0 once the node is ready."""
+    """Create the namespaces and fork the node's init process. Returns 0 once the node is ready."""
     boot = json.loads((directory / "boot.json").read_text())
     cgroups.create(boot["cgroup"])
     cgroups.enter(boot["cgroup"])
     for name, flag in _CLONE_FLAGS.items():
         if _LIBC.unshare(flag) != 0:
             reason = os.strerror(ctypes.get_errno())
-            raise LabError(f"the kernel refuses a new {name} namespace ({reason}); the lab needs one")
+            raise LabError(f"cannot create a {name} namespace ({reason}); the lab requires one")
     cgroups.enter_leaf(boot["cgroup"])
     go_read, go_write = os.pipe()
     ready_read, ready_write = os.pipe()
@@ -51,7 +48,7 @@ def main(directory: Path) -> int:
     if child == 0:
         os.close(go_write)
         os.close(ready_read)
-        if os.read(go_read, 1) != b"g":  # the parent died before it wrote down who we are
+        if os.read(go_read, 1) != b"g":  # the parent died before writing the PID file
             os._exit(1)
         _run_init(boot, ready_write)
     os.close(go_read)
@@ -60,12 +57,14 @@ def main(directory: Path) -> int:
     os.write(go_write, b"g")
     status = b"".join(iter(lambda: os.read(ready_read, 4096), b""))
     if status != b"ready":
-        raise LabError(status.decode() or "the node's first process died while it set the node up")
+        raise LabError(status.decode() or "the node's init process died during setup")
     return 0
 
 
 def _run_init(boot: dict[str, object], ready: int) -> NoReturn:
-    """Set the node up, say so, and reap for ever. Any failure is said through `ready`, and ends the node."""
+    """Set up the node, report readiness or the error on the `ready` pipe, then reap orphans. Exits on
+    error.
+    """
     os.setsid()
     try:
         _set_up_mounts(boot)
@@ -81,14 +80,16 @@ def _run_init(boot: dict[str, object], ready: int) -> NoReturn:
 
 
 def _detach_stdio() -> None:
-    """Whoever reads our parent's output must see its end when the parent returns, not when the node dies."""
+    """Redirect stdio to /dev/null, so that the caller sees EOF when the parent exits, not when the node
+    does.
+    """
     devnull = os.open(os.devnull, os.O_RDWR)
     for fd in (0, 1, 2):
         os.dup2(devnull, fd)
 
 
 def _reap() -> NoReturn:
-    """Collect every orphan. Signals have no default effect on a namespace's first process."""
+    """Reap orphans forever. Default signal actions do not apply to a PID namespace's init process."""
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     while True:
         try:
@@ -98,10 +99,10 @@ def _reap() -> NoReturn:
 
 
 def _set_up_mounts(boot: dict[str, object]) -> None:
-    """The node's own /proc, /run, /sys, /etc and data folders, over what it shares with the machine."""
+    """Mount the node's private /proc, /run, /sys, /etc and data directories over the host's file system."""
     hierarchies = cgroups.list_hierarchies()
-    # Nothing that is mounted here reaches the machine. What the machine unmounts goes here, too: otherwise a
-    # disk that it ejects would be in use until the lab is gone.
+    # Slave propagation: the node's mounts do not reach the host, but host unmounts reach the node. Otherwise
+    # a disk unmounted on the host would stay busy until the lab is removed.
     _mount("none", "/", "", _MS_REC | _MS_SLAVE)
     _mount("proc", "/proc", "proc")
     binds = boot["binds"]
@@ -109,8 +110,7 @@ def _set_up_mounts(boot: dict[str, object]) -> None:
     for source, target in binds:
         if not target.startswith("/run/"):
             _mount(source, target, "", _MS_BIND)
-    # Binds into /run need their sources before the new /run hides nothing of theirs: layout.plan sees to it
-    # that no lab lives below /run.
+    # The new /run does not hide any bind source, because `layout.plan` rejects labs under /run.
     _mount("tmpfs", "/run", "tmpfs", data="mode=755")
     Path("/run/lock").mkdir(mode=0o1777)
     for source, target in binds:

@@ -1,7 +1,4 @@
-"""Can this machine carry a lab? Asked before anything is begun, answered in sentences.
-
-What belongs here: checks without lasting effect. What does not: installing what is missing (tools/setup.sh).
-"""
+"""Preflight checks that the host can run a lab. Nothing is installed; `tools/setup.sh` does that."""
 
 from __future__ import annotations
 
@@ -32,37 +29,37 @@ _REQUIRED_PROGRAMS = {
 }
 _SYSTEM_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"
 SWARMPY = shlex.quote(str(Path(sys.executable).parent / "swarmpy"))
-"""The command by its whole path: sudo has a path of its own, which holds no virtual environment."""
+"""Absolute path of the command, since sudo's PATH does not include the virtual environment."""
 SUDO_HINT = f"run it with sudo: sudo {SWARMPY} lab ..."
 
 
 def check_host() -> None:
-    """Raise LabError with everything that stands in the way of a lab here."""
+    """Raise LabError if the host lacks the privileges, packages or kernel features that a lab needs."""
     if os.geteuid() != 0:
-        raise LabError(f"the lab makes namespaces and network links, so it needs root; {SUDO_HINT}")
-    os.environ["PATH"] = f"{os.environ.get('PATH', '')}:{_SYSTEM_PATH}"  # sudo and cron give short ones
+        raise LabError(f"the lab needs root to create namespaces and network links; {SUDO_HINT}")
+    os.environ["PATH"] = f"{os.environ.get('PATH', '')}:{_SYSTEM_PATH}"  # sudo and cron set a minimal PATH
     missing = sorted({pkg for name, pkg in _REQUIRED_PROGRAMS.items() if shutil.which(name) is None})
     if "busybox-static" not in missing and not is_static(find_busybox()):
         missing.append("busybox-static")
     if missing:
         raise LabError(
-            f"the lab needs what these packages bring: {' '.join(missing)}; "
-            f"`make setup` installs them, or: apt-get install {' '.join(missing)}"
+            f"the lab requires missing packages: {' '.join(missing)}; run `make setup`, or: apt-get "
+            f"install {' '.join(missing)}"
         )
-    for kind, description in (("bridge", "bridges"), ("veth", "virtual cables"), ("vxlan", "VXLAN")):
+    for kind, description in (("bridge", "bridges"), ("veth", "veth pairs"), ("vxlan", "VXLAN")):
         _check_link_type(kind, description)
 
 
 def check_ipvs() -> None:
-    """Load IPVS for all nodes. Raises LabError where this machine's kernel has none."""
+    """Load the IPVS modules for all nodes. Raises LabError if the host kernel lacks them."""
     try:
         kernel.load_modules()
     except NetworkError as error:
-        raise LabError(f"--balancer ipvs cannot be: {error}") from None
+        raise LabError(f"cannot use --balancer ipvs: {error}") from None
 
 
 def find_busybox() -> Path:
-    """This machine's busybox."""
+    """Return the path of the host's busybox."""
     found = shutil.which("busybox")
     if found is None:
         raise LabError("the lab builds its images from busybox: apt-get install busybox-static")
@@ -70,7 +67,7 @@ def find_busybox() -> Path:
 
 
 def is_static(program: Path) -> bool:
-    """Whether an ELF program needs no loader, so that it runs in an image that holds nothing else."""
+    """Return whether an ELF binary is statically linked and can run in an otherwise empty image."""
     head = program.read_bytes()[:4096]
     if head[:4] != b"\x7fELF":
         return False
@@ -82,17 +79,17 @@ def is_static(program: Path) -> bool:
 
 
 def _check_link_type(kind: str, description: str) -> None:
-    """Make a link of this kind in a namespace that is gone at once."""
+    """Check that a link of type `kind` can be created, using a temporary network namespace."""
     extra = ["id", "1", "dstport", "4789"] if kind == "vxlan" else []
     command = ["unshare", "-n", "ip", "link", "add", "probe0", "type", kind, *extra]
     result = subprocess.run(command, check=False, capture_output=True, text=True)
     if result.stderr.startswith("unshare:"):
         raise LabError(
-            f"root may not make namespaces here ({result.stderr.strip()}); "
-            "in a container a lab needs --privileged"
+            f"cannot create namespaces, even as root ({result.stderr.strip()}); in a container, the "
+            "lab needs --privileged"
         )
     if result.returncode:
         raise LabError(
-            f"this kernel gives the lab no {description} (`ip link add type {kind}`: {result.stderr.strip()}); "
-            f"load the module {kind}, or use a kernel that has it"
+            f"this kernel does not support {description} (`ip link add type {kind}`: "
+            f"{result.stderr.strip()}); load the {kind} module, or use a kernel that has it"
         )

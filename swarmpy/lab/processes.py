@@ -1,8 +1,4 @@
-"""Processes of a lab as seen from this machine: who they are, whether they live, ending and entering them.
-
-What belongs here: process identities that survive the reuse of a number, and running things inside a node.
-What does not: what a node consists of (nodes.py).
-"""
+"""Host-side process management: identities that are safe against PID reuse, and running commands in nodes."""
 
 from __future__ import annotations
 
@@ -21,31 +17,31 @@ from swarmpy.lab.errors import LabError
 NSENTER_FLAGS = ("-m", "-u", "-i", "-n", "-p", "-C")
 MAX_TIMEOUT_SCALE = 100
 SLOW_CPU_BASELINE = 0.002
-"""Seconds that a slow processor takes for `_work`; usual ones take half of that."""
+"""Seconds that a slow CPU takes for `_time_benchmark`. A typical CPU takes half as long."""
 _slowdown_cache = (float("-inf"), 1.0)
-"""When it was measured last, and what was found."""
+"""(time of the last measurement, slowdown factor)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A process by its number here and the clock tick it was born at, which no successor shares."""
+    """A process identified by host PID and start time in clock ticks, which guards against PID reuse."""
 
     pid: int
     start_time: int
 
     def is_alive(self) -> bool:
-        """Whether it still runs; a zombie does not."""
+        """Return whether the process is running. Zombies count as dead."""
         return _stat(self.pid) == (self.start_time, True)
 
     def kill(self) -> None:
-        """kill -9, and wait until it is gone. Gone already is fine."""
+        """Send SIGKILL and wait for the process to exit. Does nothing if it is already dead."""
         if self.is_alive():
             os.kill(self.pid, signal.SIGKILL)
-        wait_until(lambda: not self.is_alive(), 10, f"process {self.pid} does not go after kill -9")
+        wait_until(lambda: not self.is_alive(), 10, f"process {self.pid} is still running after kill -9")
 
 
 def _stat(pid: int) -> tuple[int, bool] | None:
-    """(birth tick, runs) of a process; None when there is none."""
+    """Return (start time, is running) for `pid`, or None if it does not exist."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -54,22 +50,22 @@ def _stat(pid: int) -> tuple[int, bool] | None:
 
 
 def identify(pid: int) -> Process:
-    """The process that has this number now. Raises LabError when there is none."""
+    """Return the process that currently has `pid`. Raises LabError if there is none."""
     stat = _stat(pid)
     if stat is None:
-        raise LabError(f"process {pid} ended at once")
+        raise LabError(f"process {pid} exited immediately")
     return Process(pid, stat[0])
 
 
 def write_pid_file(path: Path, process: Process) -> None:
-    """Write a process's identity down, atomically."""
+    """Atomically write the process's PID and start time to `path`."""
     temp_path = path.with_suffix(".new")
     temp_path.write_text(json.dumps([process.pid, process.start_time]))
     temp_path.rename(path)
 
 
 def read_pid_file(path: Path) -> Process | None:
-    """The living process written down at `path`; None when it is gone or nothing was written."""
+    """Return the process recorded at `path`, or None if it is dead or the file is missing."""
     try:
         process = Process(*json.loads(path.read_text()))
     except FileNotFoundError:
@@ -78,7 +74,7 @@ def read_pid_file(path: Path) -> Process | None:
 
 
 def find_by_cmdline(args: Sequence[str]) -> list[Process]:
-    """All processes of this machine whose command line ends with `words`."""
+    """Return all host processes whose command line ends with `args`."""
     tail = [word.encode() for word in args]
     found = []
     for entry in Path("/proc").iterdir():
@@ -95,7 +91,7 @@ def find_by_cmdline(args: Sequence[str]) -> list[Process]:
 
 
 def _host_pid(namespace_pid: int, init: Process) -> int:
-    """This machine's number of the process that has number `inside` in the node of `init`."""
+    """Translate `namespace_pid` from the PID namespace of `init` to a host PID."""
     pid_namespace = os.readlink(f"/proc/{init.pid}/ns/pid")
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -108,11 +104,11 @@ def _host_pid(namespace_pid: int, init: Process) -> int:
                     return int(entry.name)
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
-    raise LabError("it ended at once")
+    raise LabError("the process exited immediately")
 
 
 def nsenter_command(init: Process, command: Iterable[str], procs: Iterable[Path] = ()) -> list[str]:
-    """The command line that runs `command` inside the node of `init` (and in its cgroups, where given)."""
+    """Return the command line that runs `command` in the namespaces of `init` and the cgroups in `procs`."""
     enter = ["nsenter", "-t", str(init.pid), *NSENTER_FLAGS, "--wd=/", "--", *command]
     cgroup_writes = [f"echo 0 > {shlex.quote(str(path))}" for path in procs]
     if not cgroup_writes:
@@ -128,10 +124,10 @@ def spawn(
     procs: Iterable[Path] = (),
     env: Mapping[str, str],
 ) -> Process:
-    """Start a program in the background of a node; its output is appended to `log`.
+    """Start a background program in a node, appending its output to `log`.
 
-    Its parent becomes the node's first process, so nothing outside the node holds or reaps it. Raises
-    LabError when it cannot be started or ends at once.
+    It is reparented to the node's init process, so nothing outside the node has to reap it. Raises LabError
+    if it cannot be started or exits immediately.
     """
     background = 'setsid "$@" </dev/null >>"$LAB_LOG" 2>&1 & echo $!'
     argv = nsenter_command(init, ["sh", "-c", background, "sh", *command], procs)
@@ -148,11 +144,13 @@ def spawn(
     try:
         return identify(_host_pid(int(result.stdout), init))
     except LabError as error:
-        raise LabError(f"{command[0]}: {error}; its last words: {log_tail(log)}") from None
+        raise LabError(f"{command[0]}: {error}; last log lines: {log_tail(log)}") from None
 
 
 def run(command: Sequence[str], *, text: str = "", env: Mapping[str, str] | None = None) -> str:
-    """Run a program of this machine with `text` as its input; its output. Raises LabError with its words."""
+    """Run a host command with `text` on stdin and return its stdout. Raises LabError with its output on
+    failure.
+    """
     result = subprocess.run(command, check=False, capture_output=True, text=True, input=text, env=env)
     if result.returncode:
         output = (result.stderr or result.stdout).strip()
@@ -161,7 +159,7 @@ def run(command: Sequence[str], *, text: str = "", env: Mapping[str, str] | None
 
 
 def log_tail(log: Path, lines: int = 5) -> str:
-    """The end of a log, for an error message."""
+    """Return the last lines of a log, for an error message."""
     try:
         return " | ".join(log.read_text(errors="replace").splitlines()[-lines:]) or "(none)"
     except FileNotFoundError:
@@ -169,9 +167,11 @@ def log_tail(log: Path, lines: int = 5) -> str:
 
 
 def timeout_scale() -> float:
-    """How many times longer than elsewhere everything may take: $SWARMPY_LAB_PATIENCE, for machines that are
-    emulated; where it is not set, as slow as the processor is now. Raises LabError for what is no number from
-    1 to MOST_PATIENCE."""
+    """Return the factor applied to all lab timeouts.
+
+    This is $SWARMPY_LAB_PATIENCE if set (for emulated hosts), otherwise `cpu_slowdown()`. Raises LabError
+    unless the variable is a number from 1 to `MAX_TIMEOUT_SCALE`.
+    """
     raw = os.environ.get("SWARMPY_LAB_PATIENCE")
     if raw is None:
         return cpu_slowdown()
@@ -180,14 +180,16 @@ def timeout_scale() -> float:
     except ValueError:
         scale = 0.0
     if not 1 <= scale <= MAX_TIMEOUT_SCALE:
-        raise LabError(f"SWARMPY_LAB_PATIENCE is a number from 1 to {MAX_TIMEOUT_SCALE}, not {raw!r}")
+        raise LabError(f"SWARMPY_LAB_PATIENCE must be a number from 1 to {MAX_TIMEOUT_SCALE}, not {raw!r}")
     return scale
 
 
 def cpu_slowdown() -> float:
-    """How many times slower than a slow one this processor is at the moment, at least 1: hosts of virtual
-    machines give them less at times. Measured by two milliseconds of work, every ten seconds at most."""
-    global _slowdown_cache  # noqa: PLW0603  the machine's, as the clock is
+    """Return the current CPU slowdown relative to `SLOW_CPU_BASELINE`, at least 1.
+
+    A VM's CPU share varies over time. The benchmark takes about 2 ms and is repeated at most every 10 s.
+    """
+    global _slowdown_cache  # noqa: PLW0603  CPU speed is host-wide
     now = time.monotonic()
     if now - _slowdown_cache[0] > 10:
         _slowdown_cache = (
@@ -205,20 +207,25 @@ def _time_benchmark() -> float:
 
 
 def wait_until(condition: Callable[[], bool], seconds: float, message: str) -> None:
-    """Wait for a condition, looking 50 times a second (see `pause`). Raises LabError(otherwise) after
-    `seconds`, times `patience`."""
+    """Poll `condition` every 20 ms (see `poll_delay`) until it is true.
+
+    Raises LabError with `message` after `seconds` multiplied by `timeout_scale()`.
+    """
     start, limit = time.monotonic(), 0.0
     while True:
         started = time.monotonic()
         if condition():
             return
-        limit = max(limit, seconds * timeout_scale())  # a machine may become slow meanwhile
+        limit = max(limit, seconds * timeout_scale())  # the host may slow down during the wait
         if time.monotonic() > start + limit:
             raise LabError(f"{message} (waited {limit:g} s)")
         time.sleep(poll_delay(0.02, started))
 
 
 def poll_delay(interval: float, started: float) -> float:
-    """Seconds until the next look, after one that began then: where everything is slow, looking must leave
-    the processors to what is waited for."""
+    """Return the delay in seconds after a poll that began at `started`.
+
+    On a slow host the delay is at least as long as the poll, so that polling does not starve the awaited
+    work.
+    """
     return interval if timeout_scale() == 1 else max(interval, time.monotonic() - started)

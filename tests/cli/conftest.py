@@ -1,4 +1,4 @@
-"""Fixtures of the command line's tests: a fake daemon, and ways to run the two command lines against it."""
+"""CLI test fixtures: a fake daemon, and runners for the swarmpy and docker CLIs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 class Done:
-    """How a command line ended."""
+    """A command's exit code and output."""
 
     def __init__(self, code: int, out: str, err: str) -> None:
         self.code = code
@@ -38,7 +38,7 @@ def daemon(tmp_path: Path) -> Iterator[FakeDaemon]:
 
 @pytest.fixture
 def env(daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """The environment of both command lines: the same daemon, an empty home."""
+    """The environment for both CLIs: the same daemon and an empty home directory."""
     for name in ("DOCKER_CONTEXT", "DOCKER_CONFIG", "DOCKER_TLS_VERIFY", "DOCKER_API_VERSION"):
         monkeypatch.delenv(name, raising=False)
     for name, value in (("SWARMPY_HOST", daemon.host), ("DOCKER_HOST", daemon.host), ("HOME", str(tmp_path)),
@@ -63,7 +63,7 @@ def swarmpy(env: dict[str, str], capfd: pytest.CaptureFixture[str]) -> Run:
 
 @pytest.fixture
 def docker(env: dict[str, str]) -> Run:
-    """Run the real docker client, the judge of what a command should send and print."""
+    """Run the real docker CLI, the reference for requests and output."""
     require("docker_cli")
 
     def run(*words: str) -> Done:
@@ -76,7 +76,7 @@ def docker(env: dict[str, str]) -> Run:
 
 
 def start(env: dict[str, str], *words: str) -> subprocess.Popen[str]:
-    """Start a swarmpy command as a process of its own."""
+    """Start a swarmpy command in a subprocess."""
     return subprocess.Popen(
         [sys.executable, "-m", "swarmpy", *words], env=env, cwd=ROOT, text=True, stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE, stderr=subprocess.PIPE,

@@ -1,7 +1,4 @@
-"""The memory of the fake swarm daemon: nodes, services and tasks with consistent versions and names.
-
-What does not belong here: HTTP (`fake_swarm_daemon`).
-"""
+"""In-memory state of the fake daemon: nodes, services and tasks with consistent versions and names."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ STAMP = "2026-01-02T03:04:05.123456789Z"
 
 
 def network(network_id: str, name: str, **more: Any) -> dict[str, Any]:
-    """A network as the daemon lists it; fields in Docker's order."""
+    """Build a network as the daemon lists it, with fields in Docker's order."""
     found: dict[str, Any] = {
         "Name": name,
         "Id": network_id,
@@ -80,7 +77,7 @@ def node(node_id: str, hostname: str, role: str, state: str = "ready") -> dict[s
 
 
 class Cluster:
-    """The daemon's memory."""
+    """The fake daemon's cluster state."""
 
     def __init__(self) -> None:
         self.active = True

@@ -1,7 +1,7 @@
-"""A small swarm daemon for tests of the command line: HTTP on a unix socket over an in-memory cluster.
+"""Fake Swarm daemon for CLI tests: HTTP on a unix socket, backed by an in-memory cluster.
 
 It keeps services, tasks and nodes consistent (versions, previous specs, names), records every request, and
-moves tasks a few states on each time they are listed. It answers both `swarmpy` and the real `docker` client.
+advances tasks a few states each time they are listed. It serves both `swarmpy` and the real `docker` CLI.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ __all__ = ["DIGEST", "NODE_M", "NODE_W", "FakeDaemon"]
 
 
 class Handler(BaseHTTPRequestHandler):
-    """One connection."""
+    """Handles one connection."""
 
     protocol_version = "HTTP/1.1"
     server: FakeDaemon
 
     def log_message(self, *args: Any) -> None:
-        """Nothing: requests are recorded instead."""
+        """Suppress logging; requests are recorded instead."""
 
     def address_string(self) -> str:
         return "unix"
@@ -68,7 +68,7 @@ class Handler(BaseHTTPRequestHandler):
     def send_pieces(self, pieces: list[bytes]) -> None:
         self.send_response(200)
         self.send_header("Transfer-Encoding", "chunked")
-        self.send_header("Connection", "close")  # as the daemon does
+        self.send_header("Connection", "close")  # like the real daemon
         self.end_headers()
         for piece in pieces:
             self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
@@ -215,7 +215,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class FakeDaemon(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
-    """The daemon, serving from a thread of this process until `close`."""
+    """The fake daemon, served from a thread until `close`."""
 
     daemon_threads = True
     block_on_close = False
@@ -235,7 +235,7 @@ class FakeDaemon(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         self._thread.start()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A client that hangs up in the middle (Ctrl-C) is no error of the daemon's."""
+        """Ignore clients that disconnect mid-request, as on Ctrl-C."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
 
@@ -247,7 +247,7 @@ class FakeDaemon(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         self._thread.join(5)
 
     def sent(self, method: str, path: str) -> list[dict[str, Any]]:
-        """The recorded requests of that method whose path matches the pattern."""
+        """Return the recorded `method` requests whose path matches the pattern `path`."""
         return [
             request
             for request in self.cluster.requests

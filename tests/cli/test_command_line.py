@@ -1,4 +1,4 @@
-"""The command line as a whole: help, completion, the reference page, its cost, and the small grammars."""
+"""General CLI tests: help, completion, the reference page, import cost and value parsers."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def verbs() -> list[tuple[str, Command]]:
 
 
 @pytest.mark.parametrize(("path", "verb"), verbs(), ids=[path for path, _ in verbs()])
-def test_every_verb_runs_something_and_helps(path: str, verb: Command, swarmpy: Run) -> None:
+def test_every_command_has_handler_and_help(path: str, verb: Command, swarmpy: Run) -> None:
     module, _, function = verb.handler.partition(":")
     assert callable(getattr(import_module(module), function))
     if verb.raw:
@@ -61,7 +61,7 @@ def test_every_verb_runs_something_and_helps(path: str, verb: Command, swarmpy: 
                                   "swarm join-token", "swarm leave", "swarm update", "network create",
                                   "network ls", "network inspect", "network rm", "network prune",
                                   "network connect", "network disconnect"])  # fmt: skip
-def test_every_flag_of_docker_is_known(path: str, docker: Run) -> None:
+def test_every_docker_flag_is_recognized(path: str, docker: Run) -> None:
     import re
 
     noun, name = path.split()
@@ -72,7 +72,7 @@ def test_every_flag_of_docker_is_known(path: str, docker: Run) -> None:
     assert {item for pair in theirs for item in pair if item} - known == set()
 
 
-def test_top_help_names_every_command(swarmpy: Run) -> None:
+def test_root_help_lists_every_command(swarmpy: Run) -> None:
     text = swarmpy("--help").out
     assert all(f"  {word} " in text for word in (*commands.TOP_LEVEL, *commands.GROUPS))
     assert swarmpy().out == text
@@ -100,7 +100,7 @@ def test_flags_in_every_position(daemon: FakeDaemon, swarmpy: Run) -> None:
         "-d", "--name", "x"]  # fmt: skip
 
 
-def test_node_ls_loads_little(daemon: FakeDaemon, env: dict[str, str]) -> None:
+def test_node_ls_imports_few_modules(daemon: FakeDaemon, env: dict[str, str]) -> None:
     code = ("import sys; from swarmpy.cli.main import main; main(['node', 'ls']); "
             "print(sorted(sys.modules), file=sys.stderr)")  # fmt: skip
     done = subprocess.run(
@@ -111,7 +111,7 @@ def test_node_ls_loads_little(daemon: FakeDaemon, env: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])
-def test_help_loads_nothing_heavy(words: list[str]) -> None:
+def test_help_imports_no_heavy_modules(words: list[str]) -> None:
     code = f"import sys; from swarmpy.cli.main import main; main({words!r}); print(*sys.modules, file=sys.stderr)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert {name.split(".")[0] for name in done.stderr.split()} & (
@@ -179,7 +179,7 @@ def test_the_reference_page_is_up_to_date() -> None:
     assert (ROOT / "docs/reference/cli.md").read_text(encoding="utf-8") == render_page()
 
 
-def test_other_rooms_command_lines(swarmpy: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delegated_commands(swarmpy: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     import types
 
     fake = types.ModuleType("swarmpy.lab.main")
@@ -192,21 +192,21 @@ def test_other_rooms_command_lines(swarmpy: Run, monkeypatch: pytest.MonkeyPatch
 
 def test_explain_prints_every_verdict(daemon: FakeDaemon, swarmpy: Run) -> None:
     task = {"id": "t1", "name": "web.2.t1", "state": "pending", "desired": "running", "node": "",
-            "waits": ["it waits for a node", "and for its delay"], "until": 8000000000, "err": "x"}  # fmt: skip
+            "waits": ["waiting for a node", "waiting for the restart delay"], "until": 8000000000, "err": "x"}  # fmt: skip
     nodes = [{"node_id": "n1", "node": "node1", "fits": False, "reasons": ["insufficient memory", "drained"],
               "change": "add 512 MiB", "cost": 3},
              {"node_id": "n2", "node": "node2", "fits": True, "reasons": [], "change": "", "cost": 0}]  # fmt: skip
     daemon.explanation = {
-        "kind": "task", "id": "t1", "name": "web.2.t1", "summary": "it waits", "at": 5000000000, "tasks": [task],
+        "kind": "task", "id": "t1", "name": "web.2.t1", "summary": "pending", "at": 5000000000, "tasks": [task],
         "nodes": nodes, "smallest_change": "activate node1", "notes": ["the update is paused"],
         "new_field": {"rows": [1], "flag": True}}  # fmt: skip
     assert swarmpy("explain", "web.2").out.splitlines() == [
-        "web.2.t1: it waits",
+        "web.2.t1: pending",
         "",
-        "TASK      STATE     DESIRED   NODE      WAITS",
-        "web.2     Pending   Running   -         it waits for a node, and for its delay (for 3 seconds more)",
+        "TASK      STATE     DESIRED   NODE      DETAILS",
+        "web.2     Pending   Running   -         waiting for a node, waiting for the restart delay (for 3 seconds more)",
         "",
-        "NODE      FITS      WHY NOT                        WHAT WOULD HELP",
+        "NODE      FITS      REASON                         SUGGESTED CHANGE",
         "node1     no        insufficient memory, drained   add 512 MiB",
         "node2     yes       -                              -",
         "",
@@ -220,7 +220,7 @@ def test_explain_prints_every_verdict(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert '"smallest_change":"activate' in swarmpy("explain", "--json", "web.2").out
 
 
-def test_nodes_are_shown_with_their_versions(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_nodes_show_swarmpy_version(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert "VERSION" not in swarmpy("node", "ls").out.replace("ENGINE VERSION", "")
     for one, version in zip(daemon.cluster.nodes.values(), ("0.1.0", "0.2.0", ""), strict=False):
         one["Description"]["SwarmpyVersion"] = version
@@ -290,7 +290,7 @@ def test_natural_order() -> None:
     assert sorted(names, key=human.natural_sort_key) == ["a", "a1", "web", "web2.1", "web.9", "web.10"]
 
 
-def test_mounts_that_create_their_source() -> None:
+def test_mount_bind_create_src() -> None:
     assert parse_mount("type=bind,src=/a,dst=/b,bind-create-src") == {
         "Type": "bind", "Source": "/a", "Target": "/b", "BindOptions": {"CreateMountpoint": True}}  # fmt: skip
 
@@ -327,7 +327,7 @@ def test_templates(template: str, text: str) -> None:
     assert Template(template).render(data) == text
 
 
-def test_an_interrupt_while_the_command_line_loads_is_quiet() -> None:
+def test_interrupt_during_import_is_quiet() -> None:
     program = """
 import sys
 class Interrupted:

@@ -1,4 +1,4 @@
-"""What other programs left in Docker's configuration is read, or refused with a sentence."""
+"""Reading registry credentials from Docker's configuration, and errors for malformed files."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_credentials_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     '{"auths": {"registry.example:5000": {"username": ["x"]}}}',
     '{"auths": {"registry.example:5000": {"auth": "!\\u00e9"}}}',
 ])  # fmt: skip
-def test_a_configuration_of_another_shape_is_one_sentence(
+def test_malformed_config_gives_one_line_error(
     text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -40,7 +40,7 @@ def test_a_configuration_of_another_shape_is_one_sentence(
     assert "\n" not in refused.value.message
 
 
-def test_nulls_are_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_null_values_are_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     (tmp_path / "config.json").write_text('{"auths": null, "credHelpers": null, "credsStore": null}')
     assert json.loads(base64.urlsafe_b64decode(auth_header(IMAGE))) == {}
@@ -60,7 +60,7 @@ esac
 
 @pytest.fixture
 def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """Writes config.json, beside a real helper program called `test`."""
+    """Write config.json and a working credential helper named `test`."""
     (tmp_path / "docker-credential-test").write_text(HELPER)
     (tmp_path / "docker-credential-test").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
@@ -76,12 +76,12 @@ def sent(image: str) -> dict[str, str]:
     "config",
     [{"credsStore": "test"}, {"credsStore": "absent", "credHelpers": {"registry.example:5000": "test"}}],
 )
-def test_a_helper_is_asked(configure, config: dict) -> None:
+def test_credential_helper_is_used(configure, config: dict) -> None:
     configure(auths={"registry.example:5000": {}}, **config)
     assert sent(IMAGE) == {"serveraddress": "registry.example:5000", "username": "helped", "password": "s3"}
 
 
-def test_a_helper_may_have_a_token_or_nothing(configure) -> None:
+def test_helper_may_return_token_or_nothing(configure) -> None:
     configure(credsStore="test")
     assert sent("nginx") == {"serveraddress": "https://index.docker.io/v1/", "identitytoken": "t0"}
     assert sent("public.example/web") == {}
@@ -95,13 +95,13 @@ def test_a_helper_may_have_a_token_or_nothing(configure) -> None:
         ("test", "garbled.example/a", "Expecting"),
     ],
 )
-def test_a_helper_that_fails_is_named(configure, store: str, image: str, why: str) -> None:
+def test_failing_helper_is_named_in_error(configure, store: str, image: str, why: str) -> None:
     configure(credsStore=store)
     with pytest.raises(CommandError, match=f"docker-credential-{store} failed .*{why}"):
         auth_header(image)
 
 
-def test_the_variable_comes_first_for_the_registries_that_it_has(configure, monkeypatch) -> None:
+def test_auth_config_variable_takes_precedence_per_registry(configure, monkeypatch) -> None:
     configure(credsStore="test")
     entry = {"auth": base64.b64encode(b"ci:job").decode()}
     monkeypatch.setenv("DOCKER_AUTH_CONFIG", json.dumps({"auths": {"registry.example:5000": entry}}))

@@ -1,4 +1,4 @@
-"""What goes wrong, what it says, and the exit code: compared with docker where docker has the command."""
+"""Error messages and exit codes, compared with docker's where it has the command."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def _as_swarmpy(text: str) -> str:
 
 
 @pytest.mark.parametrize("line", WRONG)
-def test_refuses_as_docker_does(line: str, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_errors_match_docker(line: str, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     daemon.cluster.create(
         {"Name": "web", "TaskTemplate": {"ContainerSpec": {}}, "Mode": {"Replicated": {"Replicas": 1}}}
     )
@@ -153,18 +153,16 @@ swarm init --external-ca protocol=cfssl,url=https://x
 
 
 @pytest.mark.parametrize("line", NOT_YET)
-def test_what_is_not_there_yet_is_refused_with_a_sentence(
-    line: str, daemon: FakeDaemon, swarmpy: Run
-) -> None:
+def test_unsupported_features_are_rejected(line: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy(*shlex.split(line))
     assert done.code == 125
     assert "not supported by this version of swarmpy" in done.err
     assert not daemon.cluster.requests
 
 
-def test_options_of_a_log_driver_need_the_driver(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_log_opt_requires_log_driver(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "create", "--log-opt", "a=b", "img")
-    assert (done.code, done.err) == (1, "--log-opt needs --log-driver: options belong to a driver\n")
+    assert (done.code, done.err) == (1, "--log-opt requires --log-driver\n")
 
 
 @pytest.mark.parametrize("template", ["{{.ID", "{{.Nope}}", "{{foo .ID}}", "{{}}", "{{if .ID}}", "{{end}}", "{{.ID .Name}}",
@@ -183,10 +181,10 @@ def test_bad_templates(template: str, daemon: FakeDaemon, swarmpy: Run) -> None:
 @pytest.mark.parametrize(
     "field", ["Nope", "Spec.Nope", "Spec.Replicas", "Spec.TaskTemplate.ContainerSpec.Envs"]
 )
-def test_a_misspelled_field_fails_as_with_docker(
+def test_misspelled_template_field_fails_like_docker(
     field: str, daemon: FakeDaemon, swarmpy: Run, docker: Run
 ) -> None:
-    """Not so one that is empty: nobody could write a template for services with and without it."""
+    """An empty field must not fail, or no template could handle services both with and without it."""
     daemon.cluster.create({"Name": "web", "TaskTemplate": {"ContainerSpec": {}}})
     for run, code in ((docker, 1), (swarmpy, 64)):
         done = run("service", "inspect", "-f", f"{{{{.{field}}}}}", "web")
@@ -215,11 +213,11 @@ def test_only_unix_sockets(swarmpy: Run) -> None:
     for host in ("tcp://10.0.0.1:2376", "ssh://x", "unix://", "10.0.0.1:2375"):
         done = swarmpy("-H", host, "node", "ls")
         assert done.code == 1
-        assert "only over a unix socket" in done.err
+        assert "supports only unix sockets" in done.err
     assert socket_path("/run/x.sock") == "/run/x.sock"
 
 
-def test_where_the_daemon_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_address_resolution(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SWARMPY_HOST", raising=False)
     assert resolve_host("") == DEFAULT_HOST == "unix:///run/swarmpy/swarmpy.sock"
     monkeypatch.setenv("SWARMPY_HOST", "unix:///a")
@@ -227,7 +225,7 @@ def test_where_the_daemon_is(monkeypatch: pytest.MonkeyPatch) -> None:
     assert resolve_host("unix:///b") == "unix:///b"
 
 
-def test_something_else_on_the_socket(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_foreign_server_on_socket(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     import threading
 
     server = socket.socket(socket.AF_UNIX)
@@ -246,7 +244,8 @@ def test_something_else_on_the_socket(swarmpy: Run, tmp_path: Path, monkeypatch:
     thread.join(10)
     server.close()
     assert done.code == 1
-    assert "broke off GET /nodes" in done.err
+    assert done.err.startswith("lost the connection to the daemon at ")
+    assert " during GET /nodes: " in done.err
 
 
 INIT = f"""Swarm initialized: current node ({NODE_M}) is now a manager.
@@ -287,7 +286,7 @@ def test_init_join_token_leave(words: tuple[str, ...], daemon: FakeDaemon, swarm
     assert "Swarm: inactive" in swarmpy("info").out
 
 
-def test_init_sends_what_docker_sends(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_init_request_matches_docker(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     words = ("--advertise-addr", "eth0", "--listen-addr", "10.0.0.1", "--availability", "drain", "--autolock",
              "--default-addr-pool", "10.1.0.0/16", "--default-addr-pool", "10.2.0.0/16,10.3.0.0/16",
              "--default-addr-pool-mask-length", "26", "--data-path-port", "5000", "--snapshot-interval", "5",
@@ -336,7 +335,7 @@ def _as_daemon(monkeypatch: pytest.MonkeyPatch, *, fails: bool) -> None:
 
 
 @pytest.mark.root
-def test_init_starts_a_daemon_where_none_answers(
+def test_init_starts_daemon_if_not_running(
     swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = f"unix://{tmp_path}/new.sock"
@@ -347,9 +346,9 @@ def test_init_starts_a_daemon_where_none_answers(
     try:
         assert (
             done.err == f"Started the swarmpy daemon (process {process}); its log is {tmp_path}/daemon.log. "
-            "After a reboot nothing starts it: for that, run `swarmpy install`\n"
+            "To start it at boot, run `swarmpy install`\n"
         )
-        assert os.getsid(process) == process  # a session of its own: it outlives this terminal
+        assert os.getsid(process) == process  # its own session, so it outlives the terminal
         assert swarmpy("-H", host, "node", "ls").code == 0
     finally:
         os.kill(process, signal.SIGTERM)
@@ -357,22 +356,22 @@ def test_init_starts_a_daemon_where_none_answers(
 
 
 @pytest.mark.root
-def test_a_daemon_that_does_not_start(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_exits_during_startup(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _as_daemon(monkeypatch, fails=True)
     done = swarmpy("-H", f"unix://{tmp_path}/new.sock", "join", "--token", "x", "10.0.0.9:2377")
     assert (done.code, done.err) == (
-        1, f"the swarmpy daemon ended with exit code 1 instead of answering at unix://{tmp_path}/new.sock; "
-        f"its last words in {tmp_path}/daemon.log: no Engine answers at unix:///nope\n")  # fmt: skip
+        1, f"the swarmpy daemon for unix://{tmp_path}/new.sock exited with code 1 during startup; "
+        f"last line of {tmp_path}/daemon.log: no Engine answers at unix:///nope\n")  # fmt: skip
 
 
 @pytest.mark.root
-def test_a_daemon_that_never_answers(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_startup_timeout(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(starting, "DAEMON_COMMAND", (sys.executable, "-c", "import signal; signal.pause()"))
     monkeypatch.setattr(starting, "STARTUP_TIMEOUT", 0.2)
     done = swarmpy("-H", f"unix://{tmp_path}/new.sock", "init")
     assert done.code == 1
-    assert "did not answer" in done.err
-    assert "it left no word" in done.err
+    assert "did not respond" in done.err
+    assert "it logged nothing" in done.err
 
 
 def test_only_root_starts_a_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -383,7 +382,7 @@ def test_only_root_starts_a_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("works", [True, False])
 @pytest.mark.root
-def test_systemd_starts_its_unit(
+def test_daemon_is_started_through_systemd(
     works: bool, daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tool = tmp_path / "systemctl"
@@ -405,15 +404,13 @@ def test_systemd_starts_its_unit(
 
 
 @pytest.mark.parametrize("words", [("node", "ls"), ("init",), ("service", "ls")])
-def test_an_interrupt_leaves_no_traceback(
-    words: tuple[str, ...], env: dict[str, str], tmp_path: Path
-) -> None:
+def test_interrupt_prints_no_traceback(words: tuple[str, ...], env: dict[str, str], tmp_path: Path) -> None:
     server = socket.socket(socket.AF_UNIX)
     server.bind(str(tmp_path / "slow.sock"))
     server.listen()
     child = start({**env, "SWARMPY_HOST": f"unix://{tmp_path}/slow.sock"}, *words)
     connection, _ = server.accept()
-    connection.recv(65536)  # the command waits for an answer now
+    connection.recv(65536)  # the command is now waiting for a response
     child.send_signal(signal.SIGINT)
     out, err = child.communicate(timeout=20)
     connection.close()
@@ -422,7 +419,7 @@ def test_an_interrupt_leaves_no_traceback(
     assert "Traceback" not in err
 
 
-def test_a_stale_version_is_the_daemons_sentence(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_stale_version_reports_daemon_error(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy(
         "service", "rollback", "-d", daemon.cluster.create({"Name": "web", "TaskTemplate": {}})["ID"]
     )
@@ -433,7 +430,7 @@ def test_a_stale_version_is_the_daemons_sentence(daemon: FakeDaemon, swarmpy: Ru
 
 @pytest.mark.parametrize("line", ["service inspect {}", "service create --name {} img", "service rm {}",
                                   "service ls --filter name={}", "service ls --format {}", "{}"])  # fmt: skip
-def test_words_that_are_not_utf8_are_refused(line: str, daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_non_utf8_arguments_are_rejected(line: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     word = os.fsdecode(b"caf\xe9")
     done = swarmpy(*line.format(word).split())
     assert (done.code, done.out) == (1, "")
@@ -448,7 +445,7 @@ def test_words_that_are_not_utf8_are_refused(line: str, daemon: FakeDaemon, swar
 @pytest.mark.parametrize(
     "words", ["node inspect", "node rm", "service rm", "service inspect", "service logs"]
 )
-def test_an_empty_reference_is_said_to_be_empty(swarmpy: Run, words: str) -> None:
+def test_empty_reference_is_rejected(swarmpy: Run, words: str) -> None:
     done = swarmpy(*words.split(), "")
     assert done.code == 1
     assert done.err == "invalid name or ID: value is empty\n"

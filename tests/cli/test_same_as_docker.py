@@ -1,6 +1,6 @@
-"""The same flags give the same spec, and the same lists the same text, as the real docker client's.
+"""Differential tests against the real docker CLI: same flags, same spec; same objects, same output.
 
-Both clients talk to the same fake daemon. Where swarmpy differs on purpose it is tested elsewhere.
+Both clients use the same fake daemon. Deliberate differences are tested elsewhere.
 """
 
 from __future__ import annotations
@@ -171,11 +171,13 @@ POINTERS = {"Init", "Replicas", "MaxAttempts", "Delay", "Window", "StopGracePeri
 
 
 def meaning(value: Any, key: str = "") -> Any:
-    """A spec as a server understands it: absent, null and zero are one, but for pointers; order matters only
-    where it does to Docker."""
+    """Normalize a spec as a server would read it.
+
+    Absent, null and zero are equivalent except for pointers. Order matters only where it does to Docker.
+    """
     if isinstance(value, dict):
         inner = {name: meaning(item, name) for name, item in value.items()}
-        kept = key == "Mode"  # an empty Global or Replicated object says which mode it is
+        kept = key == "Mode"  # an empty Global or Replicated object selects the mode
         return {
             name: item
             for name, item in inner.items()
@@ -238,7 +240,7 @@ def test_update_sends_the_same_spec(line: str, daemon: FakeDaemon, swarmpy: Run,
     assert requests[1] == requests[0]
 
 
-def test_update_keeps_fields_it_does_not_know(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_update_preserves_unknown_fields(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.cluster.create(
         {**FULL, "Future": {"x": [1]}, "TaskTemplate": {**FULL["TaskTemplate"], "New": None}}
     )
@@ -257,7 +259,7 @@ PLATFORMS = [
 @pytest.mark.parametrize("image", ["nginx", "nginx:1", "reg.example:5000/a/b:2", "docker.io/library/nginx:1",
                                    f"nginx@{DIGEST}", f"nginx:1@{DIGEST}"])  # fmt: skip
 @pytest.mark.parametrize("known", [True, False])
-def test_digest_is_pinned_as_docker_does(
+def test_digest_pinning_matches_docker(
     image: str, known: bool, daemon: FakeDaemon, swarmpy: Run, docker: Run
 ) -> None:
     if known:
@@ -276,9 +278,7 @@ def test_digest_is_pinned_as_docker_does(
     assert known == (results[1][1] == "")
 
 
-def test_registry_credentials_as_docker_sends_them(
-    daemon: FakeDaemon, swarmpy: Run, docker: Run, tmp_path: Path
-) -> None:
+def test_registry_auth_matches_docker(daemon: FakeDaemon, swarmpy: Run, docker: Run, tmp_path: Path) -> None:
     import base64
     import json
 
@@ -402,14 +402,16 @@ def _populate(daemon: FakeDaemon) -> None:
 
 
 @pytest.mark.parametrize("line", LISTS)
-def test_prints_the_same(line: str, tmp_path: Path, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_output_matches_docker(
+    line: str, tmp_path: Path, daemon: FakeDaemon, swarmpy: Run, docker: Run
+) -> None:
     results = []
     for run in (docker, swarmpy):
         daemon.cluster.__init__()  # type: ignore[misc]
         _populate(daemon)
         done = run(*shlex.split(line))
         results.append((done.code, done.out, done.err))
-    if "inspect node" in line:  # Docker orders fields and shows zero values in its own way: compare meaning
+    if "inspect node" in line:  # Docker's field order and zero values differ, so normalize
         import json
 
         results = [(code, meaning(json.loads(out)), err) if out.startswith("[") else (code, out, err)

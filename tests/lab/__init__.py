@@ -1,1 +1,1 @@
-"""The lab's own tests: does a lab do what its verbs say, and leave nothing?"""
+"""Tests of the lab's commands and cleanup."""

@@ -1,4 +1,4 @@
-"""A lab of two engines without a cluster."""
+"""Fixture for a lab with two Engines and no cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the lab refuses: one sentence on stderr, exit status 1, and nothing made."""
+"""Lab errors: one line on stderr, exit status 1, and nothing created."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ def lab(*words: str, before: tuple[str, ...] = ()) -> subprocess.CompletedProces
     return subprocess.run(line, capture_output=True, text=True, check=False)
 
 
-def test_words_that_are_refused(pair: Lab) -> None:
+def test_invalid_commands_are_rejected(pair: Lab) -> None:
     table = [
-        (["up", "--name", pair.name], f"there is a lab {pair.name} already"),
-        (["up", "--name", "Bad_Name"], "cannot name a lab"),
-        (["up", "--name", "void", "--managers", "0"], "a lab has 1 to 49 managers, not 0"),
-        (["down", "--name", "a.."], "cannot name a lab"),
-        (["down", "--name", "nowhere"], "there is no lab nowhere"),
-        (["status", "--name", "nowhere"], "there is no lab nowhere"),
+        (["up", "--name", pair.name], f"lab {pair.name} already exists"),
+        (["up", "--name", "Bad_Name"], "invalid lab name"),
+        (["up", "--name", "void", "--managers", "0"], "a lab must have 1 to 49 managers, not 0"),
+        (["down", "--name", "a.."], "invalid lab name"),
+        (["down", "--name", "nowhere"], "lab nowhere not found"),
+        (["status", "--name", "nowhere"], "lab nowhere not found"),
         (["kill", "zz", "--name", pair.name], "has no node 'zz'"),
         (["kill", "r1", "--what", "engine", "--name", pair.name], "it has no engine"),
-        (["kill", "m1", "--what", "daemon", "--name", pair.name], "the daemon of node m1 does not run"),
-        (["start", "m1", "--name", pair.name], "runs already"),
-        (["partition", "m1", "--from", "m1", "--name", pair.name], "cannot be cut off from itself"),
-        (["exec", "--name", pair.name, "m1"], "say what to run"),
-        (["exec", "m1", "--name", pair.name, "--", "true"], "flags go before it"),
+        (["kill", "m1", "--what", "daemon", "--name", pair.name], "the daemon of node m1 is not running"),
+        (["start", "m1", "--name", pair.name], "is already running"),
+        (["partition", "m1", "--from", "m1", "--name", pair.name], "cannot partition a node from itself"),
+        (["exec", "--name", pair.name, "m1"], "no command given"),
+        (["exec", "m1", "--name", pair.name, "--", "true"], "must come before the node name"),
     ]
     names = [other.name for other in layout.list_labs() if other.name in (pair.name, "void", "nowhere")]
     for words, message in table:
@@ -47,12 +47,14 @@ def test_words_that_are_refused(pair: Lab) -> None:
     assert not layout.lab_dir("void").exists()
 
 
-def test_ipvs_is_asked_for_before_anything_is_made(pair: Lab) -> None:
-    """Kernels differ: one without IPVS says so first, one with it gets as far as the next fault."""
+def test_ipvs_is_checked_before_creating_anything(pair: Lab) -> None:
+    """Without IPVS in the kernel that error comes first. With it, the next validation error appears."""
     done = lab("up", "--name", "void", "--balancer", "ipvs", "--managers", "0")
     there = Path("/proc/net/ip_vs").exists()
     message = (
-        "a lab has 1 to 49 managers, not 0" if there else "--balancer ipvs cannot be: the kernel has no IPVS"
+        "a lab must have 1 to 49 managers, not 0"
+        if there
+        else "cannot use --balancer ipvs: the kernel has no IPVS"
     )
     assert message in done.stderr
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
@@ -62,7 +64,7 @@ def test_ipvs_is_asked_for_before_anything_is_made(pair: Lab) -> None:
 
 
 @pytest.mark.parametrize("verb", ["up", "down", "status"])
-def test_without_root_it_says_so(pair: Lab, verb: str) -> None:
+def test_non_root_user_gets_sudo_hint(pair: Lab, verb: str) -> None:
     done = lab(verb, "--name", pair.name, before=tuple(NOBODY))
     assert done.returncode == 1
     assert "sudo" in done.stderr

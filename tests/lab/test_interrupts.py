@@ -1,4 +1,4 @@
-"""What a lab is told while it is being made: one interruption, and then to be left alone."""
+"""Signal handling: the first signal interrupts, and later ones do not abort the cleanup."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ WORKER = """
 import select, signal, sys, time
 from swarmpy.lab import interrupts
 
-signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup may have begun the tests
-interrupts.once()
-# It polls: Python runs no handler for a signal that arrives just before a blocking call until that call returns.
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may be running under nohup
+interrupts.install_handlers()
+# Poll: Python runs no handler for a signal that arrives just before a blocking call until that call returns.
 try:
     print("begun", flush=True)
     while True:
@@ -40,7 +40,7 @@ def worker() -> Iterator[subprocess.Popen[str]]:
 
 @pytest.mark.timeout(30)
 @pytest.mark.parametrize("first", [signal.SIGINT, signal.SIGTERM])
-def test_removing_is_not_interrupted(worker: subprocess.Popen[str], first: signal.Signals) -> None:
+def test_cleanup_is_not_interrupted(worker: subprocess.Popen[str], first: signal.Signals) -> None:
     assert worker.stdin is not None
     assert worker.stdout is not None
     assert worker.stderr is not None
@@ -49,14 +49,14 @@ def test_removing_is_not_interrupted(worker: subprocess.Popen[str], first: signa
     assert worker.stdout.readline() == "removing\n"
     assert worker.stderr.readline().startswith("interrupted: ")
     worker.send_signal(signal.SIGINT)
-    assert worker.stderr.readline() == "still removing what was begun\n"
+    assert worker.stderr.readline() == "cleanup is still in progress\n"
     assert worker.communicate("\n")[0] == "removed\n"
     assert worker.returncode == 0
 
 
 @pytest.mark.timeout(30)
-def test_a_terminal_that_closes_is_an_interruption(worker: subprocess.Popen[str]) -> None:
-    """Nothing is said any more: each line would be an error."""
+def test_sighup_interrupts(worker: subprocess.Popen[str]) -> None:
+    """Output is discarded, since writes to the closed terminal would fail."""
     assert worker.stdout is not None
     assert worker.stdout.readline() == "begun\n"
     worker.send_signal(signal.SIGHUP)

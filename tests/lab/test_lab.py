@@ -1,4 +1,4 @@
-"""A lab of engines without a cluster: nodes, cables, cuts, kill and start, and that nothing stays behind."""
+"""A lab without a cluster: nodes, networking, partitions, kill and start, and cleanup."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def lab_command(*words: str) -> list[str]:
 
 
 def remains(name: str) -> list[str]:
-    """Everything of a lab that can still be seen on this machine."""
+    """Return the lab's leftover processes, cgroups, mounts and files."""
     found = []
     home = str(layout.root_dir() / name)
     for entry in Path("/proc").iterdir():
@@ -37,7 +37,7 @@ def remains(name: str) -> list[str]:
             words = (entry / "cmdline").read_bytes().decode(errors="replace")
             space = (entry / "mountinfo").read_text()
         except (FileNotFoundError, ProcessLookupError, OSError):
-            continue  # it ended meanwhile
+            continue  # the process exited
         if home in words or home in space:
             found.append(f"process {entry.name}: {words}")
     found += [str(path) for path in Path("/sys/fs/cgroup").glob(f"**/swarmpy-lab/{name}")]
@@ -70,7 +70,7 @@ def lab() -> Iterator[Lab]:
 
 @pytest.fixture(autouse=True)
 def whole(lab: Lab) -> Iterator[None]:
-    """Tests run in any order: each leaves all nodes up and all cables whole."""
+    """Restore all nodes and links after each test, since tests run in any order."""
     yield
     labs.heal(lab)
     for node in lab.members:
@@ -104,7 +104,7 @@ s.recv(9)
 
 
 def hears(lab: Lab, near: str, far: str) -> bool:
-    """Whether a datagram from `near` arrives at `far`, whatever happens to the answer."""
+    """Return whether a datagram from `near` reaches `far`, regardless of the return path."""
     listener = subprocess.Popen(
         labs.node_command(lab, lab.node(far), [sys.executable, "-c", LISTEN]),
         stdout=subprocess.PIPE,
@@ -142,7 +142,7 @@ def test_each_node_has_its_own_engine_and_the_same_images(lab: Lab) -> None:
     assert seen[0] == seen[1]
 
 
-def test_a_web_container_answers_the_outside_client_with_its_version(lab: Lab) -> None:
+def test_web_container_serves_its_version_to_external_client(lab: Lab) -> None:
     run_container(lab, "w1", "web", "web:2")
     fetch = ["busybox", "wget", "-qO-", f"http://{lab.node('w1').address}:8080/"]
     wait_until(lambda: labs.run_on_node(lab, "c1", fetch).returncode == 0, 15, "web listens")
@@ -153,7 +153,7 @@ def test_a_web_container_answers_the_outside_client_with_its_version(lab: Lab) -
     assert engine(lab, "w1", "inspect", "-f", "{{.State.ExitCode}}", "web") == "0", "it ignored SIGTERM"
 
 
-def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_password(lab: Lab) -> None:
+def test_registries_serve_plain_names_and_enforce_auth(lab: Lab) -> None:
     assert "Status:" in engine(lab, "m1", "pull", "web:1")
     labs.run_on_node(lab, "m1", ["docker", "logout", "registry:5001"])
     assert labs.run_on_node(lab, "m1", ["docker", "pull", "registry:5001/web:1"]).returncode != 0
@@ -163,50 +163,50 @@ def test_the_registry_serves_plain_names_and_the_locked_one_asks_for_its_passwor
     said(lab, "m1", *config, "pull", "registry:5001/web:1")
 
 
-def test_an_unknown_address_is_refused_at_once(lab: Lab) -> None:
+def test_unknown_address_is_rejected_immediately(lab: Lab) -> None:
     done = labs.run_on_node(lab, "m1", ["busybox", "wget", "-qO-", "http://192.0.2.77/"])
     assert done.returncode
     assert re.search("unreachable|No route to host", done.stderr), "it was dropped, not refused"
 
 
-def test_a_partition_cuts_both_ways_and_heals(lab: Lab) -> None:
+def test_partition_blocks_both_directions_and_heals(lab: Lab) -> None:
     assert reaches(lab, "m1", "w1")
     labs.partition(lab, ["w1"], [], one_way=False)
     assert not reaches(lab, "m1", "w1")
     assert not reaches(lab, "w1", "m1")
     assert reaches(lab, "c1", "w1"), "only the named nodes are cut off"
     labs.heal(lab)
-    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
+    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
-def test_a_one_way_partition_loses_only_what_the_named_node_sends(lab: Lab) -> None:
-    assert reaches(lab, "m1", "w1")  # both know each other's MAC now
+def test_one_way_partition_drops_only_outbound_traffic(lab: Lab) -> None:
+    assert reaches(lab, "m1", "w1")  # fills both ARP caches
     labs.partition(lab, ["w1"], ["m1"], one_way=True)
     assert hears(lab, "m1", "w1")
     assert not hears(lab, "w1", "m1")
 
 
 @pytest.mark.full
-def test_a_partition_outlives_the_restart_of_a_node(lab: Lab) -> None:
+def test_partition_survives_node_restart(lab: Lab) -> None:
     labs.partition(lab, ["w1"], ["m1"], one_way=False)
     labs.kill(lab, lab.node("w1"), "node")
     labs.start(lab, lab.node("w1"), "node")
     assert not reaches(lab, "m1", "w1")
     labs.heal(lab)
-    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP asks again only once a second
+    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
-def test_a_container_outlives_its_engine(lab: Lab) -> None:
+def test_container_survives_engine_kill(lab: Lab) -> None:
     before = run_container(lab, "w1", "survivor")
     labs.kill(lab, lab.node("w1"), "engine")
-    with pytest.raises(LabError, match="the engine of node w1 does not run"):
+    with pytest.raises(LabError, match="the engine of node w1 is not running"):
         labs.kill(lab, lab.node("w1"), "engine")
     labs.start(lab, lab.node("w1"), "engine")
     after = engine(lab, "w1", "inspect", "-f", "{{.State.Pid}} {{.State.Running}}", "survivor")
     assert after == before
 
 
-def test_a_killed_node_comes_back_with_its_data(lab: Lab) -> None:
+def test_killed_node_restarts_with_its_data(lab: Lab) -> None:
     run_container(lab, "m1", "memory")
     before = engine(lab, "m1", "info", "-f", "{{.ID}}")
     labs.kill(lab, lab.node("m1"), "node")
@@ -219,7 +219,7 @@ def test_a_killed_node_comes_back_with_its_data(lab: Lab) -> None:
     assert engine(lab, "m1", "inspect", "-f", "{{.State.Running}}", "memory") == "false"
 
 
-def test_the_words_of_the_terminal(lab: Lab) -> None:
+def test_lab_cli(lab: Lab) -> None:
     def words(*args: str) -> subprocess.CompletedProcess[str]:
         line = lab_command(*args[:1], "--name", lab.name, *args[1:])
         return subprocess.run(line, check=False, capture_output=True, text=True)
@@ -231,25 +231,25 @@ def test_the_words_of_the_terminal(lab: Lab) -> None:
     host = next(line for line in env.splitlines() if line.startswith("export ENGINE_HOST="))
     client = ["docker", "-H", host.partition("=")[2], "info", "-f", "{{.Name}}"]
     assert subprocess.run(client, capture_output=True, text=True, check=True).stdout == "w1\n"
-    assert words("partition", "w1", "--from", "m1", "--one-way").stdout == "cut: w1 -> m1\n"
-    assert "cut: w1 -> m1" in words("status").stdout
+    assert words("partition", "w1", "--from", "m1", "--one-way").stdout == "blocked: w1 -> m1\n"
+    assert "blocked: w1 -> m1" in words("status").stdout
     assert words("heal").returncode == 0
     refused = words("exec", "w9", "--", "true")
     assert (refused.returncode, refused.stdout) == (1, "")
-    assert "has no node 'w9'; it has" in refused.stderr
+    assert "has no node 'w9'; its nodes are" in refused.stderr
     taken = words("up", "--no-cluster")
     assert taken.returncode == 1
-    assert f"there is a lab {lab.name} already" in taken.stderr
+    assert f"lab {lab.name} already exists" in taken.stderr
 
 
 @pytest.mark.full
-def test_an_interrupted_up_leaves_nothing() -> None:
+def test_interrupted_up_leaves_nothing() -> None:
     name = f"i{os.getpid()}"
     line = lab_command("up", "--no-cluster", "--managers", "1", "--workers", "0", "--name", name)
     process = subprocess.Popen(line, stderr=subprocess.PIPE, text=True, start_new_session=True)
     assert process.stderr is not None
     for text in process.stderr:
-        if "outside client" in text:
+        if "external client" in text:
             os.killpg(process.pid, signal.SIGINT)
             break
     rest = process.communicate(timeout=60)[1]
@@ -258,13 +258,13 @@ def test_an_interrupted_up_leaves_nothing() -> None:
 
 
 @pytest.mark.full
-def test_down_removes_the_ruins_of_a_killed_up() -> None:
+def test_down_cleans_up_after_killed_up() -> None:
     name = f"k{os.getpid()}"
     line = lab_command("up", "--no-cluster", "--managers", "1", "--workers", "0", "--name", name)
     process = subprocess.Popen(line, stderr=subprocess.PIPE, text=True, start_new_session=True)
     assert process.stderr is not None
     for text in process.stderr:
-        if "outside client" in text:
+        if "external client" in text:
             os.killpg(process.pid, signal.SIGKILL)
             break
     process.communicate(timeout=60)
@@ -273,12 +273,12 @@ def test_down_removes_the_ruins_of_a_killed_up() -> None:
     assert remains(name) == []
     again = subprocess.run(lab_command("down", "--name", name), check=False, capture_output=True, text=True)
     assert again.returncode == 1
-    assert f"there is no lab {name}" in again.stderr
+    assert f"lab {name} not found" in again.stderr
 
 
 @pytest.mark.full
-def test_two_labs_live_side_by_side(lab: Lab) -> None:
-    """Making one takes down what a killed test run has left."""
+def test_two_labs_coexist(lab: Lab) -> None:
+    """Creating a lab also removes one orphaned by a killed test run."""
     left = layout.create(f"left-{os.getpid()}", 1, 0, cluster=False, owner=(os.getpid(), 1))
     other = labs.up(f"o{os.getpid()}", print, managers=1, workers=0, with_cluster=False, owned=True)
     assert not left.folder.exists()

@@ -1,4 +1,4 @@
-"""Nodes of a lab without a cluster: engines, cables, power; and nothing left when it is gone."""
+"""Lab nodes without a cluster: Engines, networking, power loss and cleanup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(120)]
 
 @pytest.fixture
 def two(pair: Lab) -> Iterator[Lab]:
-    """The pair of nodes, whole afterwards."""
+    """The two-node lab, restored after the test."""
     yield pair
     for row in labs.status(pair):
         if row["state"] == "down":
@@ -39,7 +39,7 @@ def reaches(lab: Lab, source: str, target: str) -> bool:
 
 
 def hears(lab: Lab, source: str, target: str) -> bool:
-    """Whether what `source` sends arrives at `target`, whatever becomes of the answer."""
+    """Return whether packets from `source` reach `target`, regardless of the return path."""
     counter = [
         "sh",
         "-c",
@@ -72,7 +72,7 @@ def test_nodes_reach_each_other_by_name(two: Lab) -> None:
     assert reaches(two, "c1", "m1")
 
 
-def test_a_cut_in_one_direction_loses_only_that_and_heals(two: Lab) -> None:
+def test_one_way_partition_blocks_one_direction_and_heals(two: Lab) -> None:
     assert reaches(two, "m1", "w1")
     labs.partition(two, ["m1"], ["w1"], one_way=True)
     assert not reaches(two, "m1", "w1")
@@ -83,7 +83,7 @@ def test_a_cut_in_one_direction_loses_only_that_and_heals(two: Lab) -> None:
     assert reaches(two, "m1", "w1")
 
 
-def test_a_node_loses_power_and_comes_back_with_its_containers(two: Lab) -> None:
+def test_containers_restart_after_power_loss(two: Lab) -> None:
     words = ["--restart", "always", "--name", "keeper", "registry:5000/sleeper:latest"]
     engine(two, "w1", "run", "-d", *words)
     labs.kill(two, two.node("w1"), "node")
@@ -116,7 +116,7 @@ def test_down_leaves_nothing() -> None:
 
 
 def of(folder: Path) -> list[str]:
-    """Command lines on this machine that name the folder."""
+    """Return the host command lines that mention `folder`."""
     return [line for line in each("cmdline") if str(folder).encode() in line]
 
 
@@ -132,7 +132,7 @@ def each(part: str) -> list[bytes]:
 
 
 def namespaces() -> set[str]:
-    """Network namespaces that any process of this machine is in."""
+    """Return the network namespaces of all host processes."""
     found = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

@@ -1,4 +1,4 @@
-"""Emulated machines put off every deadline of a lab, by one factor."""
+"""Scaling of all lab timeouts by one factor, for slow or emulated hosts."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from swarmpy.lab.processes import timeout_scale, wait_until
 
 
 @pytest.mark.parametrize(("given", "found"), [("1", 1.0), ("2.5", 2.5), ("100", 100.0)])
-def test_it_is_a_number(monkeypatch: pytest.MonkeyPatch, given: str, found: float) -> None:
+def test_scale_is_read_from_environment(monkeypatch: pytest.MonkeyPatch, given: str, found: float) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", given)
     assert timeout_scale() == found
 
 
 @pytest.mark.parametrize(("usual", "least", "most"), [(10.0, 1.0, 1.0), (1e-5, 5.0, 100.0)])
-def test_where_nobody_says_it_the_processor_does(
+def test_scale_defaults_to_cpu_slowdown(
     monkeypatch: pytest.MonkeyPatch, usual: float, least: float, most: float
 ) -> None:
     monkeypatch.delenv("SWARMPY_LAB_PATIENCE", raising=False)
@@ -24,17 +24,17 @@ def test_where_nobody_says_it_the_processor_does(
     monkeypatch.setattr(processes, "SLOW_CPU_BASELINE", usual)
     assert least <= timeout_scale() <= most
     monkeypatch.setattr(processes, "SLOW_CPU_BASELINE", 1 / usual)
-    assert least <= timeout_scale() <= most, "it is not measured again at once"
+    assert least <= timeout_scale() <= most, "the measurement is cached"
 
 
 @pytest.mark.parametrize("given", ["", "much", "0", "0.5", "-3", "nan", "inf", "101"])
-def test_other_words_are_refused(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
+def test_invalid_scale_is_rejected(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", given)
-    with pytest.raises(LabError, match=f"SWARMPY_LAB_PATIENCE is a number from 1 to 100, not '{given}'"):
+    with pytest.raises(LabError, match=f"SWARMPY_LAB_PATIENCE must be a number from 1 to 100, not '{given}'"):
         timeout_scale()
 
 
-def test_waiting_takes_so_much_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_until_applies_scale(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SWARMPY_LAB_PATIENCE", "3")
     with pytest.raises(LabError, match=r"nothing came \(waited 0\.15 s\)"):
         wait_until(lambda: False, 0.05, "nothing came")

@@ -1,13 +1,11 @@
-"""swarmpy on a stock Debian kernel with systemd, IPVS, IPsec and control groups of version 2 only, by emulation.
+"""Test swarmpy in an emulated VM: stock Debian kernel, systemd, IPVS, IPsec and cgroup v2 only.
 
-What belongs here: the command. What does not: the machine (machine.py), what is tested in it (cases_*.py).
+    python -m tests.qemu                     run all cases and print a table; exit 0 only if all pass
+    python -m tests.qemu -k encrypted        run matching cases (pytest's -k)
+    python -m tests.qemu --bench [--write]   benchmark overlay networks against Docker Swarm
+    python -m tests.qemu --hold              boot, print the ssh command, and wait for EOF or Ctrl-C
 
-    python -m tests.qemu                     all cases; prints a table, exit status 0 only if all of them hold
-    python -m tests.qemu -k encrypted        the cases whose name holds the word (pytest's -k)
-    python -m tests.qemu --bench [--write]   overlay networks beside those of Docker Swarm, in figures
-    python -m tests.qemu --hold              boots and says how to get in; ends with its input, or Ctrl-C
-
-Needs root and an x86-64 Debian or Ubuntu; installs what is missing (`tools/setup.sh qemu`).
+Needs root and an x86-64 Debian or Ubuntu host. Installs missing packages with `tools/setup.sh qemu`.
 """
 
 from __future__ import annotations
@@ -36,12 +34,12 @@ CASES = (
 )
 BROUGHT = ("swarmpy", "tests", "deploy", "README.md", "pyproject.toml", "requirements.lock")
 PATIENCE = 10
-"""Emulation makes everything about ten times slower; so much longer do the tests wait."""
+"""Timeout multiplier. Emulation is about ten times slower."""
 _COMPILED = ".cpython-311.pyc"
 _DEADLINE = 5400.0
 _FIGURES = "/root/figures"
 _BENCH = (
-    # The Engine switches forwarding on where it runs; the namespaces that it makes take it from the machine's own.
+    # The Engine enables forwarding only in its own namespace. New namespaces inherit the host's setting.
     "sysctl -qw net.ipv4.ip_forward=1 && "
     f"{machine.PYTHON} -m tests.bench.beside_swarm --managers 1 --balancer ipvs --rounds 1 --only mesh "
     f"--only many-services | tee {_FIGURES}"
@@ -50,15 +48,17 @@ _BEGAN = time.monotonic()
 
 
 def main(argv: list[str]) -> int:
-    """Run it; returns the exit status: 0 all hold, 1 some do not, 2 the machine cannot run here."""
+    """Return the exit status: 0 if all cases pass, 1 if any fails, 2 if the VM cannot run."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.qemu", description=(__doc__ or "").splitlines()[0],
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    parser.add_argument("-k", dest="only", default="", metavar="WORDS", help="only these cases (pytest's -k)")
-    parser.add_argument("--bench", action="store_true", help="measure beside Docker Swarm instead of testing")
+    parser.add_argument(
+        "-k", dest="only", default="", metavar="WORDS", help="run matching cases (pytest's -k)"
+    )
+    parser.add_argument("--bench", action="store_true", help="benchmark against Docker Swarm")
     report.flag(parser)
-    parser.add_argument("--hold", action="store_true", help="run nothing; say how to get in, and wait")
+    parser.add_argument("--hold", action="store_true", help="boot, print the ssh command, and wait")
     args = parser.parse_args(argv)
     try:
         _install()
@@ -73,15 +73,15 @@ def main(argv: list[str]) -> int:
                 return _bench(made, write=args.write)
             return _cases(made, args.only)
     except MachineError as error:
-        print(f"\nNOTHING WAS SHOWN: the machine cannot run.\n{error}", file=sys.stderr)
+        print(f"\nNO RESULTS: the VM cannot run.\n{error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
-        print("\nNOTHING WAS SHOWN: interrupted", file=sys.stderr)
+        print("\nNO RESULTS: interrupted", file=sys.stderr)
         return 130
 
 
 def _bench(made: machine.Machine, *, write: bool) -> int:
-    """Measure there; what is said in the end is what the page gets."""
+    """Run the benchmark in the VM. With `write`, copy its final report to the performance page."""
     status = made.follow(
         f"set -o pipefail && cd {machine.PLACE} && export {_settings()} && {_BENCH}", deadline=_DEADLINE
     )
@@ -101,15 +101,17 @@ def _say(line: str) -> None:
 
 def _install() -> None:
     if lacks := machine.missing():
-        _say(f"installing what is missing: {' '.join(lacks)}")
+        _say(f"installing missing programs: {' '.join(lacks)}")
         done = subprocess.run([image.ROOT / "tools" / "setup.sh", "qemu"], check=False)
         if done.returncode or machine.missing():
-            raise MachineError(f"these programs are missing here: {' '.join(machine.missing())}")
+            raise MachineError(f"required programs are missing: {' '.join(machine.missing())}")
 
 
 def _files() -> Iterator[str]:
-    """The project's files that the machine needs, as they are now, committed or not; compiled, where this Python
-    can do it for that one: emulated it would take a minute."""
+    """Yield the working-tree files that the VM needs.
+
+    Includes bytecode if the Python versions match, since compiling under emulation takes a minute.
+    """
     for name in BROUGHT:
         path = image.ROOT / name
         if path.is_dir():
@@ -120,7 +122,7 @@ def _files() -> Iterator[str]:
 
 
 def _hold(made: machine.Machine) -> int:
-    _say(f"the project is in {machine.PLACE}; get in by\n  {shlex.join(made.line('')[:-1])}")
+    _say(f"the project is in {machine.PLACE}; connect with\n  {shlex.join(made.line('')[:-1])}")
     sys.stdin.read()
     return 0
 
@@ -145,7 +147,7 @@ def _cases(made: machine.Machine, only: str) -> int:
     print(f"\n{'CASE':<78} {'SECONDS':>8}  RESULT")
     for case in cases:
         bad = sorted({item.tag for item in case if item.tag in ("failure", "error", "skipped")})
-        result = " and ".join(bad) or "holds"
+        result = " and ".join(bad) or "passed"
         name = case.attrib["name"].removeprefix("test_").replace("_", " ")
         print(f"{name:<78} {float(case.attrib['time']):>8.1f}  {result}")
         status = status or (1 if bad else 0)

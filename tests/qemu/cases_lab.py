@@ -1,8 +1,7 @@
-"""A lab on a stock kernel: networks of a cluster whose balancer is IPVS, encrypted networks, and the other balancer.
+"""Lab tests that need a stock kernel: IPVS load balancing, encrypted networks and switching balancers.
 
-Run inside the machine by `python -m tests.qemu`. What belongs here: what needs that kernel. What does not: what
-every kernel shows (tests/e2e), the machine itself as a node (cases_systemd.py). Starting a container takes half a
-minute there, so all cases use the same ones, in this order.
+Run inside the VM by `python -m tests.qemu`. Starting a container takes 30 s there, so all cases share the
+same containers and run in order.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ add rule inet ill in meta l4proto esp drop"""
 
 
 class Stock(Cluster):
-    """Looks without command lines, each of which takes seconds there."""
+    """Queries the APIs directly, since each CLI call takes seconds under emulation."""
 
     def tasks(self, service: str, *, via: str = "m1", state: str = "Running") -> list[dict[str, str]]:
         wanted = quote(json.dumps({"service": [service], "desired-state": ["running"]}))
@@ -56,13 +55,13 @@ class Stock(Cluster):
         return json.loads(body)
 
     def run_in(self, service: str, node: str, command: str) -> str:
-        """What a shell command in the service's container on the node prints."""
+        """Run a shell command in the service's container on `node` and return its stdout."""
         container = min(self.containers(service, node), default="")
         assert container, f"{service} has no running container on {node}"
         return self.engine("exec", container, "sh", "-c", command, node=node, check=False).stdout
 
     def beside(self, service: str, node: str, *command: str) -> str:
-        """What a program of the node prints in the network namespace of the service's container there."""
+        """Run a node program in the network namespace of the service's container and return its stdout."""
         socket = nodes.engine_socket(self.lab, self.lab.node(node))
         target = f"/containers/{min(self.containers(service, node))}/json"
         shown = json.loads(engine_client.request(socket, "GET", target)[1])
@@ -71,12 +70,15 @@ class Stock(Cluster):
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Stock]:
-    """With services `web` on the network `front` and port 8080, on every node, and `both` on `front` and the
-    encrypted network `sealed`, on the workers."""
+    """A cluster with two global services.
+
+    `web` runs on all nodes, on network `front` and port 8080. `both` runs on the workers, on `front` and the
+    encrypted network `sealed`.
+    """
     lab = labs.up("stock", print, managers=1, workers=2, balancer="ipvs")
     try:
         made = Stock(lab)
-        # An emulated node is silent for seconds, which is not to be taken for its end.
+        # Emulated nodes stall for seconds and must not be marked down.
         made.docker("swarm", "update", "--dispatcher-heartbeat", "60s")
         made.swarmpy("network", "create", "-d", "overlay", "front")
         made.swarmpy("network", "create", "-d", "overlay", "--opt", "encrypted", "sealed")
@@ -104,11 +106,11 @@ def hosts(answers: str) -> list[str]:
     return re.findall(r"host=(\S+)", answers)
 
 
-def test_services_are_balanced_by_ipvs_in_the_namespace_of_those_who_use_them(cluster: Stock) -> None:
+def test_ipvs_balances_in_client_namespace(cluster: Stock) -> None:
     answers = ""
 
     def all_serve_in_turn() -> bool:
-        # A node without a processor for a second is silent for the others, who do without it for so long.
+        # Retry: peers briefly exclude a node that stalls for a second.
         nonlocal answers
         answers = cluster.run_in("both", "w1", asks(6))
         found = hosts(answers)
@@ -130,13 +132,13 @@ def test_services_are_balanced_by_ipvs_in_the_namespace_of_those_who_use_them(cl
     assert "numgen" not in cluster.beside("both", "w1", "nft", "list", "ruleset")
 
 
-def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(cluster: Stock) -> None:
+def test_published_port_works_on_every_node_and_preserves_client_ip(cluster: Stock) -> None:
     node_of = cluster.lab.node
     for target, client in (
         *((f"{node_of(name).address}:{PORT}", node_of("c1").address) for name in MEMBERS),
         (f"[{node_of('w2').address6}]:{PORT}", node_of("c1").address6),
     ):
-        # A node without a processor for a second is silent for the others, who do without it for so long.
+        # Retry: peers briefly exclude a node that stalls for a second.
         answers = [wait_for_response(cluster, "c1", target)]
 
         def all_serve(target: str = target, answers: list[str] = answers) -> bool:
@@ -148,12 +150,12 @@ def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(clu
         assert set(re.findall(r"client=(\S+)", "".join(answers))) == {client}, answers
 
 
-def test_an_encrypted_network_shows_nothing_but_esp_between_nodes(cluster: Stock) -> None:
+def test_encrypted_network_carries_only_esp(cluster: Stock) -> None:
     switch = f"/proc/{nodes.require_running(cluster.lab, cluster.lab.node(SWITCH)).pid}/ns/net"
     tap = Tap(switch, "w1", b"version=1")
     seen = {}
     for service in ("web", "both"):
-        # The address of the task on the other worker: by `front` for the one, by `sealed` for the other.
+        # Target the task on the other worker: over `front` for `web`, and over `sealed` for `both`.
         network = "front" if service == "web" else "sealed"
         target = f"http://{task_address(cluster, service, network, 'w2')}/"
         tap.take()
@@ -169,14 +171,14 @@ def test_an_encrypted_network_shows_nothing_but_esp_between_nodes(cluster: Stock
 
 
 def task_address(cluster: Stock, service: str, network: str, node: str) -> str:
-    """Of the service's task on the node, in that network."""
+    """Return the address on `network` of the service's task on `node`."""
     task = next(task for task in cluster.tasks(service) if task["Node"] == node)
     [whole] = [item for item in cluster.ask("m1", "/tasks") if item["ID"] == task["ID"]]
     [held] = [item for item in whole["NetworksAttachments"] if item["Network"]["Spec"]["Name"] == network]
     return str(held["Addresses"][0]).partition("/")[0]
 
 
-def test_the_balancer_of_a_running_node_is_switched_and_no_call_fails(cluster: Stock) -> None:
+def test_switching_balancer_fails_no_request(cluster: Stock) -> None:
     before = cluster.containers("both", "w1")
 
     def switched(balancer: str, sign: str) -> None:
@@ -190,14 +192,14 @@ def test_the_balancer_of_a_running_node_is_switched_and_no_call_fails(cluster: S
     def has_services() -> bool:
         return "FWM" in cluster.beside("both", "w1", "ipvsadm", "-Ln")
 
-    # By its address: names are answered by the daemon, which takes ten seconds to start there.
+    # Use the VIP, because DNS is served by the daemon, which takes 10 s to start under emulation.
     found = re.findall(r"Address[^:]*: (10\.\d+\.\d+\.\d+)", cluster.run_in("both", "w1", "nslookup web"))
     assert found
     target = f"http://{found[-1]}/"
     cluster.run_in("both", "w1", f"({asks(100000, target)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking")
 
     def all_serve() -> bool:
-        # A node without a processor for a second is silent for the others, who do without it for so long.
+        # Retry: peers briefly exclude a node that stalls for a second.
         return len(set(hosts(cluster.run_in("both", "w1", asks(6, target))))) == 3
 
     switched("nftables", "numgen")
@@ -212,7 +214,7 @@ def test_the_balancer_of_a_running_node_is_switched_and_no_call_fails(cluster: S
     assert "FAILED" not in answers, answers
 
 
-def test_no_request_fails_from_outside_or_inside_while_a_service_is_updated(cluster: Stock) -> None:
+def test_rolling_update_fails_no_external_or_internal_request(cluster: Stock) -> None:
     targets = [f"{cluster.lab.node(name).address}:{PORT}" for name in MEMBERS]
     cluster.run_in("both", "w1", f"({asks(100000)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking")
     with traffic(cluster, *targets) as load:
@@ -236,7 +238,7 @@ def test_no_request_fails_from_outside_or_inside_while_a_service_is_updated(clus
     assert "FAILED" not in answers, answers
 
 
-def test_the_doctor_finds_nothing(cluster: Stock) -> None:
+def test_net_doctor_finds_no_problems(cluster: Stock) -> None:
     said: list[str] = []
 
     def well() -> bool:
@@ -248,7 +250,7 @@ def test_the_doctor_finds_nothing(cluster: Stock) -> None:
     print(said[-1])
 
 
-def test_the_doctor_names_who_is_not_reached_by_an_encrypted_network(cluster: Stock) -> None:
+def test_net_doctor_names_node_unreachable_on_encrypted_network(cluster: Stock) -> None:
     cluster.exec_on("w2", "nft", BLOCK)
     try:
         done = cluster.swarmpy("net", "doctor", "sealed", "--format", "json", check=False)
@@ -261,7 +263,7 @@ def test_the_doctor_names_who_is_not_reached_by_an_encrypted_network(cluster: St
         cluster.exec_on("w2", "nft", "delete", "table", "inet", "ill")
 
 
-def test_the_daemons_logged_no_error(cluster: Stock) -> None:
+def test_daemons_logged_no_traceback(cluster: Stock) -> None:
     for name in MEMBERS:
         log = nodes.log_path(cluster.lab, cluster.lab.node(name), "daemon").read_text()
         print(name, log)

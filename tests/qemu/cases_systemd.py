@@ -1,7 +1,6 @@
-"""The machine itself as a node: Debian's Engine and swarmpy's daemon as units of systemd, control groups of version 2.
+"""The VM as a single node: Debian's Engine and the swarmpy daemon as systemd units, on cgroup v2.
 
-Run inside the machine by `python -m tests.qemu`. What belongs here: what needs systemd or that kernel. What does
-not: clusters of several nodes (cases_lab.py). The cases build on each other, in this order.
+Run inside the VM by `python -m tests.qemu`. The cases build on each other and run in order.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ pytestmark = pytest.mark.timeout(240)
 ROOT = Path(__file__).resolve().parent.parent.parent
 ADDRESS = "10.0.2.15"
 HEARTBEAT = "60s"
-"""An emulated node is silent for seconds, which is not to be taken for its end."""
+"""Emulated nodes stall for seconds and must not be marked down."""
 OUTSIDE, DOOR = "10.77.0.2", "10.77.0.1"
 PORT = 8080
 ENGINE, DAEMON = Path("/run/docker.sock"), Path("/run/swarmpy/swarmpy.sock")
@@ -51,14 +50,14 @@ ExecStart=/usr/bin/env swarmpy daemon --balancer {balancer}
 
 
 def run(*words: str, check: bool = True) -> str:
-    """What a program printed."""
+    """Run a command and return its stdout."""
     done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60 * timeout_scale())
     assert not check or done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
 def engine(target: str, **filters: str) -> Any:
-    """What the Engine answers: its command line would take seconds here."""
+    """Query the Engine API directly, since its CLI takes seconds under emulation."""
     asked = quote(json.dumps({key: [value] for key, value in filters.items()}))
     status, body = engine_client.request(ENGINE, "GET", f"{target}?filters={asked}")
     assert status == 200, body
@@ -66,13 +65,13 @@ def engine(target: str, **filters: str) -> Any:
 
 
 def running(service: str) -> dict[str, str]:
-    """Containers of the service: id -> when each was started."""
+    """Return the start time of each of the service's containers, by ID."""
     found = engine("/containers/json", label=f"com.docker.swarm.service.name={service}")
     return {item["Id"]: engine(f"/containers/{item['Id']}/json")["State"]["StartedAt"] for item in found}
 
 
 def knows(before: dict[str, str]) -> bool:
-    """Whether the Engine answers, and these run as before."""
+    """Return whether the Engine responds and the containers in `before` are running unchanged."""
     try:
         return running("web") == before
     except (OSError, http.client.HTTPException):
@@ -80,19 +79,19 @@ def knows(before: dict[str, str]) -> bool:
 
 
 def process(service: str) -> str:
-    """The number of the process of one of its containers."""
+    """Return the PID of one of the service's containers."""
     return str(engine(f"/containers/{min(running(service))}/json")["State"]["Pid"])
 
 
 def get() -> str:
-    """One request from outside; "" where it failed."""
+    """Send one external request and return the response, or "" on failure."""
     words = ["ip", "netns", "exec", "outside", "/opt/venv/bin/python", "-c", ASK]
     return run(*words, DOOR, str(PORT), str(5 * timeout_scale()), check=False)
 
 
 @contextmanager
 def requests() -> Iterator[dict[str, Any]]:
-    """Requests from outside for the length of the block, all of which are answered."""
+    """Send external requests for the duration of the block and assert that none fails."""
     words = [
         "ip",
         "netns",
@@ -128,7 +127,7 @@ def pid(unit: str) -> str:
 
 
 def answers() -> bool:
-    """Whether the daemon says that its node is in a cluster, Ready and leading."""
+    """Return whether the daemon reports its node as Ready and the leader."""
     try:
         status, body = engine_client.request(DAEMON, "GET", "/nodes")
     except (OSError, http.client.HTTPException):
@@ -141,7 +140,7 @@ def answers() -> bool:
 
 @pytest.fixture(scope="module", autouse=True)
 def outside() -> Iterator[None]:
-    """Somebody outside the machine."""
+    """A network namespace that acts as an external client."""
     run("ip", "netns", "add", "outside")
     run("ip", "link", "add", "door", "type", "veth", "peer", "name", "eth0", "netns", "outside")
     run("ip", "addr", "add", f"{DOOR}/24", "dev", "door")
@@ -154,7 +153,7 @@ def outside() -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def units() -> Iterator[None]:
-    """What a packet would install, as the project ships it."""
+    """Install the commands and the shipped unit file, as a package would."""
     bin_ = Path("/usr/local/bin")
     for name, text in (
         ("swarmpy", SWARMPY),
@@ -178,7 +177,7 @@ def balance_with(balancer: str) -> None:
     run("systemctl", "daemon-reload")
 
 
-def test_this_is_a_stock_kernel_with_systemd_and_control_groups_of_version_2_only() -> None:
+def test_vm_has_stock_kernel_systemd_and_cgroup_v2_only() -> None:
     release = Path("/proc/sys/kernel/osrelease").read_text().strip()
     assert Path("/boot", f"vmlinuz-{release}").exists(), release
     assert Path("/proc/1/comm").read_text().strip() == "systemd"
@@ -186,7 +185,7 @@ def test_this_is_a_stock_kernel_with_systemd_and_control_groups_of_version_2_onl
     assert not Path("/proc/net/ip_vs").exists(), "IPVS is not loaded beforehand"
 
 
-def test_the_engine_starts_as_a_unit_and_uses_them() -> None:
+def test_engine_unit_starts_with_systemd_cgroup_driver() -> None:
     run("systemctl", "start", "docker")
     shown = json.loads(run("docker", "info", "-f", "{{json .}}"))
     print({key: shown[key] for key in ("ServerVersion", "CgroupDriver", "CgroupVersion", "KernelVersion")})
@@ -196,7 +195,7 @@ def test_the_engine_starts_as_a_unit_and_uses_them() -> None:
     run("docker", "load", "-i", str(archive))
 
 
-def test_the_daemon_starts_as_a_unit_and_a_cluster_begins() -> None:
+def test_daemon_unit_starts_and_initializes_cluster() -> None:
     balance_with("ipvs")
     run("systemctl", "start", "swarmpy")
     wait_until(DAEMON.exists, 30, "the daemon's socket is there")
@@ -205,7 +204,7 @@ def test_the_daemon_starts_as_a_unit_and_a_cluster_begins() -> None:
     print(run("journalctl", "-u", "swarmpy", "-o", "cat", "--no-pager"))
 
 
-def test_a_service_is_published_and_calls_itself_through_ipvs() -> None:
+def test_service_is_published_and_reaches_itself_through_ipvs() -> None:
     run("swarmpy", "network", "create", "-d", "overlay", "front")
     words = ["service", "create", "-d", "--network", "front", "--no-resolve-image"]
     run("swarmpy", *words, "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", "web:1")
@@ -224,17 +223,17 @@ def test_a_service_is_published_and_calls_itself_through_ipvs() -> None:
 
 
 def beside(*words: str) -> str:
-    """What a program of the machine prints in the network namespace of a container of the service."""
+    """Run a host program in the network namespace of a `web` container and return its stdout."""
     return run("nsenter", "-t", process("web"), "-n", *words)
 
 
 def called() -> str:
-    """One request from inside the network."""
+    """Send one request from inside the overlay network."""
     words = ["timeout", str(int(5 * timeout_scale())), "wget", "-qO-", "http://web/"]
     return run("docker", "exec", min(running("web")), *words, check=False)
 
 
-def test_restarting_the_daemon_touches_no_container_and_no_request() -> None:
+def test_daemon_restart_disrupts_no_container_or_request() -> None:
     before, old, names = running("web"), pid("swarmpy"), sorted(NETNS.iterdir())
     with requests():
         run("systemctl", "restart", "swarmpy")
@@ -243,10 +242,10 @@ def test_restarting_the_daemon_touches_no_container_and_no_request() -> None:
     assert pid("swarmpy") != old
     assert running("web") == before
     assert sorted(NETNS.iterdir()) == names
-    assert len(names) >= 3, "the networks' namespaces have their names on the machine, not in the unit"
+    assert len(names) >= 3, "network namespaces are mounted on the host, not privately in the unit"
 
 
-def test_a_killed_daemon_is_started_by_systemd_and_touches_nothing() -> None:
+def test_killed_daemon_is_restarted_by_systemd_without_disruption() -> None:
     before, old = running("web"), pid("swarmpy")
     with requests():
         run("kill", "-9", old)
@@ -256,7 +255,7 @@ def test_a_killed_daemon_is_started_by_systemd_and_touches_nothing() -> None:
     assert called()
 
 
-def test_restarting_and_stopping_the_engine_touches_no_container_and_no_request() -> None:
+def test_engine_restart_and_stop_disrupt_no_container_or_request() -> None:
     before = running("web")
     with requests():
         run("systemctl", "restart", "docker")
@@ -271,7 +270,7 @@ def test_restarting_and_stopping_the_engine_touches_no_container_and_no_request(
     assert before.items() <= running("web").items()
 
 
-def test_switching_the_unit_to_the_other_balancer_fails_no_request() -> None:
+def test_switching_unit_to_nftables_fails_no_request() -> None:
     before = running("web")
     balance_with("nftables")
     with requests():
@@ -281,24 +280,24 @@ def test_switching_the_unit_to_the_other_balancer_fails_no_request() -> None:
     assert running("web") == before
 
 
-def test_the_daemon_logged_no_error() -> None:
+def test_daemon_logged_no_traceback() -> None:
     log = run("journalctl", "-u", "swarmpy", "-o", "cat", "--no-pager")
     print(log)
     assert "Traceback" not in log
 
 
-def test_leaving_leaves_nothing_on_the_machine() -> None:
+def test_leave_cleans_up_host() -> None:
     run("swarmpy", "leave", "--force")
     wait_until(lambda: not engine("/containers/json"), 60, "no container is left")
     wait_until(lambda: "swarmpy" not in run("nft", "list", "ruleset"), 60, "no rule is left")
     wait_until(lambda: [item.name for item in NETNS.iterdir()] == ["outside"], 60, "no namespace is left")
     assert active("swarmpy")
-    assert "swarmpy.standin" not in run("ps", "-eo", "args"), "nobody answers names any more"
+    assert "swarmpy.standin" not in run("ps", "-eo", "args"), "the standby DNS server has exited"
     assert not run("ip", "-o", "link", "show", "type", "vxlan")
     assert run("docker", "network", "ls", "--format", "{{.Driver}}").split().count("swarmpy") == 0
 
 
-def test_uninstalling_takes_it_off_the_machine() -> None:
+def test_uninstall_removes_all_files() -> None:
     shutil.rmtree(UNITS / "swarmpy.service.d")
     run("swarmpy", "uninstall")
     Path("/usr/local/bin/swarmpy").unlink()
@@ -308,6 +307,6 @@ def test_uninstalling_takes_it_off_the_machine() -> None:
     assert found.split() == []
 
 
-def test_ipvs_is_asked_for_as_the_kernel_has_it() -> None:
+def test_ipvs_modules_load() -> None:
     kernel.load_modules()
     assert Path("/proc/net/ip_vs").exists()

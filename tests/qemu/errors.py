@@ -1,5 +1,5 @@
-"""What the machine raises, for all parts of it."""
+"""Errors of the QEMU test harness."""
 
 
 class MachineError(Exception):
-    """The machine could not be made or started, or does not answer; says why and what would help."""
+    """The VM could not be built or started, or is not responding."""

@@ -1,10 +1,7 @@
-"""The disk of the machine: found in the cache, or made by recipe.sh.
+"""The VM's disk image, built by recipe.sh and cached.
 
-What belongs here: when the disk is made anew, from which source, and where it lies. What does not: what is on it
-(recipe.sh) and running it (machine.py).
-
-The cache is $SWARMPY_QEMU_CACHE or ~/.cache/swarmpy-qemu: one folder, named by a digest of all that the disk is
-made of. Removing it is always fine; the next run makes it again (about four minutes).
+The cache is $SWARMPY_QEMU_CACHE or ~/.cache/swarmpy-qemu. It holds one directory, named by a digest of the
+build inputs. It is safe to delete; the next run rebuilds it in about four minutes.
 """
 
 from __future__ import annotations
@@ -26,13 +23,13 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 RECIPE = Path(__file__).with_name("recipe.sh")
 LOCK = ROOT / "requirements.lock"
 SUITE = "bookworm"
-"""Its Python is 3.11, as `_PYTHON` says."""
+"""Its Python version, 3.11, must match `_PYTHON`."""
 _PYTHON = (3, 11)
 
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """A folder with a disk, its kernel and initial file system, and the key that opens the machine."""
+    """A directory with the disk, kernel, initrd and SSH key."""
 
     directory: Path
 
@@ -54,16 +51,16 @@ class Image:
 
 
 def cache() -> Path:
-    """Where disks are kept."""
+    """Return the image cache directory."""
     given = os.environ.get("SWARMPY_QEMU_CACHE")
     return Path(given) if given else Path.home() / ".cache" / "swarmpy-qemu"
 
 
 def ensure(tell: Callable[[str], None]) -> Image:
-    """The disk that the recipe makes, made now if it is not in the cache. Raises MachineError."""
+    """Return the cached image, building it if necessary. Raises MachineError."""
     wanted = cache() / _digest()
     if not wanted.is_dir():
-        tell(f"no disk in {cache()}: making one, which takes some minutes")
+        tell(f"no disk in {cache()}: building one, which takes a few minutes")
         _make(wanted, tell)
     return Image(wanted)
 
@@ -77,9 +74,7 @@ def _digest() -> str:
 
 def _make(wanted: Path, tell: Callable[[str], None]) -> None:
     if os.geteuid() != 0:
-        raise MachineError(
-            "making the machine's disk needs root (debootstrap); run the same command with sudo"
-        )
+        raise MachineError("building the VM's disk needs root (debootstrap); run the same command with sudo")
     if sys.version_info[:2] != _PYTHON:
         raise MachineError("the disk needs packages for Python 3.11; run the same command with that Python")
     try:
@@ -103,10 +98,10 @@ def _make(wanted: Path, tell: Callable[[str], None]) -> None:
             "--disable-pip-version-check",
         ]
         _run([*fetch, "--require-hashes", "-r", str(LOCK), "-w", str(wheels)], "fetching the Python packages")
-        # A namespace of its own: whatever happens, no mount and no process of the recipe stays.
+        # Private namespaces ensure that the recipe leaves no mounts or processes behind.
         alone = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private"]
         words = ["sh", str(RECIPE), str(new), mirror, SUITE, str(wheels)]
-        _run([*alone, *words], "making the disk", shown=True)
+        _run([*alone, *words], "building the disk", shown=True)
         for older in cache().iterdir():
             if older != Path(place) and not older.name.startswith("making-"):
                 shutil.rmtree(older)
@@ -119,5 +114,5 @@ def _run(command: list[str], what: str, *, shown: bool = False) -> None:
         command, check=False, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, text=True
     )
     if done.returncode:
-        words = "its words are above" if shown else (done.stdout or "").strip()[-2000:]
+        words = "see the output above" if shown else (done.stdout or "").strip()[-2000:]
         raise MachineError(f"{what} failed (exit status {done.returncode}): {words}")

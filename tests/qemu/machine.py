@@ -1,10 +1,7 @@
-"""A machine with a stock kernel, by emulation: QEMU without any hardware's help, from the disk of image.py.
+"""A QEMU VM with a stock kernel, in software emulation (TCG).
 
-What belongs here: starting it, files into it, commands in it, its end. What does not: what is tested there.
-
-The disk is never written to: what the machine writes goes to a file without a name, which ends with it. The
-only way in or out is ssh on a port of 127.0.0.1; the machine itself reaches nothing outside. It leaves no
-process and no file behind, whatever happens to it.
+The disk image is never modified: writes go to an unlinked temporary file. The only access is ssh on a port of
+127.0.0.1, and the VM has no outbound connectivity. It leaves no processes or files behind.
 """
 
 from __future__ import annotations
@@ -24,59 +21,59 @@ from tests.qemu.errors import MachineError
 from tests.qemu.image import Image
 
 PLACE = "/srv/swarmpy"
-"""The project, in the machine."""
+"""The project's path in the VM."""
 PYTHON = "/opt/venv/bin/python"
 _EMULATOR = "qemu-system-x86_64"
 _NEEDED = (_EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT_SECONDS = 300.0
 _ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off apparmor=0"
-# Emulated, each look at another clock stops all processors, and grace periods take seconds. What was translated
-# of a program is used again only at the same addresses.
+# Under emulation, reading any clock but the TSC stops all CPUs, and RCU grace periods take seconds.
+# Translated code is reused only at the same address.
 _ARGUMENTS += " tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
 
 
 _KIND = ("nice", "-n", "10", "setpriv", "--pdeathsig", "KILL")
-"""Others go first, and the machine ends with the one who started it, even if that one is killed."""
+"""Run at low priority, and kill the VM when its parent dies, even by SIGKILL."""
 
 
 def missing() -> list[str]:
-    """Programs that are not installed here."""
+    """Return the required programs that are not installed."""
     return [program for program in _NEEDED if shutil.which(program, path=_PATH) is None]
 
 
 class Machine:
-    """A machine that runs; see `running`."""
+    """A running VM; see `running`."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int, key: Path, console: Path) -> None:
         self._process, self._port, self._key, self._console = process, port, key, console
 
     def run(self, *words: str, deadline: float = 300, text: str | None = None) -> str:
-        """What a shell command there printed. Raises MachineError when it fails or does not end."""
+        """Run a shell command in the VM and return its stdout. Raises MachineError on failure or timeout."""
         try:
             done = subprocess.run(
                 self.line(" ".join(words)), check=False, capture_output=True, text=True, input=text,
                 stdin=subprocess.DEVNULL if text is None else None, timeout=deadline,
             )  # fmt: skip
         except subprocess.TimeoutExpired:
-            raise MachineError(f"`{' '.join(words)}` did not end within {deadline:g} s") from None
+            raise MachineError(f"`{' '.join(words)}` timed out after {deadline:g} s") from None
         if done.returncode:
             raise MachineError(f"`{' '.join(words)}` failed: {(done.stderr or done.stdout).strip()[-2000:]}")
         return done.stdout
 
     def follow(self, command: str, *, deadline: float) -> int:
-        """The exit status of a shell command there, whose output goes to ours as it comes."""
+        """Run a shell command in the VM, streaming its output, and return its exit status."""
         process = subprocess.Popen(self.line(command), stdin=subprocess.DEVNULL)
         try:
             return process.wait(deadline)
         except subprocess.TimeoutExpired:
-            raise MachineError(f"the command in the machine did not end within {deadline:g} s") from None
+            raise MachineError(f"the command in the VM timed out after {deadline:g} s") from None
         finally:
             process.kill()
             process.wait()
 
     def line(self, command: str) -> list[str]:
-        """The command line that runs a shell command there."""
+        """Return the ssh command line that runs `command` in the VM."""
         return [
             "ssh", "-i", str(self._key), "-p", str(self._port), "-F", "none", "-o", "BatchMode=yes",
             "-o", "IdentitiesOnly=yes", "-o", "LogLevel=ERROR", "-o", "StrictHostKeyChecking=no",
@@ -85,7 +82,7 @@ class Machine:
         ]  # fmt: skip
 
     def bring(self, directory: Path, names: Iterable[str]) -> None:
-        """Copy files of `folder`, with their paths below it, to PLACE."""
+        """Copy the files `names` from `directory` into the VM's project directory, keeping relative paths."""
         pack = subprocess.Popen(
             ["tar", "-C", str(directory), "--null", "-T", "-", "-cf", "-"],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
@@ -95,33 +92,34 @@ class Machine:
         pack.stdin.write("\0".join(names).encode())
         pack.stdin.close()
         if unpack.wait(300) or pack.wait(10):
-            raise MachineError("the project's files could not be copied into the machine")
+            raise MachineError("cannot copy the project into the VM")
 
     def await_boot(self) -> float:
-        """Wait until commands can be run; seconds since the start. Raises MachineError with the console's
-        last words."""
+        """Wait until ssh works and return the elapsed seconds. Raises MachineError with the console's
+        tail.
+        """
         started = time.monotonic()
         while True:
             if self._process.poll() is not None:
-                raise MachineError(f"the machine ended while it booted: {self._last_words()}")
+                raise MachineError(f"the VM exited during boot: {self._console_tail()}")
             try:
                 self.run("true", deadline=60)
             except MachineError:
                 if time.monotonic() - started > _BOOT_SECONDS:
                     raise MachineError(
-                        f"the machine did not boot within {_BOOT_SECONDS:g} s: {self._last_words()}"
+                        f"the VM did not boot within {_BOOT_SECONDS:g} s: {self._console_tail()}"
                     ) from None
                 time.sleep(0.5)
             else:
                 return time.monotonic() - started
 
-    def _last_words(self) -> str:
-        return self._console.read_text(errors="replace").strip()[-2000:] or "(nothing on its console)"
+    def _console_tail(self) -> str:
+        return self._console.read_text(errors="replace").strip()[-2000:] or "(no console output)"
 
 
 @contextmanager
 def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterator[Machine]:
-    """A machine that has booted, for the length of the block; `memory` in MiB. Raises MachineError."""
+    """Boot a VM for the duration of the block. `memory` is in MiB. Raises MachineError."""
     with tempfile.TemporaryDirectory(prefix="swarmpy-qemu-") as place:
         console, port = Path(place) / "console", _free_port()
         with (Path(place) / "words").open("w+b") as words:
@@ -161,7 +159,7 @@ def _free_port() -> int:
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
-    """Pull the plug: nothing in the machine is kept."""
+    """Kill the VM, discarding its state."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()

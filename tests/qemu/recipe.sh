@@ -1,10 +1,8 @@
 #!/bin/sh
-# Makes a Debian disk for the machine of `python -m tests.qemu`: kernel, systemd, Docker, Python with the locked
-# packages. image.py runs it as root in a mount and process namespace of its own, so that nothing of it stays.
+# Builds the Debian disk for `python -m tests.qemu`: kernel, systemd, Docker, and Python with the locked
+# packages. image.py runs it as root in private mount and PID namespaces, so that it leaves nothing behind.
 #
-# What belongs here: what the machine consists of. What does not: what runs in it.
-#
-#   recipe.sh FOLDER MIRROR SUITE WHEELS      leaves disk, kernel, initrd, key and key.pub in FOLDER
+#   recipe.sh FOLDER MIRROR SUITE WHEELS      writes disk, kernel, initrd, key and key.pub to FOLDER
 set -eu
 folder=$1 mirror=$2 suite=$3 wheels=$4
 root="$folder/root"
@@ -33,7 +31,7 @@ Gateway=10.0.2.2
 LinkLocalAddressing=no
 IPv6AcceptRA=no
 END
-# Nothing may start by itself but the way in: what is tested starts the Engine, and emulation is slow.
+# Start only networking and ssh at boot: the tests start the Engine themselves, and emulation is slow.
 in_root systemctl enable --quiet systemd-networkd.service
 in_root systemctl disable --quiet docker.service docker.socket containerd.service docker-registry.service
 in_root systemctl mask --quiet apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer \

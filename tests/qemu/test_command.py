@@ -1,4 +1,4 @@
-"""The command says loudly when it can show nothing. (What it shows is no part of this suite: `python -m tests.qemu`.)"""
+"""Error handling of `python -m tests.qemu`. The VM cases themselves are not part of this suite."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from tests.qemu import image, machine
 from tests.qemu.errors import MachineError
 
 
-def test_where_the_machine_cannot_be_made_nothing_was_shown(
+def test_image_build_failure_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The programs are there, the disk is not, and there is no source to make it from."""
+    """The programs are installed, but there is no cached disk and no mirror to build one from."""
     monkeypatch.setattr(machine, "_NEEDED", ())
     monkeypatch.setattr(debian, "SOURCES", tmp_path)
     monkeypatch.setattr(image, "_PYTHON", image.sys.version_info[:2])
@@ -23,21 +23,21 @@ def test_where_the_machine_cannot_be_made_nothing_was_shown(
     monkeypatch.setenv("SWARMPY_QEMU_CACHE", str(tmp_path / "none"))
     assert command.main([]) == 2
     said = capsys.readouterr().err
-    assert "NOTHING WAS SHOWN: the machine cannot run." in said
+    assert "NO RESULTS: the VM cannot run." in said
     assert f"{tmp_path} names no Debian mirror" in said
     assert not (tmp_path / "none").exists()
 
 
-def test_a_machine_that_ends_while_it_boots_is_told_from_one_that_runs(tmp_path: Path) -> None:
-    """What stands for the emulator ends at once: its own words are in the sentence, and no file of it is left."""
+def test_vm_exit_during_boot_is_reported(tmp_path: Path) -> None:
+    """With an empty kernel and disk, the emulator exits immediately."""
     for name in ("disk", "kernel", "initrd", "key"):
         (tmp_path / name).write_bytes(b"")
-    with pytest.raises(MachineError, match="the machine ended while it booted"):  # noqa: SIM117
+    with pytest.raises(MachineError, match="the VM exited during boot"):  # noqa: SIM117
         with machine.running(image.Image(tmp_path)):
-            pytest.fail("it runs")
+            pytest.fail("the VM booted")
 
 
-def test_all_cases_it_names_are_there() -> None:
+def test_case_list_matches_files() -> None:
     assert [case for case in command.CASES if not (image.ROOT / case).is_file()] == []
     found = {f"tests/qemu/{item.name}" for item in (image.ROOT / "tests" / "qemu").glob("cases_*.py")}
     assert found <= set(command.CASES)
@@ -51,7 +51,7 @@ def test_all_cases_it_names_are_there() -> None:
         ("deb http://a.example/other x main\n", None),
     ],
 )  # fmt: skip
-def test_the_source_of_packages_is_the_machines_own(
+def test_mirror_comes_from_host_apt_sources(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, found: str | None
 ) -> None:
     (tmp_path / "sources.list.d").mkdir()

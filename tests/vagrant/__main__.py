@@ -1,7 +1,7 @@
-"""`make test-vagrant`: builds a box, then runs cases.py against a private libvirtd.
+"""`make test-vagrant`: build a box, then run cases.py against a private libvirtd.
 
-libvirtd, its machines and pytest run in their own network, mount and PID namespaces. They can reach nothing outside,
-and nothing of them outlives the command. Arguments are passed to pytest.
+libvirtd, its VMs and pytest run in their own network, mount and PID namespaces, so they have no outside
+connectivity and do not outlive the command. Arguments are passed to pytest.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def main(arguments: list[str]) -> int:
 
 
 def kvm_works(kernel: Path) -> bool:
-    """Whether a kernel boots under KVM. In some virtual machines /dev/kvm exists and guests hang."""
+    """Return whether a kernel boots under KVM. In some VMs /dev/kvm exists but guests hang."""
     qemu = ["qemu-system-x86_64", "-accel", "kvm", "-nodefaults", "-display", "none", "-no-reboot"]
     try:  # without a root file system it panics, which ends QEMU
         boot = subprocess.run(

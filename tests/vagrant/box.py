@@ -21,7 +21,7 @@ CACHE = Path.home() / ".cache" / "swarmpy-vagrant"
 
 
 def ensure() -> Path:
-    """The folder with debian.box and its kernels. Raises DownloadError or CalledProcessError."""
+    """Return the directory with debian.box and its kernels. Raises DownloadError or CalledProcessError."""
     directory = CACHE / hashlib.sha256(RECIPE.read_bytes() + LOCK.read_bytes()).hexdigest()[:16]
     if directory.is_dir():
         return directory
@@ -44,7 +44,7 @@ def ensure() -> Path:
 
 
 def _wheels(directory: Path) -> Path:
-    """The locked packages, and what pip needs to build swarmpy."""
+    """Build wheels of the locked packages and of swarmpy's build dependencies."""
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--use-pep517", "--wheel-dir", directory]
     subprocess.run([*pip, "--require-hashes", "-r", LOCK], check=True)
     subprocess.run([*pip, "setuptools"], check=True)
@@ -52,5 +52,5 @@ def _wheels(directory: Path) -> Path:
 
 
 def _public_key() -> Path:
-    """Vagrant's well-known key, which it replaces at a machine's first boot."""
+    """Return Vagrant's well-known key, which it replaces at a VM's first boot."""
     return next(Path("/usr/share/rubygems-integration").glob("*/gems/vagrant-*/keys/vagrant.pub"))

@@ -30,7 +30,7 @@ def lab() -> VagrantLab:
 
 @pytest.fixture
 def outside(tmp_path: Path) -> Iterator[str]:
-    """The URL of a web server on the machines' NAT network."""
+    """The URL of a web server on the VMs' NAT network."""
     (tmp_path / "index.html").write_text("outside")
     handler = partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
     with http.server.HTTPServer((NAT_GATEWAY, 0), handler) as server:
@@ -40,7 +40,7 @@ def outside(tmp_path: Path) -> Iterator[str]:
 
 
 def nodes(lab: VagrantLab) -> list[tuple[str, str, str]]:
-    """Hostname, state and address of each node; [] while the manager does not answer."""
+    """Return each node's hostname, state and address, or [] if the manager does not respond."""
     found = json.loads(lab.ssh("m1", f"{API}/nodes", check=False) or "[]")
     return sorted(
         (item["Description"]["Hostname"], item["Status"]["State"], item["Status"]["Addr"]) for item in found
@@ -54,7 +54,7 @@ def await_all_ready(lab: VagrantLab) -> None:
 
 
 def replicas(machine: str, requests: int) -> set[str]:
-    """Who answers at a machine's published port; "" stands for a failed request."""
+    """Return the distinct responses from a VM's published port; "" marks a failed request."""
 
     def get() -> str:
         try:
@@ -67,7 +67,7 @@ def replicas(machine: str, requests: int) -> set[str]:
 
 
 def await_mesh(count: int, machines: tuple[str, ...] = tuple(ADDRESSES)) -> set[str]:
-    """Waits until each machine's port leads to `count` replicas; returns the machines that these run on."""
+    """Wait until each VM's port reaches `count` replicas, and return the VMs that run them."""
     seen: set[str] = set()
 
     def balanced(machine: str) -> bool:
@@ -81,11 +81,11 @@ def await_mesh(count: int, machines: tuple[str, ...] = tuple(ADDRESSES)) -> set[
 
 
 def containers(lab: VagrantLab, machine: str) -> str:
-    """Id and start time of everything that runs."""
+    """Return the ID and start time of each running container."""
     return lab.ssh(machine, "docker inspect -f '{{.Id}} {{.State.StartedAt}}' $(docker ps -q) | sort")
 
 
-def test_vagrant_up_gives_a_cluster_on_the_private_network(lab: VagrantLab) -> None:
+def test_vagrant_up_creates_cluster_on_private_network(lab: VagrantLab) -> None:
     output = lab.up("up", "--provider=libvirt", "--no-destroy-on-error")
     assert output.count("The cluster is up") == 1
     assert "SWMTKN" not in output
@@ -103,11 +103,11 @@ def test_no_token_is_in_the_working_tree(lab: VagrantLab) -> None:
     assert [path for path in files if any(secret.encode() in path.read_bytes() for secret in secrets)] == []
 
 
-def test_the_sample_service_answers_on_every_node() -> None:
+def test_sample_service_responds_on_every_node() -> None:
     assert await_mesh(3)
 
 
-def test_the_docker_command_scales_it_without_sudo(lab: VagrantLab) -> None:
+def test_docker_cli_scales_service_without_sudo(lab: VagrantLab) -> None:
     assert lab.ssh("m1", "curl -s localhost:8081").startswith("Hello from hello_web.")
     lab.ssh("m1", "swarmpy stack rm hello")
     assert lab.ssh("m1", "docker service ls --format '{{.Name}} {{.Replicas}}'") == "web 3/3"
@@ -115,7 +115,7 @@ def test_the_docker_command_scales_it_without_sudo(lab: VagrantLab) -> None:
     assert await_mesh(6) == set(ADDRESSES)
 
 
-def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside: str) -> None:
+def test_dns_and_vip_work_across_nodes_with_ipvs(lab: VagrantLab, outside: str) -> None:
     lab.ssh("m1", "swarmpy network create -d overlay second")
     lab.ssh(
         "m1",
@@ -152,7 +152,7 @@ def test_dns_and_the_vip_work_across_machines_with_ipvs(lab: VagrantLab, outside
     lab.ssh("m1", "swarmpy service rm client")
 
 
-def test_the_doctor_finds_no_error(lab: VagrantLab) -> None:
+def test_doctor_finds_no_error(lab: VagrantLab) -> None:
     for machine in ("m1", OLD_KERNEL):
         found = json.loads(lab.ssh(machine, "swarmpy doctor --format json"))["findings"]
         assert [item["check"] for item in found if item["status"] != "ok"] == ["clock"], (
@@ -169,19 +169,19 @@ def test_provisioning_again_restarts_no_container(lab: VagrantLab) -> None:
     assert {name: containers(lab, name) for name in ADDRESSES} == before
 
 
-def test_a_halted_workers_replicas_move(lab: VagrantLab) -> None:
+def test_replicas_move_off_halted_worker(lab: VagrantLab) -> None:
     lab.vagrant("halt", "w2")
     until(lambda: await_mesh(6, ("m1", "w1")) == {"m1", "w1"}, "all replicas run on m1 and w1")
 
 
-def test_a_destroyed_worker_is_created_again(lab: VagrantLab) -> None:
+def test_destroyed_worker_is_recreated(lab: VagrantLab) -> None:
     lab.vagrant("destroy", "--force", "w2")
     lab.up("up", "--provider=libvirt", "--no-destroy-on-error", "w2")
     await_all_ready(lab)
     await_mesh(6, ("w2",))
 
 
-def test_everything_comes_back_after_a_reboot_of_all_machines(lab: VagrantLab) -> None:
+def test_cluster_recovers_after_rebooting_all_nodes(lab: VagrantLab) -> None:
     lab.ssh("m1", "swarmpy service scale --detach web=3")
     lab.ssh("w2", f"docker run -d --name own --restart always --network demo {IMAGE}")
     lab.vagrant("halt")
@@ -198,7 +198,7 @@ def test_everything_comes_back_after_a_reboot_of_all_machines(lab: VagrantLab) -
     )
 
 
-def test_a_reloaded_machine_is_back(lab: VagrantLab) -> None:
+def test_reloaded_node_rejoins(lab: VagrantLab) -> None:
     boot = lab.ssh("w1", "cat /proc/sys/kernel/random/boot_id")
     lab.up("reload", "w1")
     assert lab.ssh("w1", "cat /proc/sys/kernel/random/boot_id") != boot

@@ -15,7 +15,7 @@ from tests.vagrant.box import ROOT
 
 ADDRESSES = {"m1": "192.168.56.11", "w1": "192.168.56.21", "w2": "192.168.56.22"}
 OLD_KERNEL = "w1"
-"""The machine that boots Debian 11's kernel."""
+"""The VM that boots Debian 11's kernel."""
 NAT_GATEWAY = "10.0.2.1"
 # Under emulation, reading another clock stops all CPUs, and translated code is reused only at the same address.
 KERNEL_ARGUMENTS = (
@@ -62,7 +62,7 @@ class VagrantLab:
             "SWARMPY_BOX": "swarmpy-test",
             "SWARMPY_MANAGERS": "1",
             "SWARMPY_WORKERS": "2",
-            "SWARMPY_HEARTBEAT": "120",  # an emulated machine takes a minute to restart its daemon
+            "SWARMPY_HEARTBEAT": "120",  # an emulated VM takes a minute to restart its daemon
         }
         shutil.copytree(ROOT, self.tree, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
         home.mkdir()
@@ -73,7 +73,7 @@ class VagrantLab:
         self.vagrant("box", "add", "--name", "swarmpy-test", str(box / "debian.box"))
 
     def vagrant(self, *words: str) -> str:
-        """Its output, which is also printed as it comes. Fails if it does."""
+        """Run vagrant, streaming and returning its output. Asserts that it succeeds."""
         print(f"\n$ vagrant {shlex.join(words)}", flush=True)
         lines = []
         with subprocess.Popen(
@@ -88,7 +88,9 @@ class VagrantLab:
         return "".join(lines)
 
     def up(self, *words: str) -> str:
-        """`vagrant up` or another command after which the machines may have other addresses and keys."""
+        """Run a command such as `vagrant up` that may change addresses and keys, then refresh the ssh
+        config.
+        """
         output = self.vagrant(*words)
         shown = subprocess.run(
             ["vagrant", "ssh-config"],
@@ -102,7 +104,9 @@ class VagrantLab:
         return output
 
     def ssh(self, machine: str, command: str, *, check: bool = True) -> str:
-        """What a shell command prints, run as the user vagrant. Plain ssh is seconds faster than `vagrant ssh`."""
+        """Run a shell command as user vagrant and return its stdout. Plain ssh is seconds faster than
+        `vagrant ssh`.
+        """
         done = subprocess.run(
             ["ssh", "-F", self._ssh_config, "-o", "ConnectTimeout=120", machine, command],
             stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=900, check=False,
@@ -112,7 +116,7 @@ class VagrantLab:
 
 
 def until(condition: Callable[[], object], what: str, seconds: float = 600) -> None:
-    """Polls slowly, because each poll takes CPU from the emulated machines."""
+    """Poll `condition` slowly, because each poll takes CPU from the emulated VMs."""
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"not within {seconds:g} s: {what}"

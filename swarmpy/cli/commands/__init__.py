@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Command definitions and handlers, one package per command group."""

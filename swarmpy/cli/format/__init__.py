@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Output formatting: tables, --format templates, --pretty and human-readable values."""

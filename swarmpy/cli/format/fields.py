@@ -1,7 +1,6 @@
-"""Fields that the API leaves away where they are empty.
+"""Fields that the API omits when empty.
 
-A --format template may name them all the same, while a misspelled one has to fail, as with Docker's client.
-What does not belong here: templates (`template`).
+As in the docker CLI, a --format template may refer to them, but a misspelled field must fail.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ _OPTIONAL_FIELDS: dict[str | None, frozenset[str]] = {
         "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers Warnings",
     }.items()
 }
-"""By the name of what has them, "" for the whole. Others, such as labels, may lack any key."""
+"""Optional fields by parent key; "" is the root. Objects not listed, such as labels, may lack any key."""
 
 ZERO_VALUES: dict[str, Any] = {
     **dict.fromkeys(("Attachable", "Ingress", "Internal", "Leader", "OpenStdin", "ReadOnly", "TTY"), False),
@@ -56,17 +55,17 @@ ZERO_VALUES: dict[str, Any] = {
     **dict.fromkeys(("Addr", "Dir", "Err", "Hostname", "Isolation", "Message", "Name", "NodeID", "Runtime",
                      "StopSignal", "User"), ""),
 }  # fmt: skip
-"""What Docker's client shows for some of them."""
+"""The zero values that the docker CLI prints for some omitted fields."""
 
 
 def is_optional_field(obj: dict[str, Any], name: str, root: Any) -> bool:
-    """Whether the part of this object has such a field, though it is not there."""
+    """Return whether `name` is a valid but omitted field of `obj`, which is nested in `root`."""
     known = _OPTIONAL_FIELDS.get(_key_in_root(obj, root))
     return known is None or name in known
 
 
 def _key_in_root(obj: Any, root: Any, name: str = "") -> str | None:
-    """The name under which the part stands in the whole; that of its list, where it is in one."""
+    """Return the key of `obj` within `root`. A list item has the key of its list."""
     if root is obj:
         return name
     children = [(name, item) for item in root] if isinstance(root, list) else []

@@ -1,7 +1,4 @@
-"""How times, sizes, numbers and names are shown: Docker's words.
-
-What belongs here: pure functions from a value to text. What does not: tables (`output`).
-"""
+"""Human-readable times, sizes, numbers and names, formatted as in the docker CLI."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB", "ZiB", "YiB")
 
 
 def parse_timestamp(text: str) -> float:
-    """RFC 3339 text as seconds since the epoch; unset times (year 1) are far in the past."""
+    """Convert RFC 3339 text to Unix seconds. Unset times (year 1) are far in the past."""
     try:
         return datetime.fromisoformat(text).timestamp()
     except ValueError:
@@ -21,7 +18,7 @@ def parse_timestamp(text: str) -> float:
 
 
 def human_duration(seconds: float) -> str:
-    """Docker's rough words for a length of time."""
+    """Format an approximate duration as Docker does, e.g. "About a minute"."""
     whole = int(seconds)
     minutes = int(seconds / 60)
     hours = int(seconds / 3600 + 0.5)
@@ -43,12 +40,12 @@ def human_duration(seconds: float) -> str:
 
 
 def time_ago(text: str) -> str:
-    """How long ago an RFC 3339 time was: "3 minutes ago"."""
+    """Format an RFC 3339 time relative to now, e.g. "3 minutes ago"."""
     return human_duration(time.time() - parse_timestamp(text)) + " ago"
 
 
 def go_duration(nanoseconds: int) -> str:
-    """Go's text for a duration: 5s, 1m30s, 2160h0m0s, 1.5s, 300ms."""
+    """Format a duration as Go does: 5s, 1m30s, 2160h0m0s, 1.5s, 300ms."""
     if nanoseconds == 0:
         return "0s"
     sign, rest = ("-", -nanoseconds) if nanoseconds < 0 else ("", nanoseconds)
@@ -74,7 +71,7 @@ def _format_decimal(number: int, scale: int) -> str:
 
 
 def format_bytes(number: float) -> str:
-    """Bytes with a binary unit and four significant digits: 64MiB, 1.952GiB."""
+    """Format bytes with a binary unit and four significant digits: 64MiB, 1.952GiB."""
     unit = 0
     while number >= 1024 and unit < len(_UNITS) - 1:
         number /= 1024
@@ -83,14 +80,14 @@ def format_bytes(number: float) -> str:
 
 
 def capitalize(word: str) -> str:
-    """The word with a capital first letter."""
+    """Upper-case the first letter and keep the rest."""
     return word[:1].upper() + word[1:]
 
 
 def natural_sort_key(text: str) -> list[tuple[int, int]]:
-    """Sort key under which numbers inside names count as numbers: web.2 before web.10.
+    """Return a natural sort key, so that web.2 sorts before web.10.
 
-    Digits come before everything else, as in Docker's lists.
+    Digits sort before all other characters, as in Docker's lists.
     """
     key: list[tuple[int, int]] = []
     for digits, other in re.findall(r"(\d+)|(\D)", text):
@@ -99,17 +96,17 @@ def natural_sort_key(text: str) -> list[tuple[int, int]]:
 
 
 def short_id(text: str) -> str:
-    """The first twelve characters of an id."""
+    """Return the first 12 characters of an ID."""
     return text[:12]
 
 
 def truncate(text: str, width: int) -> str:
-    """The text cut to `width` characters, the last of them an ellipsis when something was cut."""
+    """Truncate `text` to `width` characters, ending in an ellipsis if it was shortened."""
     return text if len(text) <= width else text[: width - 1] + "…"
 
 
 def familiar_image(image: str) -> str:
-    """The image's name as people write it: without Docker Hub's prefixes and without a digest."""
+    """Strip Docker Hub prefixes and the digest from an image reference."""
     name = image.partition("@")[0]
     for prefix in ("docker.io/library/", "index.docker.io/library/", "docker.io/", "index.docker.io/"):
         if name.startswith(prefix):
@@ -118,17 +115,17 @@ def familiar_image(image: str) -> str:
 
 
 def has_tag(image: str) -> bool:
-    """Whether the image has a tag (with or without a digest)."""
+    """Return whether the image has a tag, with or without a digest."""
     return ":" in image.partition("@")[0].rpartition("/")[2]
 
 
 def display_image(image: str) -> str:
-    """The image in a table: short where it has a tag, else as it is."""
+    """Format an image for a table: the familiar name if it has a tag, otherwise unchanged."""
     return familiar_image(image) if has_tag(image) else image
 
 
 def format_timestamp(text: str) -> str:
-    """An RFC 3339 time as Docker prints it in --pretty: 2026-01-02 03:04:05.000000006 +0000 utc."""
+    """Format an RFC 3339 time as Docker's --pretty does: 2026-01-02 03:04:05.000000006 +0000 utc."""
     match = re.match(r"(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d)(\.\d+)?", text)
     if match is None:
         return str(datetime.fromtimestamp(parse_timestamp(text), UTC))
@@ -137,5 +134,5 @@ def format_timestamp(text: str) -> str:
 
 
 def escape_control(text: str) -> str:
-    """The text with control characters other than tabs escaped, so that it cannot drive a terminal."""
+    """Escape control characters other than tabs, to prevent terminal escape injection."""
     return "".join(item if item.isprintable() or item == "\t" else repr(item)[1:-1] for item in text)

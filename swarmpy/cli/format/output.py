@@ -1,7 +1,4 @@
-"""Tables, --format and inspect: everything that list and inspect commands print.
-
-What belongs here: layout. What does not: which fields an object has (a file per noun), words (`human`).
-"""
+"""Output of list and inspect commands: tables, JSON and --format templates."""
 
 from __future__ import annotations
 
@@ -17,12 +14,12 @@ MIN_COLUMN_WIDTH = 10
 
 
 def echo(text: str) -> None:
-    """One line on stdout."""
+    """Print a line to stdout."""
     sys.stdout.write(text + "\n")
 
 
 def warn(text: str) -> None:
-    """One line on stderr."""
+    """Print a line to stderr."""
     sys.stdout.flush()
     sys.stderr.write(text + "\n")
     sys.stderr.flush()
@@ -31,7 +28,7 @@ def warn(text: str) -> None:
 def align_columns(
     rows: Iterable[list[str]], *, min_width: int = MIN_COLUMN_WIDTH, padding: int = PADDING
 ) -> list[str]:
-    """Rows of cells as aligned lines; the last cell of a row is not padded."""
+    """Align rows of cells into lines. The last cell of a row is not padded."""
     table = list(rows)
     widths: list[int] = []
     for row in table:
@@ -44,12 +41,18 @@ def align_columns(
     ]
 
 
-def print_list(rows: list[dict[str, Any]], headers: dict[str, Any], default_columns: tuple[str, ...], *, format_: str,
-            quiet: bool) -> None:  # fmt: skip
-    """Print a list command's rows.
+def print_list(
+    rows: list[dict[str, Any]],
+    headers: dict[str, Any],
+    default_columns: tuple[str, ...],
+    *,
+    format_: str,
+    quiet: bool,
+) -> None:
+    """Print the rows of a list command.
 
-    `rows` have the fields that --format may name, functions where these take an argument; `headers` their
-    column titles; `shown` the columns of the default table. A custom format wins over --quiet, as in Docker.
+    `rows` hold the fields available to --format; fields that take an argument are functions. `headers` maps
+    fields to column titles. As in Docker, a custom format overrides --quiet.
     """
     if format_ in ("", "table"):
         if quiet:
@@ -64,11 +67,11 @@ def print_list(rows: list[dict[str, Any]], headers: dict[str, Any], default_colu
     from swarmpy.cli.format.template import Template
     from swarmpy.gotemplate.values import go_json
 
-    # Fields in Docker's order, without those that only the default table uses.
+    # Sort fields as Docker does and drop those that only the default table uses.
     rows = [{key: row[key] for key in sorted(row) if not key.startswith("_")} for row in rows]
     if format_ == "json":
         for row in rows:
-            # Go escapes these in JSON that it may have to show in a page.
+            # Go's JSON encoder escapes these characters for HTML safety.
             text = go_json(row)
             for char in "<>&":
                 text = text.replace(char, f"\\u{ord(char):04x}")
@@ -87,11 +90,15 @@ def print_list(rows: list[dict[str, Any]], headers: dict[str, Any], default_colu
         echo(line)
 
 
-def inspect(references: list[str], fetch: Callable[[str], Any], format_: str,
-            pretty: Callable[[Any], str] | None = None) -> int:  # fmt: skip
-    """Print the objects as an array of JSON, by a template, or prettily. Returns the exit code.
+def print_inspect(
+    references: list[str],
+    fetch: Callable[[str], Any],
+    format_: str,
+    pretty: Callable[[Any], str] | None = None,
+) -> int:
+    """Fetch objects and print them as a JSON array, with a template, or with `pretty`.
 
-    Goes on past what is not found; every failure is said on stderr at the end.
+    Continues after failures, reports them on stderr at the end, and returns the exit code.
     """
     objects: list[Any] = []
     failures: list[str] = []
@@ -118,7 +125,7 @@ def inspect(references: list[str], fetch: Callable[[str], Any], format_: str,
 
 
 def remove_each(references: list[str], remove: Callable[[str], object]) -> int:
-    """Remove the objects and print their references, going on past failures. Returns the exit code."""
+    """Remove objects and print their references, continuing after failures. Returns the exit code."""
     failures: list[str] = []
     for reference in references:
         try:

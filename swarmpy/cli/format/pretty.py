@@ -1,7 +1,4 @@
-"""`inspect --pretty`: a service or a node as text for people, in Docker's layout.
-
-What does not belong here: fetching, JSON (`output.inspect`).
-"""
+"""`inspect --pretty` output for services and nodes, in Docker's layout."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ def _label_lines(labels: dict[str, str] | None, prefix: str) -> Lines:
 
 
 def format_service(service: dict[str, Any], networks: list[str]) -> str:
-    """A service; `networks` are the names of those that it is on."""
+    """Format a service. `networks` holds the names of its networks."""
     spec = service["Spec"]
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec.get('Name', '')}"]
     if spec.get("Labels"):
@@ -217,7 +214,7 @@ def _endpoint_lines(service: dict[str, Any]) -> Lines:
 
 
 def _format_healthcheck(check: dict[str, Any] | None) -> str:
-    """The last part; Docker puts it on the line of what comes before it."""
+    """Format the health check, the last section, with Docker's line breaks."""
     if check is None:
         return "\n"
     lines = [
@@ -237,7 +234,7 @@ def _format_healthcheck(check: dict[str, Any] | None) -> str:
 
 
 def format_node(node: dict[str, Any]) -> str:
-    """A node."""
+    """Format a node."""
     spec, description = node.get("Spec") or {}, node.get("Description") or {}
     lines = [f"ID:\t\t\t{node['ID']}"]
     if spec.get("Name"):

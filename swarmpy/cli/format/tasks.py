@@ -1,7 +1,4 @@
-"""Tables of tasks: `service ps` and `node ps`.
-
-What does not belong here: which tasks (`service`, `node`).
-"""
+"""Task tables for `service ps`, `node ps` and `stack ps`."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ _DEFAULT_COLUMNS = ("ID", "Name", "Image", "Node", "DesiredState", "CurrentState
 
 
 class NameResolver:
-    """Names of services and nodes by id, asked once each; an id that is not found stays an id."""
+    """Resolves service and node IDs to names, with caching. Falls back to the ID if the lookup fails."""
 
     def __init__(self, client: Client, resolve: bool) -> None:
         self._client = client
@@ -35,11 +32,11 @@ class NameResolver:
         self._cache: dict[tuple[str, str], str] = {}
 
     def service(self, service_id: str) -> str:
-        """The service's name."""
+        """Return the service's name."""
         return self._lookup("services", service_id)
 
     def node(self, node_id: str) -> str:
-        """The node's name: the one in its spec, else its hostname."""
+        """Return the name in the node's spec, or else its hostname."""
         return self._lookup("nodes", node_id)
 
     def _lookup(self, kind: str, key: str) -> str:
@@ -54,7 +51,7 @@ class NameResolver:
         try:
             obj = self._client.get(f"/{kind}/{key}")
         except CommandError:
-            return key  # gone meanwhile, or not ours to see: its id is all there is to show
+            return key  # deleted or inaccessible: show the ID
         name = (obj.get("Spec") or {}).get("Name", "")
         if not name and kind == "nodes":
             name = (obj.get("Description") or {}).get("Hostname", "")
@@ -77,24 +74,25 @@ def _format_error(text: str, trunc: bool) -> str:
 def _row(task: dict[str, Any], name: str, node: str, trunc: bool) -> dict[str, Any]:
     status = task.get("Status") or {}
     image = ((task.get("Spec") or {}).get("ContainerSpec") or {}).get("Image", "")
+    age = time_ago(status.get("Timestamp", "")).lower()
     return {
         "ID": short_id(task["ID"]) if trunc else task["ID"],
         "Name": name,
         "Image": display_image(image) if trunc else image,
         "Node": node,
         "DesiredState": capitalize(task.get("DesiredState", "")),
-        "CurrentState": f"{capitalize(status.get('State', ''))} {time_ago(status.get('Timestamp', '')).lower()}",
+        "CurrentState": f"{capitalize(status.get('State', ''))} {age}",
         "Error": _format_error(status.get("Err", ""), trunc),
         "Ports": _format_ports(task),
     }
 
 
 def print_tasks(client: Client, tasks: list[dict[str, Any]], parsed: ParsedArgs) -> None:
-    """Print tasks by name, newest first; earlier tasks of the same slot are indented in tables."""
+    """Print tasks sorted by name, newest first. Tables indent a slot's older tasks."""
     names = NameResolver(client, not parsed.get_bool("no-resolve"))
     format_ = parsed.get_str("format")
     quiet = parsed.get_bool("quiet")
-    # `ps -q` shows full ids, whatever --no-trunc says, and needs no names but for the order.
+    # `ps -q` always prints full IDs and needs names only for sorting.
     trunc = not parsed.get_bool("no-trunc") and not quiet
     named = []
     for task in tasks:

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Command-line parsing: command definitions, flag syntax, value parsers, help and completion."""

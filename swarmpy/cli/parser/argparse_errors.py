@@ -1,7 +1,7 @@
-"""The exit codes of the command lines that argparse reads (`daemon`, `lab`, `sim`): those of all others.
+"""Docker-style exit codes for the argparse-based commands (`daemon`, `lab` and `sim`).
 
-argparse ends whatever is wrong with 2; Docker's users and scripts tell a wrong flag (125) from wrong
-arguments (1). What does not belong here: the options themselves (their rooms).
+argparse exits with 2 on every error, whereas Docker distinguishes invalid flags (125) from invalid arguments
+(1).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ EXIT_BAD_ARGUMENTS, EXIT_BAD_FLAG = 1, 125
 
 
 def exit_code_for(message: str) -> int:
-    """The exit code for what argparse complains of."""
+    """Return the exit code for an argparse error message."""
     first, _, rest = message.partition(": ")
     if first == "the following arguments are required":
         subject = rest
@@ -25,8 +25,8 @@ def exit_code_for(message: str) -> int:
 
 
 class DockerStyleParser(argparse.ArgumentParser):
-    """An ArgumentParser that ends like Docker's command line."""
+    """An ArgumentParser with Docker's exit codes."""
 
     def error(self, message: str) -> NoReturn:
-        """Say what is wrong and how it is used, and end."""
+        """Print the error and the usage, then exit."""
         self.exit(exit_code_for(message), f"{self.prog}: {message}\n\n{self.format_usage()}")

@@ -1,7 +1,7 @@
-"""Shell completion: the scripts, and the words that they ask for.
+"""Shell completion scripts and candidates.
 
-The scripts only pass the command line to `swarmpy __complete WORD...`, which answers from the tables and, for
-names of services, nodes and tasks, from the daemon (silently without any when none answers).
+The scripts pass the command line to `swarmpy __complete WORD...`. Candidates come from the command
+definitions, and object names from the daemon. If the daemon is unreachable, names are silently omitted.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ _SCRIPTS = {"bash": BASH, "zsh": ZSH, "fish": FISH}
 
 
 def print_script(parsed: ParsedArgs) -> int:
-    """Print the script of a shell."""
+    """Print the completion script for a shell."""
     shell = parsed.args[0]
     if shell not in _SCRIPTS:
-        raise CommandError(f"no completion for {shell}: only {', '.join(_SCRIPTS)} are supported")
+        raise CommandError(f"unsupported shell {shell}: only {', '.join(_SCRIPTS)} are supported")
     echo(_SCRIPTS[shell].rstrip("\n"))
     return 0
 
 
 def complete(words: list[str], host: str) -> int:
-    """Print the candidates for the last of these words, one a line."""
+    """Print the candidates for the last of `words`, one per line."""
     last = words[-1] if words else ""
     for word in candidates(words[:-1], last, host):
         if word.startswith(last):
@@ -58,7 +58,7 @@ def complete(words: list[str], host: str) -> int:
 
 
 def candidates(before: list[str], last: str, host: str) -> list[str]:
-    """Everything that may stand where `last` is, given the words before it."""
+    """Return the candidates for the position of `last`, given the words `before` it."""
     words = list(before)
     while words and words[0].startswith("-"):
         flag = words.pop(0)
@@ -85,7 +85,7 @@ def _top_level_candidates(last: str) -> list[str]:
 
 
 def _flag_awaiting_value(command: Command, words: list[str]) -> Flag | None:
-    """The flag whose value comes next, if the words end with one that needs a value."""
+    """Return the flag that ends `words` if it still needs a value."""
     if not words or not words[-1].startswith("-") or "=" in words[-1]:
         return None
     for flag in command.flags:
@@ -105,14 +105,14 @@ def _command_candidates(command: Command, words: list[str], last: str, host: str
     try:
         return _object_names(command, host)
     except CommandError:
-        return []  # a completion without a daemon is no completion; a message would garble the line
+        return []  # an error message would garble the command line
 
 
 def _network_names(host: str) -> list[str]:
     try:
         return sorted(str(item.get("Name", "")) for item in Client(host).get("/networks"))
     except CommandError:
-        return []  # as above
+        return []  # an error message would garble the command line
 
 
 def _object_names(command: Command, host: str) -> list[str]:

@@ -1,10 +1,7 @@
-"""The command tables: what a verb is called, which flags it takes, what it runs.
+"""Types for declaring commands and flags, and the errors that commands raise.
 
-Help texts, parsing, shell completion and the reference page are all made from these tables, so they cannot
-disagree. What belongs here: the shapes of the tables and the errors a command ends with. What does not: the
-tables themselves (a file per noun), the grammar of a command line (`flags`).
-
-The classes are plain on purpose: `dataclasses` costs 15 ms at import, which the whole command may not take.
+Help, parsing, shell completion and the reference page are all generated from these declarations, so they stay
+consistent. The classes avoid `dataclasses`, whose import would add 15 ms to every command.
 """
 
 from __future__ import annotations
@@ -14,7 +11,7 @@ from typing import Any
 
 
 class CommandError(Exception):
-    """The command ends with this message on stderr and this exit code."""
+    """A command failure, with a message for stderr and an exit code."""
 
     def __init__(self, message: str, code: int = 1) -> None:
         super().__init__(message)
@@ -23,20 +20,27 @@ class CommandError(Exception):
 
 
 class FlagError(Exception):
-    """A flag was unknown, lacked its value or had one that does not parse: usage is shown, exit code 125."""
+    """An unknown flag, or a missing or invalid flag value. Prints the usage and exits 125."""
 
 
 class ArgumentCountError(Exception):
-    """Too few or too many arguments: usage is shown, exit code 1."""
+    """Too few or too many arguments. Prints the usage and exits 1."""
 
 
 class FlagType:
-    """What a flag's value is. `word` is shown in help; `parse` raises ValueError with a sentence."""
+    """The type of a flag's value. `metavar` is shown in help; `parse` raises ValueError for invalid input."""
 
     __slots__ = ("choices", "is_bool", "many", "metavar", "parse")
 
-    def __init__(self, metavar: str, parse: Callable[[str], Any], *, many: bool = False, is_bool: bool = False,
-                 choices: tuple[str, ...] = ()) -> None:  # fmt: skip
+    def __init__(
+        self,
+        metavar: str,
+        parse: Callable[[str], Any],
+        *,
+        many: bool = False,
+        is_bool: bool = False,
+        choices: tuple[str, ...] = (),
+    ) -> None:
         self.metavar = metavar
         self.parse = parse
         self.many = many
@@ -45,15 +49,16 @@ class FlagType:
 
 
 class Flag:
-    """One flag: its name, the spec field it sets ("" where code decides), its kind and its help.
+    """A command-line flag.
 
-    `zero` is kept as value where the field is a pointer in Docker's API (`pointer`), else the field goes
-    away. A flag with `refused` is known, and refused with that sentence.
+    `field` is the spec field that it sets, or "" if the handler applies it. A zero value removes the field
+    unless it is a `pointer` in Docker's API. A flag with `unsupported` is recognized but rejected with that
+    reason.
     """
 
     __slots__ = ("default", "field", "help", "kind", "name", "pointer", "short", "unsupported")
 
-    def __init__(self, name: str, kind: FlagType, help: str, *, short: str = "", default: str = "",  # noqa: A002  the flag's own word
+    def __init__(self, name: str, kind: FlagType, help: str, *, short: str = "", default: str = "",  # noqa: A002  same as argparse
                  field: str = "", pointer: bool = False, unsupported: str = "") -> None:  # fmt: skip
         self.name = name
         self.kind = kind
@@ -71,11 +76,11 @@ class Flag:
 
 
 class Command:
-    """One command: name, arguments and how many, help, flags, and what runs it as "module:function".
+    """A command with its arguments, flags, help and `handler` ("module:function").
 
-    `subject` names what the arguments are, for completion: service, node, task, image, "" or words.
-    `options_first` ends flags at the first argument, as in `service create IMAGE COMMAND -x`.
-    `raw` verbs get their arguments unparsed (they belong to another room's own command line).
+    `completes` is the object kind to complete arguments from, such as "service", or a tuple of words.
+    `options_first` stops flag parsing at the first argument, as in `service create IMAGE COMMAND -x`. A `raw`
+    command has its own parser and receives its arguments unparsed.
     """
 
     __slots__ = (
@@ -91,7 +96,7 @@ class Command:
         "raw",
     )
 
-    def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  the flag's own word
+    def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  same as argparse
                  count: tuple[int, int] = (0, 0),
                  flags: tuple[Flag, ...] = (), aliases: tuple[str, ...] = (), options_first: bool = False,
                  completes: str | tuple[str, ...] = "", raw: bool = False) -> None:  # fmt: skip
@@ -107,23 +112,23 @@ class Command:
         self.raw = raw
 
     def usage(self, path: str) -> str:
-        """The usage line for this verb when it is reached as `path` (for example "swarmpy service ls")."""
+        """Return the usage line for this command when invoked as `path`, e.g. "swarmpy service ls"."""
         parts = [path] + (["[OPTIONS]"] if self.flags else []) + ([self.args] if self.args else [])
         return " ".join(parts)
 
 
 class CommandGroup:
-    """A group of verbs."""
+    """A group of subcommands."""
 
     __slots__ = ("commands", "help", "name")
 
-    def __init__(self, name: str, help: str, commands: tuple[Command, ...]) -> None:  # noqa: A002  the flag's own word
+    def __init__(self, name: str, help: str, commands: tuple[Command, ...]) -> None:  # noqa: A002  same as argparse
         self.name = name
         self.help = help
         self.commands = commands
 
     def find(self, name: str) -> Command | None:
-        """The verb with that name or alias."""
+        """Return the command with this name or alias, or None."""
         for command in self.commands:
             if name == command.name or name in command.aliases:
                 return command
@@ -143,18 +148,18 @@ class ParsedArgs:
         self.args: list[str] = []
 
     def has(self, *names: str) -> bool:
-        """Whether any of the flags was given."""
+        """Return whether any of the flags was given."""
         return any(name in self.given for name in names)
 
     def get_bool(self, name: str) -> bool:
-        """The value of a switch."""
+        """Return the value of a boolean flag."""
         return bool(self.values.get(name, False))
 
     def get_str(self, name: str, default: str = "") -> str:
-        """The value of a text flag."""
+        """Return the value of a string flag."""
         value = self.values.get(name, default)
         return default if value is None else str(value)
 
     def get_list(self, name: str) -> list[Any]:
-        """The values of a flag that may be repeated."""
+        """Return the values of a repeatable flag."""
         return list(self.values.get(name, ()))

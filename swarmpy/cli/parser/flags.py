@@ -1,10 +1,11 @@
-"""The grammar of a command line, as Docker's users type it.
+"""Docker-compatible flag parser.
 
-`--name value`, `--name=value`, `-nvalue`, `-n value`, joined switches (`-dq`), switches with a value
-(`--detach=false`), `--` to end flags, and flags after arguments unless the verb says otherwise. The messages
-are those of Docker's parser. argparse cannot express this grammar: it refuses values that begin with a dash
-(`--args "-v"`, `--oom-score-adj -5`), has no `--switch=false`, and does not take flags between arguments.
-What does not belong here: what a value means (`values`, `grammars`).
+Accepts `--name value`, `--name=value`, `-nvalue`, `-n value`, combined boolean flags (`-dq`), explicit
+booleans (`--detach=false`), `--` to end flags, and flags after arguments unless the command sets
+`options_first`. Error messages match Docker's.
+
+argparse cannot express this syntax: it rejects values that start with a dash (`--args "-v"`, `--oom-score-adj
+-5`), has no `--flag=false`, and does not accept flags between arguments.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from swarmpy.cli.parser.definitions import ArgumentCountError, Command, Flag, Fl
 
 
 def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
-    """Fill `parsed` from the words after the verb. Raises FlagError or CountError.
+    """Parse the arguments after the command name into `parsed`. Raises FlagError or ArgumentCountError.
 
-    `--help` anywhere among the flags sets the value "help" and ends the parsing.
+    `--help` anywhere among the flags sets the value "help" and stops parsing.
     """
     for flag in command.flags:
         if flag.kind.many:

@@ -1,7 +1,4 @@
-"""What --help prints, from the tables, in the layout that Docker's users know.
-
-What does not belong here: the reference page (`reference`), completion (`completion`).
-"""
+"""--help output in Docker's layout, generated from the command definitions."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from swarmpy.cli.parser.registry import GLOBAL_FLAGS, GROUPS, TOP_LEVEL
 
 
 def terminal_width() -> int:
-    """Columns of the terminal (COLUMNS, or the terminal's own), 80 where there is none."""
+    """Return the width from COLUMNS or the terminal, defaulting to 80."""
     try:
         return int(os.environ["COLUMNS"])
     except (KeyError, ValueError):
@@ -31,7 +28,7 @@ def _flag_column(flag: Flag) -> str:
 
 
 def flag_help(flag: Flag) -> str:
-    """A flag's help with its default and whether it is supported."""
+    """Return a flag's help text with its default and a note if it is unsupported."""
     text = flag.help
     if flag.default:
         text += (
@@ -56,7 +53,7 @@ def _format_commands(pairs: list[tuple[str, str]]) -> list[str]:
 
 
 def command_help(command: Command, path: str) -> str:
-    """Help of one command."""
+    """Return the help for a command."""
     lines = [f"Usage:  {command.usage(path)}", "", command.help]
     if command.aliases:
         parent = path.rpartition(" ")[0]
@@ -71,7 +68,7 @@ def command_help(command: Command, path: str) -> str:
 
 
 def group_help(group: CommandGroup) -> str:
-    """Help of a noun: its verbs."""
+    """Return the help for a command group."""
     path = f"swarmpy {group.name}"
     lines = [f"Usage:  {path} COMMAND", "", group.help, "", "Commands:"]
     lines += _format_commands(sorted((command.name, command.help) for command in group.commands))
@@ -79,12 +76,18 @@ def group_help(group: CommandGroup) -> str:
 
 
 def root_help() -> str:
-    """Help of swarmpy itself."""
-    lines = ["Usage:  swarmpy [OPTIONS] COMMAND", "", "Run containers across many machines", "", "Commands:"]
+    """Return the top-level help."""
+    lines = [
+        "Usage:  swarmpy [OPTIONS] COMMAND",
+        "",
+        "Run containers across a cluster of hosts",
+        "",
+        "Commands:",
+    ]
     lines += _format_commands([(name, text) for name, (text, _) in TOP_LEVEL.items()])
     lines += [
         "",
-        "Groups of commands:",
+        "Management Commands:",
         *_format_commands([(name, text) for name, (text, _) in GROUPS.items()]),
     ]
     lines += ["", "Options:", *_format_flags(GLOBAL_FLAGS)]

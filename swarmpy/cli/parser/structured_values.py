@@ -1,7 +1,6 @@
-"""How flag values with fields are read: mounts, ports, ulimits, placement preferences, generic resources.
+"""Parsers for structured flag values: mounts, ports, ulimits, placement preferences, generic resources.
 
-Each parser returns the JSON object (or objects) of Docker's API, or raises ValueError with the sentence that
-Docker's command line would print. Scalars are in `values`.
+Each parser returns Docker API JSON objects, or raises ValueError with the docker CLI's message.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import parse_bool, parse_decimal
 from swarmpy.model.grammar import parse_host_address, parse_short_port, parse_size
 
-_LONG_SYNTAX = re.compile(r"\w=\w")  # Docker searches for \w+=\w+(,\w+=\w+)*: the same, but in linear time
+_LONG_SYNTAX = re.compile(r"\w=\w")  # equivalent to Docker's \w+=\w+(,\w+=\w+)*, but linear time
 _MOUNT_SWITCHES = frozenset(("readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src"))
 _RECURSIVE = {
     "enabled": "",
@@ -28,43 +27,42 @@ _ULIMITS = frozenset(
 )  # fmt: skip
 _MAX_PORT = 65535
 _MAX_DIGITS = 1000
-"""Digits of a number, leading zeros included: beyond that it is no slip of the hand."""
+"""Maximum digits in a number, including leading zeros."""
 
 
 def _split_csv(text: str) -> list[str]:
-    """The fields of a line of comma-separated values; quotes protect commas."""
+    """Split a CSV line into fields. Commas inside quotes are kept."""
     import csv
 
     try:
         return next(csv.reader([text]), [])
     except csv.Error as error:
-        raise ValueError(f"invalid value: its comma-separated fields cannot be read: {error}") from None
+        raise ValueError(f"invalid value: cannot parse comma-separated fields: {error}") from None
 
 
 class ResolvedPath(str):
-    """A relative path as the absolute one that it is here; `typed` as the user wrote it."""
+    """The absolute form of a relative path. `original` is the path as typed."""
 
     original: str
 
     def __new__(cls, original: str) -> ResolvedPath:
-        """The path from this process's working directory."""
+        """Resolve `original` against the working directory."""
         path = super().__new__(cls, os.path.abspath(original))
         path.original = original
         return path
 
 
 def mount_notes(mounts: list[dict[str, Any]]) -> list[str]:
-    """What to say of mounts: a path that nobody typed will be in the errors of tasks."""
+    """Return a note for each relative mount source, since task errors will show the resolved path."""
     return [
-        f"Note: the source {source.original} of a mount is taken as {source}, which is looked for on the node "
-        "that runs the task"
+        f"Note: mount source {source.original} resolves to {source}, a path on the node that runs the task"
         for source in (mount.get("Source") for mount in mounts)
         if isinstance(source, ResolvedPath)
     ]
 
 
 def parse_mount(text: str) -> dict[str, Any]:
-    """`type=volume|bind|tmpfs|..,source=..,target=..,readonly,..` as a Mount."""
+    """Parse `type=volume|bind|tmpfs|..,source=..,target=..,readonly,..` into a Mount."""
     text = text.strip()
     if not text:
         raise ValueError("value is empty")
@@ -96,7 +94,7 @@ def _parse_bool_option(key: str, value: str, has_value: bool) -> bool:
 
 
 def _set_mount_field(result: dict[str, Any], key: str, value: str, field: str, has_value: bool) -> None:
-    """Put one field of a mount where the API has it."""
+    """Set one mount option in the API's Mount structure."""
     if key == "type":
         result["Type"] = value.lower()
     elif key in ("source", "src"):
@@ -125,7 +123,7 @@ def _set_mount_field(result: dict[str, Any], key: str, value: str, field: str, h
 
 
 def _parse_file_mode(text: str) -> int:
-    """A file's mode, octal."""
+    """Parse an octal file mode."""
     if not re.fullmatch(r"[0-7]{1,10}", text):
         raise ValueError(text)
     return int(text, 8)
@@ -166,7 +164,7 @@ def _set_volume_field(result: dict[str, Any], key: str, value: str, field: str, 
 
 
 def _validate_mount(result: dict[str, Any]) -> dict[str, Any]:
-    """The mount without empty parts. Raises where options do not belong to its type."""
+    """Validate a mount and drop a false ReadOnly. Raises ValueError if options do not match its type."""
     kind = result["Type"]
     if not kind:
         raise ValueError("type is required")
@@ -202,7 +200,7 @@ _CONTAINER_ONLY_OPTIONS = frozenset(("ip", "ip6", "mac-address", "link-local-ip"
 
 
 def parse_network(text: str) -> dict[str, Any]:
-    """`NAME`, or `name=,alias=,driver-opt=`, as an attachment whose target is not resolved yet."""
+    """Parse `NAME` or `name=,alias=,driver-opt=` into an attachment with an unresolved target."""
     if not _LONG_SYNTAX.search(text):
         return {"Target": text}
     result: dict[str, Any] = {}
@@ -220,7 +218,9 @@ def parse_network(text: str) -> dict[str, Any]:
                 raise ValueError("invalid key value pair format in driver options")
             result.setdefault("DriverOpts", {})[name] = content
         elif key in _CONTAINER_ONLY_OPTIONS:
-            raise ValueError(f"{key} is for single containers: a service's tasks get theirs from the cluster")
+            raise ValueError(
+                f"{key} applies only to standalone containers: the cluster assigns it for a service's tasks"
+            )
         else:
             raise ValueError(f"invalid field key {key}")
     if not result.get("Target"):
@@ -229,8 +229,11 @@ def parse_network(text: str) -> dict[str, Any]:
 
 
 def parse_port(text: str) -> list[dict[str, Any]]:
-    """`[PUBLISHED:]TARGET[/PROTOCOL]` with ranges, or `published=,target=,protocol=,mode=`, and beyond Docker
-    `host_ip=` and `source=`, or what `host_ip` takes before the first form, an IPv6 address in brackets."""
+    """Parse `[PUBLISHED:]TARGET[/PROTOCOL]`, with ranges, or `published=,target=,protocol=,mode=`.
+
+    swarmpy extensions: the long form accepts `host_ip=` and `source=`, and the short form accepts a `host_ip`
+    value as a prefix, with IPv6 addresses in brackets.
+    """
     return [_parse_long_port(text)] if _LONG_SYNTAX.search(text) else parse_short_port(text)
 
 
@@ -252,10 +255,10 @@ _PORT_ENUM_FIELDS = {
     "source": (
         "Source",
         ("preserve", "snat", "local"),
-        "invalid source value ({}): it is preserve, snat or local",
+        "invalid source value ({}): must be preserve, snat or local",
     ),
 }
-"""Fields that know some words only: the field of the API, the words, what is said of others."""
+"""Enum-valued port options: (API field, allowed values, error format)."""
 
 
 def _parse_long_port(text: str) -> dict[str, Any]:
@@ -277,7 +280,7 @@ def _parse_long_port(text: str) -> dict[str, Any]:
         elif key == "host_ip":
             result["HostIP"] = parse_host_address(
                 field.partition("=")[2]
-            )  # interfaces' names have both cases
+            )  # interface names are case-sensitive
         elif key in ("target", "published"):
             result["TargetPort" if key == "target" else "PublishedPort"] = _parse_port_number(value, key)
         else:
@@ -290,7 +293,7 @@ def _parse_long_port(text: str) -> dict[str, Any]:
 
 
 def parse_ulimit(text: str) -> dict[str, Any]:
-    """`NAME=SOFT[:HARD]`; -1 is unlimited."""
+    """Parse `NAME=SOFT[:HARD]`; -1 is unlimited."""
     name, equals, limits = text.partition("=")
     if not equals:
         raise ValueError(f"invalid ulimit argument: {text}")
@@ -311,7 +314,7 @@ def parse_ulimit(text: str) -> dict[str, Any]:
 
 
 def parse_placement_pref(text: str) -> dict[str, Any]:
-    """`spread=node.labels.X` as a placement preference."""
+    """Parse `spread=node.labels.X` into a placement preference."""
     strategy, equals, descriptor = text.partition("=")
     if not equals or not strategy:
         raise ValueError('placement preference must be of the format "<strategy>=<arg>"')
@@ -321,7 +324,7 @@ def parse_placement_pref(text: str) -> dict[str, Any]:
 
 
 def parse_generic_resource(text: str) -> dict[str, Any]:
-    """`KIND=N` as a discrete generic resource."""
+    """Parse `KIND=N` into a discrete generic resource."""
     kind, equals, count = text.partition("=")
     if not equals or not kind or not count:
         raise ValueError(f"invalid generic-resource format `{text}` expected `name=value`")
@@ -332,7 +335,7 @@ def parse_generic_resource(text: str) -> dict[str, Any]:
 
 
 def parse_file_reference(text: str) -> dict[str, Any]:
-    """`NAME`, or `source=,target=,uid=,gid=,mode=`, as the name of a secret or config and its File."""
+    """Parse `NAME` or `source=,target=,uid=,gid=,mode=` into a secret or config name and its File."""
     name = ""
     file: dict[str, Any] = {"Name": "", "UID": "0", "GID": "0", "Mode": 0o444}
     fields = _split_csv(text)

@@ -1,8 +1,7 @@
-"""How flag values are read: numbers, durations, sizes, switches, labels, variables, addresses.
+"""Parsers for scalar flag values: numbers, durations, sizes, booleans, labels, variables, addresses.
 
-Every parser takes the text of one flag and returns what goes into the API's JSON, or raises ValueError with
-the sentence that Docker's command line would print. Durations are integer nanoseconds, CPUs nano-CPUs,
-memory bytes. Grammars with fields (mounts, ports, ulimits, ...) are in `grammars`.
+Each parser returns the value for the API's JSON, or raises ValueError with the docker CLI's message.
+Durations are in nanoseconds, CPUs in nano-CPUs and memory in bytes.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from swarmpy.model.grammar import parse_ip_address, parse_nano_cpus, parse_size
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _MAX_DIGITS = 1000
-"""Digits of a number, leading zeros included: beyond that it is no slip of the hand, and slow to read."""
+"""Maximum digits in a number, including leading zeros. Longer input is slow to convert."""
 _INT64 = 2**63
 _TRUE = frozenset(("1", "t", "T", "TRUE", "true", "True"))
 _FALSE = frozenset(("0", "f", "F", "FALSE", "false", "False"))
@@ -26,12 +25,12 @@ _DOMAIN = re.compile(
 
 
 def parse_string(text: str) -> str:
-    """Any text."""
+    """Return `text` unchanged."""
     return text
 
 
 def parse_bool(text: str) -> bool:
-    """A switch's value: true or false in Go's spellings."""
+    """Parse a boolean like Go's strconv.ParseBool."""
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -53,7 +52,7 @@ def _parse_bounded_int(text: str, function: str, low: int, high: int) -> int:
 
 
 def parse_decimal(text: str) -> int:
-    """A signed 64-bit number in base ten."""
+    """Parse a signed 64-bit decimal integer."""
     if not re.fullmatch(r"[+-]?[0-9]{1,1000}", text):
         raise ValueError(f'strconv.ParseInt: parsing "{text}": invalid syntax')
     if not -_INT64 <= int(text) < _INT64:
@@ -62,14 +61,14 @@ def parse_decimal(text: str) -> int:
 
 
 def parse_uint(text: str) -> int:
-    """An unsigned 64-bit number."""
+    """Parse an unsigned 64-bit integer."""
     if text[:1] in ("-", "+"):
         raise ValueError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
     return _parse_bounded_int(text, "ParseUint", 0, 2**64 - 1)
 
 
 def parse_uint32(text: str) -> int:
-    """An unsigned 32-bit number."""
+    """Parse an unsigned 32-bit integer."""
     number = parse_uint(text)
     if number >= 2**32:
         raise ValueError(f'strconv.ParseUint: parsing "{text}": value out of range')
@@ -77,12 +76,12 @@ def parse_uint32(text: str) -> int:
 
 
 def parse_int(text: str) -> int:
-    """A signed 64-bit number."""
+    """Parse a signed 64-bit integer."""
     return _parse_bounded_int(text, "ParseInt", -(2**63), 2**63 - 1)
 
 
 def parse_float(text: str) -> float:
-    """A floating-point number."""
+    """Parse a finite floating-point number."""
     if not _FLOAT.fullmatch(text):
         raise ValueError(f'strconv.ParseFloat: parsing "{text}": invalid syntax')
     number = float(text)
@@ -92,7 +91,7 @@ def parse_float(text: str) -> float:
 
 
 def parse_positive_duration(text: str) -> int:
-    """A duration of at least zero."""
+    """Parse a non-negative duration."""
     value = parse_duration(text)
     if value < 0:
         raise ValueError("duration cannot be negative")
@@ -100,19 +99,19 @@ def parse_positive_duration(text: str) -> int:
 
 
 def parse_swap_size(text: str) -> int:
-    """Bytes, or -1 for no limit."""
+    """Parse a size in bytes, or -1 for unlimited."""
     return -1 if text == "-1" else parse_size(text)
 
 
 def parse_label(text: str) -> str:
-    """`KEY` or `KEY=VALUE`."""
+    """Validate a `KEY` or `KEY=VALUE` label."""
     if not text.partition("=")[0].strip():
         raise ValueError(f"invalid label '{text}': empty name")
     return text.lstrip()
 
 
 def parse_env(text: str) -> str:
-    """`KEY=VALUE`, or `KEY` for the value that this process's own environment has."""
+    """Parse `KEY=VALUE`, or a bare `KEY`, which takes its value from this process's environment."""
     key, equals, _ = text.partition("=")
     if not key:
         raise ValueError(f"invalid environment variable: {text}")
@@ -122,7 +121,7 @@ def parse_env(text: str) -> str:
 
 
 def parse_dns_search(text: str) -> str:
-    """A search domain, or "." for none."""
+    """Validate a DNS search domain; "." means none."""
     domain = text.strip()
     if domain == ".":
         return domain
@@ -132,7 +131,7 @@ def parse_dns_search(text: str) -> str:
 
 
 def parse_extra_host(text: str) -> str:
-    """`NAME:IP` (or `NAME=IP`) as `IP NAME`, the form in which the API has it."""
+    """Convert `NAME:IP` or `NAME=IP` to the API's `IP NAME` form."""
     match = re.match(r"([^:=]+)[:=](.+)\Z", text)
     if match is None:
         raise ValueError(f'bad format for add-host: "{text}"')
@@ -148,7 +147,7 @@ def parse_extra_host(text: str) -> str:
 
 
 def parse_command(text: str) -> list[str]:
-    """A command line, split as a shell does."""
+    """Split a command line using shell quoting rules."""
     import shlex
 
     try:
@@ -158,7 +157,7 @@ def parse_command(text: str) -> list[str]:
 
 
 def parse_filter(text: str) -> tuple[str, str]:
-    """`KEY=VALUE` of --filter."""
+    """Parse a `KEY=VALUE` filter."""
     key, equals, value = text.partition("=")
     if not equals:
         raise ValueError("bad format of filter (expected name=value)")
@@ -166,17 +165,17 @@ def parse_filter(text: str) -> tuple[str, str]:
 
 
 def parse_csv(text: str) -> list[str]:
-    """Values with commas between them; quotes protect commas."""
+    """Split comma-separated values. Commas inside quotes are kept."""
     import csv
 
     try:
         return next(csv.reader([text]), [])
     except csv.Error as error:
-        raise ValueError(f"its comma-separated values cannot be read: {error}") from None
+        raise ValueError(f"cannot parse comma-separated values: {error}") from None
 
 
 def parse_key_values(entries: list[str]) -> dict[str, str]:
-    """`KEY=VALUE` texts as a mapping; the last of a key wins."""
+    """Convert `KEY=VALUE` strings to a dict. The last value for a key wins."""
     result: dict[str, str] = {}
     for text in entries:
         key, _, value = text.partition("=")
@@ -209,5 +208,5 @@ ENDPOINT_MODE = FlagType("string", str.lower, choices=("vip", "dnsrr"))
 
 
 def choice(*choices: str) -> FlagType:
-    """Text for which completion offers these words; the daemon judges it."""
+    """Return a string type that completes to `choices`. The value is not validated here."""
     return FlagType("string", parse_string, choices=choices)

@@ -1,4 +1,4 @@
-"""`swarmpy net doctor`: what it prints, and how it ends."""
+"""Output and exit codes of `swarmpy net doctor`."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ SICK = {
     "silent": [{"id": "x", "name": "w2"}],
     "tried": 6,
     "findings": [
-        {"kind": "problem", "node": "w2", "network": "", "what": "it did not answer", "help": "see that it runs"},
-        {"kind": "mended", "node": "w1", "network": "front", "what": "links were damaged; mended 2 s ago", "help": ""},
+        {"kind": "problem", "node": "w2", "network": "", "what": "no response", "help": "start the daemon"},
+        {"kind": "mended", "node": "w1", "network": "front", "what": "links drifted; repaired 2 s ago", "help": ""},
     ],
 }  # fmt: skip
 
 
-def test_findings_are_sentences_and_something_wrong_is_exit_code_1(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_problems_are_printed_and_exit_1(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.examination = SICK
     done = swarmpy("net", "doctor")
     assert done.out.splitlines() == [
         "Networks: front, ingress",
-        "Nodes: 2 reported, 1 did not; 6 ways between nodes were tried",
+        "Nodes: 2 reported, 1 did not; 6 node-to-node paths probed",
         "",
-        "PROBLEM w2: it did not answer",
-        "  What would help: see that it runs",
+        "PROBLEM w2: no response",
+        "  Fix: start the daemon",
         "",
-        "MENDED w1 (front): links were damaged; mended 2 s ago",
+        "REPAIRED w1 (front): links drifted; repaired 2 s ago",
         "",
-        "Something is wrong.",
+        "Problems found.",
     ]
     assert (done.code, done.err) == (1, "")
     assert daemon.sent("GET", "/swarmpy/v1/net/doctor")[0]["query"] == {}
 
 
-def test_a_healthy_network_is_exit_code_0_in_both_formats(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_healthy_network_exits_0_in_both_formats(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.examination = {**SICK, "healthy": True, "findings": [], "silent": []}
     done = swarmpy("net", "doctor", "front")
-    assert done.out.splitlines()[-1] == "Everything is as it should be."
+    assert done.out.splitlines()[-1] == "No problems found."
     assert done.code == 0
     assert daemon.sent("GET", "/swarmpy/v1/net/doctor")[0]["query"] == {"network": "front"}
     done = swarmpy("net", "doctor", "--format", "json")
@@ -49,7 +49,7 @@ def test_a_healthy_network_is_exit_code_0_in_both_formats(daemon: FakeDaemon, sw
     assert done.code == 0
 
 
-def test_other_formats_and_arguments_are_refused(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_invalid_format_and_arguments_are_rejected(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("net", "doctor", "--format", "xml")
     assert (done.code, done.out) == (1, "")
     assert 'invalid --format "xml": text and json are supported' in done.err
@@ -57,8 +57,8 @@ def test_other_formats_and_arguments_are_refused(daemon: FakeDaemon, swarmpy: Ru
     assert daemon.sent("GET", "/swarmpy/v1/net/doctor") == []
 
 
-def test_notes_are_no_failure_and_no_clean_bill_either(daemon: FakeDaemon, swarmpy: Run) -> None:
-    note = {"kind": "note", "node": "w2", "network": "front", "what": "it was not tried", "help": ""}
+def test_notes_exit_0_and_are_mentioned_in_summary(daemon: FakeDaemon, swarmpy: Run) -> None:
+    note = {"kind": "note", "node": "w2", "network": "front", "what": "not probed", "help": ""}
     daemon.examination = {**SICK, "healthy": True, "findings": [note], "silent": []}
     done = swarmpy("net", "doctor")
-    assert (done.code, done.out.splitlines()[-1]) == (0, "No problem was found, but see the notes.")
+    assert (done.code, done.out.splitlines()[-1]) == (0, "No problems found, but see the notes above.")

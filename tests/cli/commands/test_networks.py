@@ -1,4 +1,4 @@
-"""Networks on the command line: what is sent, what is asked, and where swarmpy goes beyond Docker."""
+"""Network commands: requests, confirmation prompts and swarmpy extensions."""
 
 from __future__ import annotations
 
@@ -31,13 +31,15 @@ x
 
 
 def _written_out(body: dict[str, Any]) -> dict[str, Any]:
-    """Docker leaves out what is not given (the server takes absent for zero), and sends subnets in any order."""
+    """Normalize a request: Docker omits unset fields, which the server treats as zero, and sends subnets
+    unordered.
+    """
     body["IPAM"]["Config"].sort(key=lambda item: item["Subnet"])
     return {key: value for key, value in body.items() if value is not None}
 
 
 @pytest.mark.parametrize("line", CREATE)
-def test_create_sends_what_docker_sends(line: str, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_create_request_matches_docker(line: str, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     bodies = []
     for run in (docker, swarmpy):
         daemon.cluster.index = 100
@@ -47,16 +49,16 @@ def test_create_sends_what_docker_sends(line: str, daemon: FakeDaemon, swarmpy: 
     assert bodies[1] == bodies[0]
 
 
-def test_a_warning_of_the_server_is_shown(daemon: FakeDaemon, swarmpy: Run) -> None:
-    daemon.cluster.network_warning = "the overlay driver does not know the option a: it has no effect"
+def test_server_warning_is_printed(daemon: FakeDaemon, swarmpy: Run) -> None:
+    daemon.cluster.network_warning = "unknown overlay driver option a is ignored"
     done = swarmpy("network", "create", "-d", "overlay", "x")
     assert (done.code, done.out) == (0, f"n{101:024d}\n")
-    assert done.err == "WARNING: the overlay driver does not know the option a: it has no effect\n"
+    assert done.err == "WARNING: unknown overlay driver option a is ignored\n"
 
 
 @pytest.mark.parametrize("answer", ["y\n", "Y\n", "n\n", "", "yes\n"])
 @pytest.mark.parametrize("words", ["rm ingress back9", "rm -f ingress", "prune"])
-def test_questions_are_asked_as_docker_does(
+def test_confirmation_prompts_match_docker(
     words: str, answer: str, daemon: FakeDaemon, swarmpy: Run, env: dict[str, str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:  # fmt: skip
@@ -76,7 +78,7 @@ def test_questions_are_asked_as_docker_does(
     assert (ours.code, ours.out, ours.err) == (theirs.returncode, said, theirs.stderr)
 
 
-def test_removal_goes_on_past_failures(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_rm_continues_after_failures(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.cluster.create({"Name": "web", "TaskTemplate": {"Networks": [{"Target": NET_A}]}})
     done = swarmpy("network", "rm", "nope", "back9", "back10")
     assert (done.code, done.out) == (1, "back10\n")
@@ -90,12 +92,12 @@ def test_removal_goes_on_past_failures(daemon: FakeDaemon, swarmpy: Run) -> None
     assert done.err.count("\n") == 1
 
 
-def test_labels_of_a_list_are_sorted(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_ls_sorts_labels(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.cluster.networks[NET_B]["Labels"] = {"b": "", "a": "1"}
     assert swarmpy("network", "ls", "--format", "{{.Labels}}").out.splitlines()[1] == "a=1,b="
 
 
-def test_connect_sends_what_docker_sends(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_connect_request_matches_docker(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     words = ("--alias a,b --ip 1.2.3.4 --ip6 ::1 --link x:y --link-local-ip 169.254.1.1 --driver-opt a=b "
              "--gw-priority 3 bridge c")  # fmt: skip
     bodies = []
@@ -107,10 +109,10 @@ def test_connect_sends_what_docker_sends(daemon: FakeDaemon, swarmpy: Run, docke
     assert bodies[1] == bodies[0]
 
 
-# ------------------------------------------------------------ beyond Docker
+# ------------------------------------------------------------ swarmpy extensions
 
 
-def test_publishing_beyond_docker(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_publish_extensions(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "create", "-d", "--name", "web", "-p",
                    "published=8080,target=80,host_ip=192.0.2.1,source=snat", "-p", "target=90,host_ip=2001:DB8::1",
                    "img")  # fmt: skip
@@ -130,14 +132,14 @@ def test_publishing_beyond_docker(daemon: FakeDaemon, swarmpy: Run) -> None:
         found = daemon.sent("POST", "/services/.*/update")[-1]["body"]["EndpointSpec"].get("Ports", [])
         return [item for item in found if item["TargetPort"] == 80]
 
-    # The same port again with another source changes it in place; the same port as it was, nothing.
+    # Re-adding a port with a different source updates it in place. Re-adding it unchanged is a no-op.
     changed = update("--publish-add", "published=8080,target=80,source=local")
     assert [(item.get("HostIP") or None, item["Source"]) for item in changed] == [(None, "local")]
     assert update("--publish-add", "published=8080,target=80,source=local") == changed
     assert update("--publish-rm", "80") == []
 
 
-def test_publishing_on_an_address_in_short(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_publish_short_syntax_with_host_ip(daemon: FakeDaemon, swarmpy: Run) -> None:
     words = (
         "-p [2001:DB8::1]:8080:80/udp -p 192.0.2.1:81:81 -p [::1]::82 -p published=83,target=83,host_ip=[::1] "
         "-p Eth0:84:84 -p published=85,target=85,host_ip=Eth0"
@@ -156,16 +158,18 @@ def test_publishing_on_an_address_in_short(daemon: FakeDaemon, swarmpy: Run) -> 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ("-p ::1:8080:80 img", "an IPv6 address is put in brackets, as in [2001:db8::1]:8080:80"),
+        ("-p ::1:8080:80 img", "enclose an IPv6 address in brackets, as in [2001:db8::1]:8080:80"),
         ("-p 192.0.2.999:80:80 img", "IP address is not correctly formatted: 192.0.2.999"),
         ("-p target=80,host_ip=a/b img", "IP address is not correctly formatted: a/b"),
         ("-p localhost:8080:80 img", "IP address is not correctly formatted: localhost"),
-        ("-p target=80,source=nope img", "invalid source value (nope): it is preserve, snat or local"),
-        ("--network name=back9,ip=10.0.0.9 img", "ip is for single containers"),
-        ("--network name=back9,gw-priority=1 img", "gw-priority is for single containers"),
+        ("-p target=80,source=nope img", "invalid source value (nope): must be preserve, snat or local"),
+        ("--network name=back9,ip=10.0.0.9 img", "ip applies only to standalone containers"),
+        ("--network name=back9,gw-priority=1 img", "gw-priority applies only to standalone containers"),
     ],
 )
-def test_refused_beyond_docker(words: str, text: str, daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_invalid_extension_values_are_rejected(
+    words: str, text: str, daemon: FakeDaemon, swarmpy: Run
+) -> None:
     done = swarmpy("service", "create", "-d", *words.split())
     assert done.code == 125
     assert text in done.err
@@ -177,7 +181,7 @@ def test_address_pools_are_added(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert (done.code, done.out) == (0, "Swarm updated.\n")
     assert daemon.cluster.pools == ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]
     assert not daemon.sent("POST", "/swarm/update")
-    # Together with the spec: the version that is written is the one after the pools were added.
+    # Combined with a spec change, the update must use the version from after the pools were added.
     done = swarmpy("swarm", "update", "--default-addr-pool-add", "100.64.0.0/10", "--task-history-limit", "3")
     assert (done.code, done.out) == (0, "Swarm updated.\n")
     assert daemon.cluster.swarm_spec["Orchestration"]["TaskHistoryRetentionLimit"] == 3
@@ -186,8 +190,8 @@ def test_address_pools_are_added(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert daemon.cluster.swarm_spec["Orchestration"]["TaskHistoryRetentionLimit"] == 3
 
 
-def test_a_service_of_old_clients_moves_its_networks(daemon: FakeDaemon, swarmpy: Run) -> None:
-    """Before API 1.44 networks stood beside the template."""
+def test_update_migrates_legacy_networks_field(daemon: FakeDaemon, swarmpy: Run) -> None:
+    """Before API 1.44, Networks was a sibling of TaskTemplate."""
     daemon.cluster.create({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}},
                            "Networks": [{"Target": NET_B, "Aliases": ["db"]}]})  # fmt: skip
     assert swarmpy("service", "update", "-d", "--network-add", "name=back9,alias=a", "web").code == 0
@@ -198,7 +202,7 @@ def test_a_service_of_old_clients_moves_its_networks(daemon: FakeDaemon, swarmpy
     ]  # fmt: skip
 
 
-def test_a_network_that_is_gone_shows_its_id(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_deleted_network_is_shown_by_id(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.cluster.create(
         {"Name": "web", "TaskTemplate": {"Networks": [{"Target": NET_B}, {"Target": "gone"}]}}
     )

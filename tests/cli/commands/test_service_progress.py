@@ -1,4 +1,4 @@
-"""Waiting for services: progress lines, pauses, interruption; and following logs."""
+"""Service progress output, paused updates, interrupts and log following."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ QUICK = ("--update-monitor", "10ms", "--no-resolve-image")
 
 
 def unrepeated(text: str) -> list[str]:
-    """Lines that say something new of their subject: docker writes some again though nothing changed."""
+    """Drop lines that repeat their key's previous text, as docker reprints unchanged lines."""
     said: dict[str, str] = {}
     news = []
     for line in text.splitlines():
@@ -39,7 +39,7 @@ def unrepeated(text: str) -> list[str]:
 
 @pytest.mark.parametrize("flags", [("--replicas", "2"), ("--mode", "global"), ("--replicas", "21"),
                                    ("--replicas", "0"), ("--quiet", "--replicas", "1")])  # fmt: skip
-def test_create_shows_the_same_progress(
+def test_create_progress_matches_docker(
     flags: tuple[str, ...], daemon: FakeDaemon, swarmpy: Run, docker: Run
 ) -> None:
     shown = []
@@ -62,7 +62,7 @@ STATUSES = [
 
 
 @pytest.mark.parametrize("status", STATUSES, ids=lambda status: status["State"])
-def test_update_status_ends_the_wait_as_docker(status: dict[str, str], daemon: FakeDaemon, swarmpy: Run,
+def test_update_status_ends_wait_like_docker(status: dict[str, str], daemon: FakeDaemon, swarmpy: Run,
                                                docker: Run) -> None:  # fmt: skip
     shown = []
     for run in (docker, swarmpy):
@@ -77,9 +77,10 @@ def test_update_status_ends_the_wait_as_docker(status: dict[str, str], daemon: F
     assert shown[1] == shown[0]
 
 
-def test_an_update_that_completes_between_two_looks_is_still_verified(daemon: FakeDaemon) -> None:
-    """Without a monitoring period of its own the update is complete as soon as its last task runs: that is not
-    the end of what there is to show."""
+def test_update_completed_between_polls_is_still_verified(daemon: FakeDaemon) -> None:
+    """Without its own monitor period, an update completes when its last task runs, but the CLI must still
+    verify it.
+    """
     service = daemon.cluster.create({
         "Name": "a", "TaskTemplate": {}, "Mode": {"Replicated": {"Replicas": 1}},
         "UpdateConfig": {"Monitor": 10000000}})  # fmt: skip
@@ -98,8 +99,8 @@ def test_an_update_that_completes_between_two_looks_is_still_verified(daemon: Fa
     client.close()
 
 
-def test_a_global_service_is_not_waited_for_where_it_is_to_end(daemon: FakeDaemon) -> None:
-    """A drained node keeps its task for a while, one that is down until it is back: the wait had no end."""
+def test_global_service_ignores_tasks_being_shut_down(daemon: FakeDaemon) -> None:
+    """A task lingers on a drained or down node. Counting it would make the wait endless."""
     key = daemon.cluster.create({
         "Name": "a", "TaskTemplate": {}, "Mode": {"Global": {}}, "UpdateConfig": {"Monitor": 10000000}})["ID"]  # fmt: skip
     daemon.cluster.add_task(daemon.cluster.services[key], 0, NODE_X, DesiredState="shutdown")
@@ -111,7 +112,7 @@ def test_a_global_service_is_not_waited_for_where_it_is_to_end(daemon: FakeDaemo
     client.close()
 
 
-def test_a_failure_is_said_once_where_lines_stay(daemon: FakeDaemon) -> None:
+def test_plain_output_prints_failure_once(daemon: FakeDaemon) -> None:
     stream = io.StringIO()
     screen = ProgressWriter(stream, plain=True)
     for _ in range(3):
@@ -135,7 +136,7 @@ def test_failing_tasks_are_shown(daemon: FakeDaemon) -> None:
     client.close()
 
 
-def test_a_failure_while_verifying_starts_again(daemon: FakeDaemon) -> None:
+def test_failure_restarts_verification(daemon: FakeDaemon) -> None:
     daemon.cluster.create({"Name": "a", "TaskTemplate": {}, "Mode": {"Replicated": {"Replicas": 1}}})
     task = next(iter(daemon.cluster.tasks.values()))
     clock = [100.0]
@@ -172,7 +173,7 @@ def test_tasks_on_dead_nodes_do_not_count(daemon: FakeDaemon) -> None:
     client.close()
 
 
-def test_a_terminal_gets_lines_rewritten_in_place() -> None:
+def test_terminal_lines_are_redrawn_in_place() -> None:
     stream = io.StringIO()
     screen = ProgressWriter(stream, plain=False)
     screen.update_line("overall progress", "0 out of 1 tasks")
@@ -188,7 +189,7 @@ def test_a_terminal_gets_lines_rewritten_in_place() -> None:
     assert truncate_error("x" * 100) == "x" * 74 + "…"
 
 
-def test_interrupted_wait_leaves_the_service_to_the_cluster(daemon: FakeDaemon, env: dict[str, str]) -> None:
+def test_interrupted_wait_leaves_service_running(daemon: FakeDaemon, env: dict[str, str]) -> None:
     daemon.cluster.stuck = True
     child = start(env, "service", "create", "--name", "a", *QUICK, "nginx:1")
     assert child.stdout is not None
@@ -203,7 +204,7 @@ def test_interrupted_wait_leaves_the_service_to_the_cluster(daemon: FakeDaemon, 
     ]
 
 
-def test_followed_lines_arrive_at_once_and_an_interrupt_is_quiet(
+def test_logs_follow_is_unbuffered_and_exits_quietly_on_interrupt(
     daemon: FakeDaemon, env: dict[str, str]
 ) -> None:
     daemon.cluster.create({"Name": "a", "TaskTemplate": {"ContainerSpec": {"TTY": False}}})
@@ -217,7 +218,7 @@ def test_followed_lines_arrive_at_once_and_an_interrupt_is_quiet(
     assert (child.returncode, out, err) == (130, "", "")
 
 
-def test_a_service_may_say_nothing_for_as_long_as_it_likes(
+def test_logs_follow_has_no_idle_timeout(
     daemon: FakeDaemon, env: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
@@ -230,10 +231,8 @@ def test_a_service_may_say_nothing_for_as_long_as_it_likes(
     assert list(pieces) == []
 
 
-def test_a_leaving_node_may_take_its_time(
-    daemon: FakeDaemon, swarmpy: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It waits for its containers; who gave up at that moment reported a failure of what went well."""
+def test_leave_uses_longer_timeout(daemon: FakeDaemon, swarmpy: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leaving waits for containers to stop, so the normal timeout would report a false failure."""
     monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
     serve = Handler.serve_swarm
 
@@ -246,7 +245,7 @@ def test_a_leaving_node_may_take_its_time(
     assert (done.code, done.out, done.err) == (0, "Node left the swarm.\n", "")
 
 
-def test_a_reader_that_goes_away_ends_the_command_quietly(daemon: FakeDaemon, env: dict[str, str]) -> None:
+def test_broken_pipe_exits_quietly(daemon: FakeDaemon, env: dict[str, str]) -> None:
     daemon.cluster.create({"Name": "a", "TaskTemplate": {"ContainerSpec": {}}})
     daemon.cluster.logs = [(1, b"x" * 70000 + b"\n")] * 20
     child = start(env, "service", "logs", "--raw", "a")
@@ -259,15 +258,13 @@ def test_a_reader_that_goes_away_ends_the_command_quietly(daemon: FakeDaemon, en
     assert (child.wait(20), err) == (141, "")
 
 
-def test_output_that_cannot_be_written_is_said_in_a_sentence(daemon: FakeDaemon, env: dict[str, str]) -> None:
+def test_output_write_error_is_reported(daemon: FakeDaemon, env: dict[str, str]) -> None:
     daemon.cluster.create({"Name": "a", "TaskTemplate": {"ContainerSpec": {}}})
     command = [sys.executable, "-m", "swarmpy", "service", "ls"]
     with open("/dev/full", "w") as full:
         done = subprocess.run(command, env=env, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
     assert done.returncode == 1
-    assert done.stderr == (
-        "swarmpy: reading or writing failed, though what was asked for may be done: No space left on device\n"
-    )
+    assert done.stderr == ("swarmpy: I/O error (the operation may have succeeded): No space left on device\n")
     closed = ["sh", "-c", 'exec "$@" >&-', "sh", *command]
     done = subprocess.run(closed, env=env, stderr=subprocess.PIPE, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
@@ -279,7 +276,7 @@ LOG_FLAGS = [(), ("--details",), ("--no-task-ids",), ("--no-resolve",), ("--no-t
 
 @pytest.mark.parametrize("flags", LOG_FLAGS, ids=" ".join)
 @pytest.mark.parametrize("target", ["web", "task"])
-def test_logs_look_the_same(
+def test_logs_output_matches_docker(
     target: str, flags: tuple[str, ...], daemon: FakeDaemon, swarmpy: Run, docker: Run
 ) -> None:
     service = daemon.cluster.create({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}},
@@ -302,7 +299,7 @@ def test_logs_look_the_same(
     assert query[0] == query[1]
 
 
-def test_a_failed_log_stream_is_an_error(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_failed_log_stream_is_an_error(daemon: FakeDaemon, swarmpy: Run) -> None:
     daemon.cluster.create({"Name": "web", "TaskTemplate": {"ContainerSpec": {}}})
     daemon.cluster.logs = [(3, b"incomplete log stream: w2 did not answer\n")]
     done = swarmpy("service", "logs", "--raw", "web")
@@ -317,7 +314,7 @@ def test_tty_logs_need_raw(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert swarmpy("service", "logs", "web").err == "tty service logs only supported with --raw\n"
 
 
-def test_frames_come_in_any_pieces() -> None:
+def test_frames_are_reassembled_from_any_chunking() -> None:
     data = (
         struct.pack(">BxxxI", 1, 3)
         + b"abc"

@@ -12,7 +12,7 @@ def config(text, **environment):
     )
 
 
-def test_it_prints_utf8_in_any_locale_and_warns_on_stderr():
+def test_prints_utf8_in_any_locale_and_warns_on_stderr():
     done = config(
         "services:\n  a:\n    image: x\n    hostname: zoë\n    expose: [80]\n", PYTHONIOENCODING="ascii"
     )
@@ -20,7 +20,7 @@ def test_it_prints_utf8_in_any_locale_and_warns_on_stderr():
     assert done.stderr.count(b"Warning: ") == 1
 
 
-def test_a_typo_fails_with_its_line_and_the_nearest_key():
+def test_typo_reports_line_and_nearest_key():
     done = config("services:\n  a:\n    imgae: x\n")
     assert (done.returncode, done.stdout, b":3: " in done.stderr, b"image" in done.stderr) == (
         1,

@@ -1,4 +1,4 @@
-"""When waiting for a stack's service ends, and how."""
+"""Completion and failure detection for stack rollouts."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def crash(number):
         ({1: {"update": {"state": "paused", "message": "paused"}} | crash(1)}, "failed: paused; last failure: exit 3"),
     ],
 )  # fmt: skip
-def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):
+def test_rollout_finishes_only_at_last_status(timeline, text):
     rollout = RolloutProgress()
     for now, status in timeline.items():
         assert not rollout.done
@@ -36,20 +36,20 @@ def test_it_ends_with_the_last_status_and_no_earlier(timeline, text):
     assert (rollout.done, rollout.text, rollout.failed) == (True, text, text.startswith("failed"))
 
 
-def test_an_unchanged_service_is_not_watched_or_blamed_for_an_old_rollback():
+def test_unchanged_service_skips_monitoring_and_old_rollback():
     rollout = RolloutProgress(unchanged=True)
     rollout.observe(STARTING | UP | {"update": {"state": "rollback_completed", "message": ""}}, 1)
     assert (rollout.done, rollout.failed) == (True, False)
 
 
-def test_an_unchanged_service_that_is_restarting_is_waited_for():
+def test_unchanged_restarting_service_is_awaited():
     rollout, old = RolloutProgress(unchanged=True), {"update": {"state": "rollback_completed", "message": ""}}
     for now, status in enumerate((old, old, old | UP)):
         rollout.observe(STARTING | status, now)
     assert (rollout.done, rollout.text) == (False, "1/1 running, verifying")
 
 
-def test_the_secret_flag():
+def test_secret_flag():
     assert parse_file_reference("pw") == {
         "Name": "pw",
         "File": {"Name": "pw", "UID": "0", "GID": "0", "Mode": 0o444},

@@ -1,5 +1,6 @@
-"""What swarmpy's own command line says otherwise than docker's: names of its own commands, and sentences where
-docker has none or odd ones."""
+"""Messages that deliberately differ from docker's: swarmpy command names, and errors that docker lacks or
+words poorly.
+"""
 
 from __future__ import annotations
 
@@ -30,12 +31,12 @@ from tests.cli.fake_swarm_daemon import FakeDaemon
         ("", ""),
     ],
 )
-def test_dockers_words_are_ours(docker: str, swarmpy: str) -> None:
+def test_docker_commands_are_rewritten(docker: str, swarmpy: str) -> None:
     assert rewrite_docker_commands(docker) == swarmpy
     assert rewrite_docker_commands(swarmpy) == swarmpy
 
 
-def test_refusals_name_the_commands_of_who_reads_them(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
+def test_error_hints_name_the_invoked_cli(daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     daemon.cluster.active = False
     told = "Error response from daemon: This node is not a swarm manager. Use "
     assert docker("node", "ls").err.startswith(f'{told}"docker swarm init" or "docker swarm join" ')
@@ -46,16 +47,16 @@ def test_refusals_name_the_commands_of_who_reads_them(daemon: FakeDaemon, swarmp
 
 
 @pytest.mark.parametrize("tail", ["foo", "1.5", "1e3", "9999999999", "٣", "0x5"])
-def test_a_tail_that_is_no_number_is_refused(tail: str, daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_non_numeric_tail_is_rejected(tail: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "logs", "--tail", tail, "web")
     assert (done.code, done.out) == (1, "")
     assert done.err == (
-        f'invalid value for "tail": "{tail}" is not a number of lines (at most 999999999), nor "all"\n'
+        f'invalid value for "tail": "{tail}" must be a number of lines (at most 999999999) or "all"\n'
     )
     assert not daemon.cluster.requests
 
 
-def test_a_time_before_all_others_is_read_or_refused(daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_extreme_since_is_parsed_or_rejected(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "logs", "--since", "0001-01-01", "web")
     assert (done.code, done.err) == (
         1, 'invalid value for "since": failed to parse value as time or duration: "0001-01-01"\n'
@@ -65,34 +66,32 @@ def test_a_time_before_all_others_is_read_or_refused(daemon: FakeDaemon, swarmpy
 @pytest.mark.parametrize(
     ("given", "shown"), [("foo", "foo"), ("foo=", "foo"), ("=10.1.0.9", "=10.1.0.9"), ("", "=")]
 )
-def test_an_aux_address_without_name_or_address_is_refused(
-    given: str, shown: str, daemon: FakeDaemon, swarmpy: Run
-) -> None:
+def test_incomplete_aux_address_is_rejected(given: str, shown: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy(
         "network", "create", "-d", "overlay", "--subnet", "10.1.0.0/24", "--aux-address", given, "x"
     )
-    assert (done.code, done.err) == (1, f'invalid aux-address "{shown}": it is NAME=ADDRESS\n')
+    assert (done.code, done.err) == (1, f'invalid aux-address "{shown}": use NAME=ADDRESS\n')
     assert not daemon.cluster.requests
 
 
 @pytest.mark.parametrize("ports", ["1-60000:1-60000", "1-60000", "2000-3000:80"])
-def test_more_ports_than_a_service_can_publish(ports: str, daemon: FakeDaemon, swarmpy: Run) -> None:
+def test_too_many_published_ports_are_rejected(ports: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "create", "-p", ports, "img")
     assert done.code == 125
-    assert "ports are more than one service can publish (1000): each is a rule on every node" in done.err
+    assert "ports: the limit is 1000 per service, because each port adds a rule on every node" in done.err
     assert not daemon.cluster.requests
     assert swarmpy("service", "create", "-d", "-p", "2000-2999:2000-2999", "img").code == 0
 
 
-def test_a_relative_source_of_a_bind_mount_is_said_in_full(
+def test_relative_bind_source_prints_resolved_path(
     daemon: FakeDaemon, swarmpy: Run, docker: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Docker resolves it without a word, and the task's error names a path that nobody typed."""
+    """Docker resolves it silently, so the task's error shows a path that the user never typed."""
     (tmp_path / "here").mkdir()
     monkeypatch.chdir(tmp_path / "here")
     words = ("service", "create", "-d", "--no-resolve-image", "--mount", "type=bind,src=../a,dst=/a", "img")
     note = (
-        f"Note: the source ../a of a mount is taken as {os.path.realpath(tmp_path)}/a, which is looked for on the "
+        f"Note: mount source ../a resolves to {os.path.realpath(tmp_path)}/a, a path on the "
         "node that runs the task\n"
     )
     done = swarmpy(*words)
@@ -129,13 +128,13 @@ def test_a_relative_source_of_a_bind_mount_is_said_in_full(
         (("lab", "up", "--help"), 0),
     ],
 )
-def test_exit_codes_of_other_rooms_command_lines(words: tuple[str, ...], code: int, swarmpy: Run) -> None:
+def test_exit_codes_of_delegated_commands(words: tuple[str, ...], code: int, swarmpy: Run) -> None:
     done = swarmpy(*words)
     assert done.code == code, done.err
     assert bool(done.err) == bool(code)
 
 
-def test_what_argparse_says_has_a_code() -> None:
+def test_argparse_errors_map_to_exit_codes() -> None:
     assert exit_code_for("the following arguments are required: --name, NODE") == 125
     assert exit_code_for("unrecognized arguments: extra --foo") == 125
     assert exit_code_for("argument VERB: invalid choice: 'x' (choose from 'up')") == 1

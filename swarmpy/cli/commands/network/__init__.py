@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""The `swarmpy network` and `swarmpy net` commands."""

@@ -1,7 +1,6 @@
-"""`swarmpy net doctor`: what is wrong with the cluster's networks, in sentences.
+"""`swarmpy net doctor`: print the daemon's overlay network diagnostics.
 
-The judgement is the daemon's; this prints it. Exit code 0: nothing is wrong (what was found and mended
-counts as nothing), 1: something is.
+Exits 1 if there are problems and 0 otherwise. Drift that was already repaired is not a problem.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ def doctor(parsed: ParsedArgs) -> int:
 
 
 def format_report(response: dict[str, Any]) -> list[str]:
-    """The findings as lines: problems, notes, then what was mended."""
+    """Format the findings as lines: problems, notes, then repairs."""
     networks = ", ".join(str(item["name"]) for item in response.get("networks") or []) or "none"
     reported, unresponsive = response.get("reported") or [], response.get("silent") or []
     lines = [
         f"Networks: {networks}",
-        f"Nodes: {len(reported)} reported, {len(unresponsive)} did not; "
-        f"{response.get('tried', 0)} ways between nodes were tried",
+        f"Nodes: {len(reported)} reported, {len(unresponsive)} did not; {response.get('tried', 0)} "
+        "node-to-node paths probed",
     ]
     for finding in response.get("findings") or []:
         location = " ".join(
@@ -44,15 +43,16 @@ def format_report(response: dict[str, Any]) -> list[str]:
             for part in (finding["node"], f"({finding['network']})" if finding["network"] else "")
             if part
         )
-        lines += ["", f"{str(finding['kind']).upper()} {location}: {finding['what']}"]
+        label = "REPAIRED" if finding["kind"] == "mended" else str(finding["kind"]).upper()
+        lines += ["", f"{label} {location}: {finding['what']}"]
         if finding.get("help"):
-            lines.append(f"  What would help: {finding['help']}")
+            lines.append(f"  Fix: {finding['help']}")
     return [*lines, "", _summary_line(response)]
 
 
 def _summary_line(response: dict[str, Any]) -> str:
     if not response.get("healthy"):
-        return "Something is wrong."
+        return "Problems found."
     if any(finding["kind"] == "note" for finding in response.get("findings") or []):
-        return "No problem was found, but see the notes."
-    return "Everything is as it should be."
+        return "No problems found, but see the notes above."
+    return "No problems found."

@@ -1,4 +1,4 @@
-"""The table of `swarmpy net`: what Docker has no word for."""
+"""Command definitions for `swarmpy net`, which has no Docker equivalent."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from swarmpy.cli.parser.values import choice
 
 GROUP = CommandGroup(
     "net",
-    "Look after the cluster's network",
+    "Troubleshoot overlay networks",
     (
         Command(
             "doctor",
-            "Have all nodes look at their networks and say what is wrong",
+            "Diagnose overlay network problems on all nodes",
             "swarmpy.cli.commands.network.doctor:doctor",
             args="[NETWORK]",
             count=(0, 1),

@@ -1,8 +1,7 @@
-"""`swarmpy network`: create, list, inspect and remove networks, the cluster's and this node's own.
+"""Handlers for `swarmpy network`, covering both cluster and node-local networks.
 
-Which of the two a network is, the daemon decides: driver overlay or scope swarm makes it the cluster's, all
-others are the Engine's. What does not belong here: the flags (`network_table`), what services attach to
-(`service_networks`).
+The daemon treats a network with driver overlay or scope swarm as a cluster network and passes all others to
+the Engine.
 """
 
 from __future__ import annotations
@@ -13,8 +12,7 @@ from typing import Any
 
 from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.format.human import format_timestamp, natural_sort_key, short_id
-from swarmpy.cli.format.output import echo, print_list, warn
-from swarmpy.cli.format.output import inspect as print_inspect
+from swarmpy.cli.format.output import echo, print_inspect, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 
@@ -42,14 +40,14 @@ _UTC_OFFSET = re.compile(r"([+-]\d\d):(\d\d)\Z")
 
 
 def _confirm(prompt: str) -> bool:
-    """Whether the user answers with y; no answer is no."""
+    """Prompt for confirmation. Anything but "y" means no."""
     sys.stdout.write(prompt + _CONFIRM_PROMPT)
     sys.stdout.flush()
     return sys.stdin.readline().strip().lower() == "y"
 
 
 def _format_created(text: str) -> str:
-    """A time as Go prints it, in the zone that the daemon wrote it in."""
+    """Format a timestamp as Go does, keeping the daemon's time zone."""
     offset = _UTC_OFFSET.search(text)
     zone = "{0}{1} {0}{1}".format(*offset.groups()) if offset else "+0000 UTC"
     return format_timestamp(text).replace("+0000 utc", zone)
@@ -73,7 +71,7 @@ def _row(network: dict[str, Any], trunc: bool) -> dict[str, Any]:
 
 
 def ls(parsed: ParsedArgs) -> int:
-    """List networks, by name."""
+    """List networks, sorted by name."""
     networks = Client(parsed.host).get("/networks", **filter_query(parsed.get_list("filter")))
     rows = [_row(network, trunc=not parsed.get_bool("no-trunc")) for network in networks]
     rows.sort(key=lambda row: natural_sort_key(row["Name"]))
@@ -84,7 +82,7 @@ def ls(parsed: ParsedArgs) -> int:
 
 
 def inspect(parsed: ParsedArgs) -> int:
-    """Print networks; verbosely with the services, virtual addresses and tasks on them."""
+    """Inspect networks. --verbose adds their services, VIPs and tasks."""
     client = Client(parsed.host)
     query = {"verbose": "true"} if parsed.get_bool("verbose") else {}
     return print_inspect(
@@ -95,7 +93,7 @@ def inspect(parsed: ParsedArgs) -> int:
 
 
 def create(parsed: ParsedArgs) -> int:
-    """Create a network and print its id."""
+    """Create a network and print its ID."""
     body: dict[str, Any] = {
         "Name": parsed.args[0],
         "Driver": parsed.get_str("driver", "bridge"),
@@ -129,8 +127,10 @@ def create(parsed: ParsedArgs) -> int:
 
 
 def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
-    """The subnets of a new network, each with the range, gateway and reserved addresses that lie in it.
-    Raises CommandError for what lies in none."""
+    """Build the IPAM config: each subnet with its IP range, gateway and auxiliary addresses.
+
+    Raises CommandError for a value that matches no subnet.
+    """
     from ipaddress import ip_network
 
     requested = parsed.get_list("subnet")
@@ -153,7 +153,7 @@ def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
     for key, address in parse_key_values(parsed.get_list("aux-address")).items():
         if not key or not address:
             raise CommandError(
-                f'invalid aux-address "{key}{"=" if not key else ""}{address}": it is NAME=ADDRESS'
+                f'invalid aux-address "{key}{"=" if not key else ""}{address}": use NAME=ADDRESS'
             )
         matching_subnet = next((config for config in configs if _subnet_contains(config, address)), None)
         if matching_subnet is None:
@@ -165,7 +165,7 @@ def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
 def _assign_to_subnet(
     configs: dict[str, dict[str, Any]], text: str, singular: str, plural: str, preposition: str, field: str
 ) -> None:
-    """Put a range or a gateway to its subnet; the words are those of Docker's refusals."""
+    """Assign an IP range or gateway to its subnet. The error messages match Docker's."""
     matching_subnet = next((config for config in configs if _subnet_contains(config, text)), None)
     if matching_subnet is None:
         raise CommandError(f"no matching subnet for {singular} {text}")
@@ -176,8 +176,10 @@ def _assign_to_subnet(
 
 
 def _subnet_contains(subnet: str, other: str) -> bool:
-    """Whether the address or network begins in the subnet; what cannot be read lies in none (the daemon
-    judges it)."""
+    """Return whether the address or network `other` starts in `subnet`.
+
+    Unparsable input yields False and is left for the daemon to validate.
+    """
     from ipaddress import ip_interface, ip_network
 
     try:
@@ -187,7 +189,7 @@ def _subnet_contains(subnet: str, other: str) -> bool:
 
 
 def remove(parsed: ParsedArgs) -> int:
-    """Remove networks, going on past failures; asks before it removes the routing mesh's."""
+    """Remove networks, continuing after failures. Prompts before removing the ingress network."""
     client = Client(parsed.host)
     failures = 0
     for reference in parsed.args:
@@ -195,7 +197,7 @@ def remove(parsed: ParsedArgs) -> int:
         try:
             ingress = bool(client.get(path).get("Ingress"))
         except ApiError:
-            ingress = False  # the removal says what is wrong
+            ingress = False  # the DELETE below reports the error
         if ingress and not _confirm(_INGRESS_WARNING):
             continue
         try:
@@ -209,7 +211,7 @@ def remove(parsed: ParsedArgs) -> int:
 
 
 def prune(parsed: ParsedArgs) -> int:
-    """Remove what nothing uses."""
+    """Remove unused networks."""
     if not parsed.get_bool("force") and not _confirm(_PRUNE_WARNING):
         return 0
     query = filter_query(parsed.get_list("filter"))
@@ -224,7 +226,7 @@ def prune(parsed: ParsedArgs) -> int:
 
 
 def connect(parsed: ParsedArgs) -> int:
-    """Connect a container of this node to one of this node's networks."""
+    """Connect a container on this node to a network."""
     options = parsed.get_list("driver-opt")
     if any("=" not in option for option in options):
         raise CommandError("invalid key/value pair format in driver options")
@@ -246,7 +248,7 @@ def connect(parsed: ParsedArgs) -> int:
 
 
 def disconnect(parsed: ParsedArgs) -> int:
-    """Disconnect a container of this node from a network."""
+    """Disconnect a container on this node from a network."""
     body = {"Container": parsed.args[1], "Force": parsed.get_bool("force")}
     Client(parsed.host).call("POST", f"/networks/{path_segment(parsed.args[0])}/disconnect", body)
     return 0

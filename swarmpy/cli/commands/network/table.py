@@ -1,4 +1,4 @@
-"""The table of `swarmpy network`. What the verbs do is in `network`."""
+"""Command definitions for `swarmpy network`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _CREATE_FLAGS = (
     Flag(
         "driver",
         choice("bridge", "ipvlan", "macvlan", "overlay"),
-        'Driver to manage the Network: "overlay" spans the cluster, others are of this node',
+        'Driver to manage the Network: "overlay" spans the cluster, others are local to this node',
         short="d",
         default="bridge",
     ),
@@ -98,7 +98,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "connect",
-            "Connect a container of this node to a network",
+            "Connect a container on this node to a network",
             "swarmpy.cli.commands.network.handlers:connect",
             args="NETWORK CONTAINER",
             count=(2, 2),
@@ -107,7 +107,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "disconnect",
-            "Disconnect a container of this node from a network",
+            "Disconnect a container on this node from a network",
             "swarmpy.cli.commands.network.handlers:disconnect",
             args="NETWORK CONTAINER",
             count=(2, 2),

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""The `swarmpy node` commands."""

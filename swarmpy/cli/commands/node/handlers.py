@@ -1,7 +1,4 @@
-"""`swarmpy node`: list, inspect, change and remove nodes.
-
-What does not belong here: the flags (`node_table`), `--pretty` (`pretty`), tables of tasks (`tasks`).
-"""
+"""Handlers for `swarmpy node`."""
 
 from __future__ import annotations
 
@@ -9,8 +6,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client, filter_query, path_segment
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
-from swarmpy.cli.format.output import echo, print_list, remove_each, warn
-from swarmpy.cli.format.output import inspect as print_inspect
+from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 
@@ -28,7 +24,9 @@ _HEADERS = {
 }
 _DEFAULT_COLUMNS = ("_SHOWN", "Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion")
 _VERSION_COLUMN = "SwarmpyVersion"
-"""What Docker's managers do not tell: a list of theirs looks as it does there."""
+"""A swarmpy extension, omitted when no node reports it so that output against Docker Swarm matches
+Docker's.
+"""
 
 
 def _tls_status(node: dict[str, Any], cluster: dict[str, Any]) -> str:
@@ -63,7 +61,7 @@ def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
 
 
 def ls(parsed: ParsedArgs) -> int:
-    """List nodes, by hostname."""
+    """List nodes, sorted by hostname."""
     client = Client(parsed.host)
     nodes = client.get("/nodes", **filter_query(parsed.get_list("filter")))
     quiet = parsed.get_bool("quiet")
@@ -83,22 +81,22 @@ def ls(parsed: ParsedArgs) -> int:
 
 
 def local_node_id(client: Client) -> str:
-    """The id of the node that the daemon runs on. Raises CommandError outside a cluster."""
+    """Return the ID of the daemon's node. Raises CommandError if it is not in a cluster."""
     node = client.get("/info").get("Swarm", {}).get("NodeID", "")
     if not node:
-        # Asking for the cluster makes the daemon say, in its own words, why there is none.
+        # GET /swarm fails with the daemon's own, more specific error.
         client.get("/swarm")
         raise CommandError("node ID not found in /info")
     return str(node)
 
 
 def fetch_node(client: Client, reference: str) -> Any:
-    """The node that a user means; `self` is this one."""
+    """Fetch a node by reference; `self` means the local node."""
     return client.get(f"/nodes/{path_segment(local_node_id(client) if reference == 'self' else reference)}")
 
 
 def inspect(parsed: ParsedArgs) -> int:
-    """Print nodes."""
+    """Inspect nodes."""
     if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     client = Client(parsed.host)
@@ -113,7 +111,7 @@ def inspect(parsed: ParsedArgs) -> int:
 
 
 def ps(parsed: ParsedArgs) -> int:
-    """List the tasks of nodes; of this node where none is named."""
+    """List the tasks of the given nodes, or of the local node by default."""
     from swarmpy.cli.format.tasks import print_tasks
 
     client = Client(parsed.host)
@@ -134,7 +132,7 @@ def ps(parsed: ParsedArgs) -> int:
 
 
 def _update_node(client: Client, node: dict[str, Any]) -> None:
-    """Write a node's spec back at the version that was read."""
+    """Write back a node's spec, conditional on the version that was read."""
     query = {"version": str(node["Version"]["Index"])}
     client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
 
@@ -152,8 +150,8 @@ def update(parsed: ParsedArgs) -> int:
             value = parsed.get_str(flag).lower()
             if value not in choices:
                 raise CommandError(
-                    f'invalid {flag} "{parsed.get_str(flag)}", only {", ".join(choices[:-1])} and {choices[-1]} '
-                    "are supported"
+                    f'invalid {flag} "{parsed.get_str(flag)}", only {", ".join(choices[:-1])} '
+                    f"and {choices[-1]} are supported"
                 )
             spec[field] = value
     labels = spec.get("Labels") or {}
@@ -182,17 +180,17 @@ def _set_role(parsed: ParsedArgs, role: str, success_message: str) -> int:
 
 
 def promote(parsed: ParsedArgs) -> int:
-    """Make nodes managers; stops at the first failure."""
+    """Promote nodes to manager, stopping at the first failure."""
     return _set_role(parsed, "manager", "Node {} promoted to a manager in the swarm.")
 
 
 def demote(parsed: ParsedArgs) -> int:
-    """Make nodes workers; stops at the first failure."""
+    """Demote nodes to worker, stopping at the first failure."""
     return _set_role(parsed, "worker", "Manager {} demoted in the swarm.")
 
 
 def remove(parsed: ParsedArgs) -> int:
-    """Remove nodes, going on past failures."""
+    """Remove nodes, continuing after failures."""
     client = Client(parsed.host)
     query = {"force": "1"} if parsed.get_bool("force") else None
     return remove_each(

@@ -1,4 +1,4 @@
-"""The table of `swarmpy node`. What the verbs do is in `node`."""
+"""Command definitions for `swarmpy node`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PS_FLAGS = (
 
 GROUP = CommandGroup(
     "node",
-    "Manage the cluster's nodes",
+    "Manage nodes",
     (
         Command(
             "ls",

@@ -1,4 +1,4 @@
-"""`swarmpy secret` and `swarmpy config`: the same commands for both kinds."""
+"""Handlers shared by `swarmpy secret` and `swarmpy config`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client, filter_query, path_segment
 from swarmpy.cli.format.human import escape_control, format_timestamp, natural_sort_key, time_ago
-from swarmpy.cli.format.output import echo, print_list, remove_each, warn
-from swarmpy.cli.format.output import inspect as print_inspect
+from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.model.limits import MAX_FILE_BYTES
@@ -31,7 +30,7 @@ def _kind(parsed: ParsedArgs) -> str:
 
 
 def _read_base64(kind: str, path: str) -> str:
-    """The file's content in base64."""
+    """Read a file, or stdin for "-", and return it base64-encoded."""
     limit, source = MAX_FILE_BYTES[kind], "standard input" if path == "-" else path
     try:
         if path == "-":
@@ -42,12 +41,14 @@ def _read_base64(kind: str, path: str) -> str:
     except OSError as error:
         raise CommandError(f"cannot read {source}: {error.strerror}") from None
     if not 0 < len(data) <= limit:
-        raise CommandError(f"{source} is {'too large' if data else 'empty'}: a {kind} has 1 to {limit} bytes")
+        raise CommandError(
+            f"{source} is {'too large' if data else 'empty'}: a {kind} must be 1 to {limit} bytes"
+        )
     return base64.b64encode(data).decode()
 
 
 def create(parsed: ParsedArgs) -> int:
-    """Create one and print its ID."""
+    """Create a secret or config and print its ID."""
     kind, (name, path) = _kind(parsed), parsed.args
     spec: dict[str, Any] = {
         "Name": name,
@@ -61,7 +62,7 @@ def create(parsed: ParsedArgs) -> int:
 
 
 def update(parsed: ParsedArgs) -> int:
-    """Store new content, and wait for the services that use it. Fails if one of them does."""
+    """Store new content and wait for the services that use it. Fails if any of their updates fails."""
     from swarmpy.cli.commands.stack.progress import wait_for_services
 
     kind, (name, path) = _kind(parsed), parsed.args
@@ -93,7 +94,7 @@ def _row(kind: str, item: dict[str, Any]) -> dict[str, Any]:
 
 
 def ls(parsed: ParsedArgs) -> int:
-    """List them by name."""
+    """List secrets or configs, sorted by name."""
     kind = _kind(parsed)
     items = Client(parsed.host).get(f"/{kind}s", **filter_query(parsed.get_list("filter")))
     rows = sorted((_row(kind, item) for item in items), key=lambda row: natural_sort_key(row["Name"]))
@@ -118,7 +119,7 @@ def _format_pretty(kind: str, item: dict[str, Any]) -> str:
 
 
 def inspect(parsed: ParsedArgs) -> int:
-    """Print them; a secret never with its data."""
+    """Inspect secrets or configs. Secret data is never included."""
     if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     kind, client = _kind(parsed), Client(parsed.host)
@@ -131,7 +132,7 @@ def inspect(parsed: ParsedArgs) -> int:
 
 
 def remove(parsed: ParsedArgs) -> int:
-    """Remove them, going on past failures."""
+    """Remove secrets or configs, continuing after failures."""
     kind, client = _kind(parsed), Client(parsed.host)
     return remove_each(
         parsed.args, lambda reference: client.call("DELETE", f"/{kind}s/{path_segment(reference)}")

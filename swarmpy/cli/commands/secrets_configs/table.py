@@ -1,4 +1,4 @@
-"""The command tables of `swarmpy secret` and `swarmpy config`. The commands are in `files`."""
+"""Command definitions for `swarmpy secret` and `swarmpy config`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _DRIVER = Flag(
     STRING,
     "Secret driver",
     short="d",
-    unsupported="secret drivers are Engine plugins; give a file instead",
+    unsupported="secret drivers are Engine plugins; pass a file instead",
 )
 _CREATE_FLAGS = (
     Flag("label", LABELS, "Labels", short="l"),
@@ -27,16 +27,43 @@ def _build_group(kind: str, *create_flags: Flag) -> CommandGroup:
     metavar, module = kind.upper(), "swarmpy.cli.commands.secrets_configs.handlers:"
     single, multiple = f"{metavar} FILE|-", f"{metavar} [{metavar}...]"
     commands = (
-        Command("create", f"Create a {kind} from a file or standard input", module + "create", args=single,
-             count=(2, 2), flags=(*create_flags, *_CREATE_FLAGS)),
-        Command("inspect", f"Display detailed information on one or more {kind}s", module + "inspect", args=multiple,
-             count=(1, -1), flags=INSPECT_FLAGS, completes=kind),
+        Command(
+            "create",
+            f"Create a {kind} from a file or standard input",
+            module + "create",
+            args=single,
+            count=(2, 2),
+            flags=(*create_flags, *_CREATE_FLAGS),
+        ),
+        Command(
+            "inspect",
+            f"Display detailed information on one or more {kind}s",
+            module + "inspect",
+            args=multiple,
+            count=(1, -1),
+            flags=INSPECT_FLAGS,
+            completes=kind,
+        ),
         Command("ls", f"List {kind}s", module + "ls", aliases=("list",), flags=(FILTERS, FORMAT, QUIET_IDS)),
-        Command("rm", f"Remove one or more {kind}s", module + "remove", aliases=("remove",), args=multiple,
-             count=(1, -1), completes=kind),
-        Command("update", f"Replace the content of a {kind} and update the services that use it", module + "update",
-             args=single, count=(2, 2), flags=_UPDATE_FLAGS, completes=kind),
-    )  # fmt: skip
+        Command(
+            "rm",
+            f"Remove one or more {kind}s",
+            module + "remove",
+            aliases=("remove",),
+            args=multiple,
+            count=(1, -1),
+            completes=kind,
+        ),
+        Command(
+            "update",
+            f"Replace the content of a {kind} and update the services that use it",
+            module + "update",
+            args=single,
+            count=(2, 2),
+            flags=_UPDATE_FLAGS,
+            completes=kind,
+        ),
+    )
     return CommandGroup(kind, f"Manage {kind}s", commands)
 
 

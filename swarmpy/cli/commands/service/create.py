@@ -1,8 +1,4 @@
-"""`swarmpy service create`: from flags to a service spec, as Docker's client builds it.
-
-What does not belong here: the flags (`service_flags`), value grammars, digests (`registry`), waiting
-(`progress`).
-"""
+"""`swarmpy service create`: build a service spec from flags, as the docker CLI does."""
 
 from __future__ import annotations
 
@@ -20,14 +16,20 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.model.grammar import merge_capabilities
 
-HEALTH_FLAGS = ("health-cmd", "health-interval", "health-timeout", "health-start-period", "health-start-interval",
-          "health-retries")  # fmt: skip
+HEALTH_FLAGS = (
+    "health-cmd",
+    "health-interval",
+    "health-timeout",
+    "health-start-period",
+    "health-start-interval",
+    "health-retries",
+)
 _UPDATE_CONFIG_FLAGS = ("delay", "failure-action", "max-failure-ratio", "monitor", "order", "parallelism")
 _CONTAINER = "TaskTemplate.ContainerSpec"
 
 
 def create(parsed: ParsedArgs) -> int:
-    """Create a service, print its id, and wait until it has converged."""
+    """Create a service, print its ID, and wait for it to converge."""
     spec = build_spec(parsed)
     for note in mount_notes(parsed.get_list("mount")):
         warn(note)
@@ -58,7 +60,7 @@ def create(parsed: ParsedArgs) -> int:
 
 
 def build_spec(parsed: ParsedArgs) -> Spec:
-    """The spec for these flags. Raises CommandError for flags that contradict each other."""
+    """Build a service spec from the flags. Raises CommandError for conflicting flags."""
     container: Spec = {"Image": parsed.args[0], "Init": False, "DNSConfig": {}}
     spec: Spec = {
         "Name": parsed.get_str("name"),
@@ -105,7 +107,7 @@ def build_spec(parsed: ParsedArgs) -> Spec:
 
 
 def build_mode(parsed: ParsedArgs) -> Spec:
-    """The mode object. Raises CommandError for flags that the mode does not have."""
+    """Build the spec's Mode. Raises CommandError for flags that do not apply to the mode."""
     mode = parsed.get_str("mode") or "replicated"
     replicas = parsed.values.get("replicas")
     concurrent = parsed.values.get("max-concurrent")
@@ -136,7 +138,7 @@ def build_mode(parsed: ParsedArgs) -> Spec:
 
 
 def build_env(parsed: ParsedArgs) -> list[str]:
-    """Variables of --env-file, then of --env; the last of a name wins."""
+    """Merge variables from --env-file, then --env. The last value for a name wins."""
     variables = [
         line for path in parsed.get_list("env-file") for line in _read_env_file(path)
     ] + parsed.get_list("env")
@@ -151,7 +153,7 @@ def build_env(parsed: ParsedArgs) -> list[str]:
 
 
 def _read_env_file(path: str) -> Iterable[str]:
-    """The variables of a file: `KEY=VALUE` lines, `KEY` for this process's own value, `#` comments."""
+    """Read an env file: `KEY=VALUE` lines, bare `KEY` to inherit from this process, and `#` comments."""
     try:
         with open(path, encoding="utf-8-sig") as file:
             lines = file.read().split("\n")
@@ -177,7 +179,7 @@ def _read_env_file(path: str) -> Iterable[str]:
 
 
 def build_healthcheck(parsed: ParsedArgs) -> Spec:
-    """The health check, empty where the image's own is to be used."""
+    """Build the health check. An empty result selects the image's own."""
     if parsed.get_bool("no-healthcheck"):
         if parsed.has(*HEALTH_FLAGS):
             raise CommandError("--no-healthcheck conflicts with --health-* options")
@@ -190,32 +192,36 @@ def build_healthcheck(parsed: ParsedArgs) -> Spec:
     set_field(
         result, "Test", ["CMD-SHELL", parsed.get_str("health-cmd")] if parsed.get_str("health-cmd") else []
     )
-    for flag, field in (("health-interval", "Interval"), ("health-timeout", "Timeout"),
-                        ("health-start-period", "StartPeriod"), ("health-start-interval", "StartInterval"),
-                        ("health-retries", "Retries")):  # fmt: skip
+    for flag, field in (
+        ("health-interval", "Interval"),
+        ("health-timeout", "Timeout"),
+        ("health-start-period", "StartPeriod"),
+        ("health-start-interval", "StartInterval"),
+        ("health-retries", "Retries"),
+    ):
         set_field(result, field, parsed.values.get(flag, 0))
     return result
 
 
 def build_log_driver(parsed: ParsedArgs) -> Spec:
-    """The log driver with its options; options without a driver are refused rather than dropped."""
+    """Build the log driver config. Options without a driver raise CommandError instead of being ignored."""
     name = parsed.get_str("log-driver")
     options = parse_key_values(parsed.get_list("log-opt"))
     if not name:
         if options:
-            raise CommandError("--log-opt needs --log-driver: options belong to a driver")
+            raise CommandError("--log-opt requires --log-driver")
         return {}
     return {"Name": name, "Options": options} if options else {"Name": name}
 
 
 def merge_ulimits(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Ulimits by name; the last of a name wins."""
+    """Deduplicate and sort ulimits by name. The last entry for a name wins."""
     by_name = {entry["Name"]: entry for entry in entries}
     return [by_name[name] for name in sorted(by_name)]
 
 
 def check_generic_resources(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Generic resources. Raises CommandError where one is asked for twice."""
+    """Return `entries` unchanged. Raises CommandError if a resource kind appears twice."""
     kinds = [entry["DiscreteResourceSpec"]["Kind"] for entry in entries]
     for kind in kinds:
         if kinds.count(kind) > 1:

@@ -1,7 +1,7 @@
-"""The flags of `service create` and `service update`: one table, two command lines.
+"""Flag definitions shared by `service create` and `service update`.
 
-A flag with a `field` sets that field of the spec in both commands. Flags that are lists in create become
-`--X-add` and `--X-rm` in update. What does not belong here: how lists are merged (`service_update`).
+A flag with a `field` sets that spec field in both commands. List flags of create become `--X-add` and
+`--X-rm` in update.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _CONTAINER = "TaskTemplate.ContainerSpec."
 _TASK = "TaskTemplate."
 _UNITS = "(ns|us|ms|s|m|h)"
 _SHORT_UNITS = "(ms|s|m|h)"
-CREDENTIAL_SPEC_UNSUPPORTED = "credential specs are for Windows nodes, and nodes run Linux"
+CREDENTIAL_SPEC_UNSUPPORTED = "credential specs require Windows nodes, and only Linux is supported"
 
 
 def _update_config_flags(
     operation: str, prefix: str, actions: tuple[str, ...], help_texts: dict[str, str]
 ) -> tuple[Flag, ...]:
-    """The six flags of an update or a rollback configuration."""
+    """Return the six flags of an update or rollback config."""
     choices = ", ".join(f'"{action}"' for action in actions)
     return (
         Flag(
@@ -252,7 +252,7 @@ _SCALAR_FLAGS = (
 
 
 def create_flags() -> tuple[Flag, ...]:
-    """The flags of `service create`."""
+    """Return the flags of `service create`."""
     lists = tuple(Flag(name, kind, text, short=short) for name, kind, short, text, _, _, _ in LIST_FLAGS)
     return (
         Flag(
@@ -269,7 +269,7 @@ def create_flags() -> tuple[Flag, ...]:
 
 
 def update_flags() -> tuple[Flag, ...]:
-    """The flags of `service update`; none has a default, as only what is given changes."""
+    """Return the flags of `service update`. They have no defaults, since omitted flags change nothing."""
     scalars = tuple(
         Flag(
             flag.name,

@@ -1,8 +1,4 @@
-"""`swarmpy service`: list, inspect, scale, roll back and remove services, and list their tasks.
-
-What does not belong here: creating and updating (`service_create`, `service_update`), logs (`logs`), waiting
-(`progress`), the flags (`service_table`).
-"""
+"""Handlers for `swarmpy service ls`, `inspect`, `ps`, `rm`, `scale` and `rollback`."""
 
 from __future__ import annotations
 
@@ -12,8 +8,7 @@ from typing import Any
 
 from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
-from swarmpy.cli.format.output import echo, print_list, remove_each, warn
-from swarmpy.cli.format.output import inspect as print_inspect
+from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 _HEADERS = {
@@ -35,7 +30,7 @@ MAX_REPLICAS = 2**64 - 1
 
 
 def _mode_name(spec: dict[str, Any]) -> str:
-    """Docker's word for the mode; a spec without one is replicated."""
+    """Return Docker's display name for the service mode, which defaults to replicated."""
     mode = spec.get("Mode") or {}
     for key, name in _MODES.items():
         if mode.get(key) is not None:
@@ -44,7 +39,7 @@ def _mode_name(spec: dict[str, Any]) -> str:
 
 
 def _format_replicas(service: dict[str, Any], mode: str) -> str:
-    """Running and wanted tasks, as `service ls` shows them."""
+    """Format running and desired task counts for `service ls`."""
     status = service.get("ServiceStatus") or {}
     spec = service.get("Spec") or {}
     text = f"{status.get('RunningTasks', 0)}/{status.get('DesiredTasks', 0)}"
@@ -65,7 +60,7 @@ def _bracket_ipv6(address: str) -> str:
 
 
 def _format_ports(service: dict[str, Any]) -> str:
-    """Ports published on every node; consecutive ones as a range. `*` is every address of a node."""
+    """Format ingress ports, collapsing consecutive ports into ranges. `*` means all node addresses."""
     ports = [
         (
             _bracket_ipv6(str(port.get("HostIP") or "*")),
@@ -109,14 +104,14 @@ def _row(service: dict[str, Any], trunc: bool) -> dict[str, Any]:
 
 
 def ls(parsed: ParsedArgs) -> int:
-    """List services, by name."""
+    """List services, sorted by name."""
     client = Client(parsed.host)
     print_services(client.get("/services", status="true", **filter_query(parsed.get_list("filter"))), parsed)
     return 0
 
 
 def print_services(services: list[dict[str, Any]], parsed: ParsedArgs) -> None:
-    """Print the table of `service ls`."""
+    """Print the `service ls` table."""
     rows = [_row(service, trunc=True) for service in services]
     rows.sort(key=lambda row: natural_sort_key(row["Name"]))
     print_list(
@@ -125,7 +120,7 @@ def print_services(services: list[dict[str, Any]], parsed: ParsedArgs) -> None:
 
 
 def inspect(parsed: ParsedArgs) -> int:
-    """Print services."""
+    """Inspect services."""
     if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
     client = Client(parsed.host)
@@ -152,7 +147,7 @@ def _format_pretty(client: Client, service: Any) -> str:
 
 
 def _resolve_service_ids(client: Client, references: list[str]) -> tuple[list[str], list[str]]:
-    """Ids of the services that the user means, and a sentence for each that does not exist."""
+    """Resolve `references` to service IDs. Also returns an error message for each one not found."""
     by_name = client.get("/services", **filter_query([("name", reference) for reference in references]))
     by_id = client.get("/services", **filter_query([("id", reference) for reference in references]))
     ids: list[str] = []
@@ -191,16 +186,17 @@ def ps(parsed: ParsedArgs) -> int:
 
 
 def remove(parsed: ParsedArgs) -> int:
-    """Remove services, going on past failures."""
+    """Remove services, continuing after failures."""
     client = Client(parsed.host)
     return remove_each(
         parsed.args, lambda reference: client.call("DELETE", f"/services/{path_segment(reference)}")
     )
 
 
-def send_update(client: Client, service: dict[str, Any], query: dict[str, str],
-                headers: dict[str, str] | None = None) -> None:  # fmt: skip
-    """Write a service's spec back at the version that was read; warnings go to stderr."""
+def send_update(
+    client: Client, service: dict[str, Any], query: dict[str, str], headers: dict[str, str] | None = None
+) -> None:
+    """Write back a service's spec, conditional on the version that was read. Warnings go to stderr."""
     query = {"version": str(service["Version"]["Index"]), **query}
     path = f"/services/{service['ID']}/update"
     response = client.call("POST", path, service["Spec"], query=query, headers=headers)
@@ -230,7 +226,7 @@ def _scale_one(client: Client, reference: str, number: str) -> None:
 
 
 def scale(parsed: ParsedArgs) -> int:
-    """Set the number of tasks of services, then wait for all of them; goes on past failures."""
+    """Scale services, then wait for all of them to converge. Continues after failures."""
     targets = []
     for arg in parsed.args:
         reference, equals, number = arg.partition("=")
@@ -265,7 +261,7 @@ def scale(parsed: ParsedArgs) -> int:
 
 
 def rollback(parsed: ParsedArgs) -> int:
-    """Bring back the previous spec of a service."""
+    """Roll a service back to its previous spec."""
     client = Client(parsed.host)
     reference = parsed.args[0]
     service = client.get(f"/services/{path_segment(reference)}")

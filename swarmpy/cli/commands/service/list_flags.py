@@ -1,6 +1,4 @@
-"""The flags of services that are lists: one row each, from which `service_flags` makes `--X` for create and
-`--X-add` and `--X-rm` for update.
-"""
+"""List-valued service flags. Each row yields `--X` for create, and `--X-add` and `--X-rm` for update."""
 
 from __future__ import annotations
 
@@ -8,7 +6,7 @@ from swarmpy.cli.parser import structured_values
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
 
-# name, kind, short, help of create, help of --X-add, help of --X-rm, kind of --X-rm
+# name, type, short flag, help for --X, help for --X-add, help for --X-rm, type of --X-rm
 LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
     (
         "config",
@@ -77,7 +75,7 @@ LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
         "generic-resource",
         structured_values.RESOURCES,
         "",
-        "User defined resources (the container reads in DOCKER_RESOURCE_KIND which ones it has)",
+        "User defined resources (exposed to the container as DOCKER_RESOURCE_KIND)",
         "Add a Generic resource",
         "Remove a Generic resource",
         LIST,

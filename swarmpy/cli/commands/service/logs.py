@@ -1,7 +1,7 @@
-"""`swarmpy service logs`: what tasks wrote, from all nodes, each line with its task.
+"""`swarmpy service logs`: print task logs from all nodes, each line prefixed with its task.
 
-The daemon sends frames of 8 bytes (stream, length) and a message; with details, a message begins with the ids
-of its node, service and task. What does not belong here: the flags (`service_table`).
+Each frame from the daemon is an 8-byte header (stream, length) followed by a message. With details enabled,
+the message starts with its node, service and task IDs.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from swarmpy.model.durations import NANOSECONDS, parse_duration
 FRAME_HEADER = struct.Struct(">BxxxI")
 STDOUT, STDERR, SYSTEM_ERR = 1, 2, 3
 MAX_FRAME_SIZE = 64 * 1024 * 1024
-"""Bytes in one frame; more means that the stream is not framed at all."""
+"""Maximum frame size in bytes. A larger length means that the stream is not framed."""
 _ID_KEYS = ("com.docker.swarm.node.id", "com.docker.swarm.service.id", "com.docker.swarm.task.id")
 
 
 def parse_since(text: str) -> str:
-    """--since as whole seconds since the epoch: a number, a duration before now, or a time."""
+    """Convert --since (a Unix time, relative duration or ISO 8601 timestamp) to whole Unix seconds."""
     if re.fullmatch(r"\d+(\.\d+)?", text):
         return text.partition(".")[0]
     try:
         return str(int(time.time()) - parse_duration(text) // NANOSECONDS["s"])
     except ValueError:
-        pass  # not a duration: a time, then
+        pass  # not a duration; try a timestamp
     try:
         return str(int(datetime.fromisoformat(text).timestamp()))
     except (ValueError, OverflowError):
@@ -45,19 +45,21 @@ def parse_since(text: str) -> str:
 
 
 def parse_tail(text: str) -> str:
-    """--tail as the daemon takes it: a number of lines, or all of them, which a negative number means too.
-    The daemon, as Docker's, would take anything else for all."""
+    """Normalize --tail to a line count or "all". A negative number means "all".
+
+    Validated here because the daemon, like Docker's, treats any invalid value as "all".
+    """
     if text in ("", "all") or re.fullmatch(r"-[0-9]+", text):
         return "all"
     if not re.fullmatch(r"[0-9]{1,9}", text):
         raise CommandError(
-            f'invalid value for "tail": "{text}" is not a number of lines (at most 999999999), nor "all"'
+            f'invalid value for "tail": "{text}" must be a number of lines (at most 999999999) or "all"'
         )
     return text
 
 
 def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """The (stream, message) frames in pieces of a byte stream. Raises CommandError for what is none."""
+    """Split a byte stream into (stream, message) frames. Raises CommandError for invalid framing."""
     buffer = bytearray()
     for chunk in chunks:
         buffer += chunk
@@ -72,7 +74,7 @@ def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
             del buffer[:end]
             yield stream, message
     if buffer:
-        raise CommandError("the daemon ended the log stream in the middle of a line")
+        raise CommandError("the log stream from the daemon ended in the middle of a line")
 
 
 def logs(parsed: ParsedArgs) -> int:
@@ -99,7 +101,7 @@ def logs(parsed: ParsedArgs) -> int:
 
 
 def _resolve_target(client: Client, reference: str) -> tuple[str, dict[str, Any]]:
-    """The service or, failing that, the task that the user means."""
+    """Resolve `reference` to a service or, failing that, a task."""
     for kind in ("services", "tasks"):
         try:
             return kind, client.get(f"/{kind}/{path_segment(reference)}")
@@ -123,7 +125,7 @@ def _build_query(parsed: ParsedArgs) -> dict[str, str]:
 
 
 def _slot_width(kind: str, target: dict[str, Any]) -> int:
-    """Width of the largest slot number."""
+    """Return the width of the largest slot number."""
     if kind == "tasks":
         return len(str(target.get("Slot") or 0))
     replicas = (((target["Spec"].get("Mode") or {}).get("Replicated")) or {}).get("Replicas")
@@ -131,7 +133,7 @@ def _slot_width(kind: str, target: dict[str, Any]) -> int:
 
 
 def _write(stream: int, data: bytes) -> None:
-    """Pass bytes on at once: whoever follows a log waits for this line."""
+    """Write and flush, so that --follow shows each line immediately."""
     target = sys.stderr if stream == STDERR else sys.stdout
     target.flush()
     target.buffer.write(data)
@@ -139,7 +141,9 @@ def _write(stream: int, data: bytes) -> None:
 
 
 class _LogFormatter:
-    """Gives every line the name of its task. Has a connection of its own: the log's is busy."""
+    """Prefixes log lines with their task name. Needs its own client, as the log stream occupies the other
+    connection.
+    """
 
     def __init__(self, client: Client, parsed: ParsedArgs, slot_width: int) -> None:
         self._client = client
@@ -149,7 +153,7 @@ class _LogFormatter:
         self._prefixes: dict[tuple[str, ...], str] = {}
 
     def format_line(self, message: bytes) -> bytes:
-        """A message `[TIME ]DETAILS TEXT` as it is shown."""
+        """Format a `[TIME ]DETAILS TEXT` message for display."""
         has_timestamp = self._parsed.get_bool("timestamps")
         parts = message.split(b" ", 2 if has_timestamp else 1)
         if len(parts) < (3 if has_timestamp else 2):

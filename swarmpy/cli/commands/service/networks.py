@@ -1,7 +1,4 @@
-"""Networks of services: names become ids before a spec is sent, as Docker's client does it.
-
-What does not belong here: the grammar of --network (`grammars`), networks themselves (`network`).
-"""
+"""Service network attachments. Like the docker CLI, resolves names to IDs before sending the spec."""
 
 from __future__ import annotations
 
@@ -15,20 +12,20 @@ Attachments = list[dict[str, Any]]
 
 
 def resolve_network_id(client: Client, reference: str) -> str:
-    """The id of one of the cluster's networks. Raises CommandError where there is none."""
+    """Return the ID of a cluster network. Raises CommandError if it is not found."""
     if not reference:
         raise CommandError("invalid network name or ID: value is empty")
     return str(client.get(f"/networks/{path_segment(reference)}", scope="swarm")["Id"])
 
 
 def resolve_attachments(client: Client, requested: Attachments) -> Attachments:
-    """The attachments with ids for names, in the order of these."""
+    """Return the attachments with names resolved to IDs, sorted by ID."""
     attachments = [{**item, "Target": resolve_network_id(client, item["Target"])} for item in requested]
     return sorted(attachments, key=lambda item: str(item["Target"]))
 
 
 def update_attachments(client: Client, spec: Spec, to_add: Attachments, to_remove: list[str]) -> None:
-    """Take networks out of a service's spec, and put others in."""
+    """Remove and add network attachments in a service spec."""
     template = ensure_section(spec, "TaskTemplate")
     current = template.get("Networks") or spec.get("Networks") or []
     spec.pop("Networks", None)
@@ -43,7 +40,7 @@ def update_attachments(client: Client, spec: Spec, to_add: Attachments, to_remov
 
 
 def network_names(client: Client, service: dict[str, Any]) -> list[str]:
-    """The names of a service's networks; the id of one that is gone."""
+    """Return the names of a service's networks, falling back to the ID if the lookup fails."""
     result = []
     for item in ((service.get("Spec") or {}).get("TaskTemplate") or {}).get("Networks") or []:
         target = str(item["Target"])

@@ -1,8 +1,7 @@
-"""Waiting until a service has converged, and showing how far it is.
+"""Progress display while waiting for a service to converge.
 
-Polls every 200 ms, as Docker's client does, and never times out: Ctrl-C leaves the service to the cluster.
-On a terminal the lines are rewritten in place; elsewhere every change is a line of its own.
-What does not belong here: starting the change.
+Polls every 200 ms, like the docker CLI, with no timeout. Ctrl-C stops the wait but not the operation. On a
+terminal, lines are redrawn in place; otherwise each change prints a new line.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ Task = dict[str, Any]
 
 
 class ProgressWriter:
-    """The lines of the display, by key. `dumb` is output that is not a terminal."""
+    """Writes progress lines identified by key. Set `plain` when the output is not a terminal."""
 
     def __init__(self, stream: TextIO, *, plain: bool) -> None:
         self._stream = stream
@@ -59,11 +58,11 @@ class ProgressWriter:
         self._last_output: dict[str, str] = {}
 
     def update_line(self, key: str, text: str, progress_bar: str = "") -> None:
-        """Show this text for the key, if it is not what is shown already."""
+        """Set the line for `key`, skipping the write if it is unchanged."""
         display = f"{key}: {text}"
         full_line = display + progress_bar
         if self._last_output.get(key) == full_line or (self._plain and progress_bar):
-            return  # a bar is for a terminal; elsewhere the counts say enough
+            return  # progress bars are only drawn on a terminal
         self._last_output[key] = full_line
         if self._plain:
             self._stream.write(display + "\n")
@@ -78,30 +77,30 @@ class ProgressWriter:
         self._stream.flush()
 
     def print_line(self, text: str) -> None:
-        """A line of its own, below the others."""
+        """Print a line below the progress lines."""
         self._stream.write(text + "\n")
         self._stream.flush()
 
 
 class QuietProgressWriter(ProgressWriter):
-    """Shows nothing (--quiet)."""
+    """Discards all progress output (--quiet)."""
 
     def __init__(self) -> None:
         super().__init__(sys.stdout, plain=True)
 
     def update_line(self, key: str, text: str, progress_bar: str = "") -> None:
-        """Show nothing."""
+        """Discard the update."""
 
     def print_line(self, text: str) -> None:
-        """Say nothing."""
+        """Discard the line."""
 
 
 def wait_for_service(
     client: Client, reference: str, *, quiet: bool, now: Callable[[], float] = time.monotonic
 ) -> None:
-    """Return once the service has converged and stayed so for its monitoring period, or on Ctrl-C.
+    """Wait until the service has converged and stayed stable for its monitor period, or until Ctrl-C.
 
-    Raises CommandError when its update or rollback is paused.
+    Raises CommandError if its update or rollback is paused.
     """
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=not sys.stdout.isatty())
     progress = ServiceProgress(reference, writer, now)
@@ -115,7 +114,7 @@ def wait_for_service(
 
 
 class ServiceProgress:
-    """What is known about one service's way to convergence."""
+    """Tracks and displays one service's convergence."""
 
     def __init__(self, reference: str, writer: ProgressWriter, now: Callable[[], float]) -> None:
         self.reference = reference
@@ -130,11 +129,11 @@ class ServiceProgress:
         self._done = False
 
     def poll(self, client: Client) -> bool:
-        """Look once; True when there is nothing left to wait for."""
+        """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
         spec = service["Spec"]
         updated = self._check_update_status(service.get("UpdateStatus") or {})
-        if updated and not self._initialized:  # complete before anything was shown: so does Docker's client
+        if updated and not self._initialized:  # already complete: return silently, like the docker CLI
             return True
         was_converged = self.converged
         monitor = ((spec.get("UpdateConfig") or {}).get("Monitor") or DEFAULT_MONITOR) / 1e9
@@ -156,8 +155,9 @@ class ServiceProgress:
         return updated and not (was_converged or self.converged)
 
     def _check_update_status(self, status: dict[str, Any]) -> bool:
-        """Take the update's state into account; True when it is complete, and only proof that what runs is
-        stable is waited for."""
+        """Process the update status. Returns True if the update is complete and only the stability check
+        remains.
+        """
         state, message = status.get("State", ""), status.get("Message", "")
         if state == "updating":
             self._rolling_back = False
@@ -196,10 +196,10 @@ class ServiceProgress:
         self._writer.update_line("overall progress", f"{prefix}{running} out of {desired_count} tasks")
 
     def _show_tasks(self, spec: dict[str, Any], tasks: list[Task], nodes: set[str]) -> bool:
-        """Show every task; True when all that are wanted run."""
+        """Display every task. Returns True if all desired tasks are running."""
         is_global = (spec.get("Mode") or {}).get("Global") is not None
         latest = _latest_per_slot(tasks, "NodeID" if is_global else "Slot", None if is_global else nodes)
-        if is_global:  # a node that is drained or down keeps a task that is to end: none is wanted there
+        if is_global:  # ignore tasks that are shutting down on drained or down nodes
             latest = {
                 node: task for node, task in latest.items() if STATE_ORDER[task["DesiredState"]] <= RUNNING
             }
@@ -223,11 +223,11 @@ class ServiceProgress:
         return running == desired_count
 
     def _initialize(self, is_global: bool, desired_count: int) -> bool:
-        """Draw the first lines, in order; False while there is nothing to draw."""
+        """Draw the initial lines in order. Returns False while there is nothing to draw."""
         if self._initialized:
             return True
         if is_global and not desired_count:
-            # Either the tasks are not made yet or no node fits: both may change.
+            # The tasks do not exist yet or no node is eligible. Either may change.
             self._writer.update_line("overall progress", "waiting for new tasks")
             return False
         self._initialized = True
@@ -258,7 +258,9 @@ class ServiceProgress:
             )
 
     def _show_job(self, client: Client, service: dict[str, Any], tasks: list[Task]) -> bool:
-        """Show a job; True when it is complete. Raises CommandError once it cannot complete any more."""
+        """Display a job's progress and return True if it is complete. Raises CommandError if it can no longer
+        complete.
+        """
         statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": [service["ID"]]})["services"]
         if not statuses:
             raise CommandError(f"service {self.reference} was removed")
@@ -294,8 +296,10 @@ def _is_running(task: Task) -> bool:
 
 
 def _latest_per_slot(tasks: list[Task], key: str, nodes: set[str] | None) -> dict[Any, Task]:
-    """One task per slot or node: the one with the lowest desired state, then the lowest observed one (both
-    can exist at once while one replaces the other). With `nodes`, tasks on other nodes do not count."""
+    """Pick one task per slot or node: the lowest desired state, then the lowest observed state.
+
+    Two tasks can coexist during a replacement. If `nodes` is given, tasks on other nodes are ignored.
+    """
     latest: dict[Any, Task] = {}
     for task in sorted(
         tasks, key=lambda item: item.get(key) or 0 if key == "Slot" else str(item.get(key, ""))
@@ -319,13 +323,13 @@ def _latest_per_slot(tasks: list[Task], key: str, nodes: set[str] | None) -> dic
 
 
 def truncate_error(error: str) -> str:
-    """An error on one line of at most 75 characters."""
+    """Shorten an error to one line of at most 75 characters."""
     text = error.replace("\n", " ")
     return text if len(text) <= ERROR_WIDTH else text[: ERROR_WIDTH - 1] + "…"
 
 
 def render_bar(step: int, total: int) -> str:
-    """A bar of fifty places."""
+    """Render a progress bar that is 50 characters wide."""
     filled = BAR_WIDTH * step // total
     head = ">" if filled < BAR_WIDTH else ""
     return f"[{'=' * filled}{head}{' ' * (BAR_WIDTH - filled - len(head))}]"

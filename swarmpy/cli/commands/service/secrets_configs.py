@@ -1,4 +1,4 @@
-"""The --secret and --config flags of services: names become IDs before a spec is sent."""
+"""The --secret and --config service flags. Names are resolved to IDs before the spec is sent."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""Putting flags into specs: paths, defaults, zero values.
-
-Used for service specs (create and update) and the cluster's spec. What does not belong here: which flag
-sets which field (the tables).
-"""
+"""Helpers that apply flags to service and cluster specs: dotted paths, defaults and zero values."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from swarmpy.cli.parser.definitions import Flag, ParsedArgs
 SECOND = 1_000_000_000
 Spec = dict[str, Any]
 
-# A flag of one of these objects sends the whole object, filled from Docker's defaults.
+# Setting any field of one of these objects sends the whole object, filled with Docker's defaults.
 DEFAULTS: dict[str, Spec] = {
     "TaskTemplate.RestartPolicy": {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0},
     "UpdateConfig": {
@@ -35,7 +31,7 @@ DEFAULTS: dict[str, Spec] = {
 
 
 def ensure_section(spec: Spec, path: str) -> Spec:
-    """The object at a dotted path, made where it is missing or null."""
+    """Return the object at a dotted path, creating it if it is missing or null."""
     for name in path.split(".") if path else ():
         inner = spec.get(name)
         if inner is None:
@@ -45,8 +41,11 @@ def ensure_section(spec: Spec, path: str) -> Spec:
 
 
 def set_field(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> None:
-    """Set the field at a dotted path. A zero value removes the field, unless it is a pointer in the API
-    (then zero is something other than absent)."""
+    """Set the field at a dotted path.
+
+    A zero value removes the field unless `pointer` is set: the API's pointer fields distinguish zero from
+    absent.
+    """
     parent_path, _, name = path.rpartition(".")
     target = ensure_section(spec, parent_path)
     if value or pointer:
@@ -56,7 +55,7 @@ def set_field(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> No
 
 
 def apply_fields(spec: Spec, flags: Iterable[Flag], parsed: ParsedArgs) -> None:
-    """Set every field whose flag was given; whole objects are filled from their defaults first."""
+    """Set the field of every given flag, first filling missing parent objects from `DEFAULTS`."""
     for flag in flags:
         if not flag.field or flag.name not in parsed.given:
             continue

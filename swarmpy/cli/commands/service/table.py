@@ -1,7 +1,4 @@
-"""The table of `swarmpy service`. What the verbs do is in `service`, `service_create`, `service_update`.
-
-The flags of create and update are in `service_flags`.
-"""
+"""Command definitions for `swarmpy service`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""`swarmpy service update`: read a service's spec, change what the flags say, write it back.
+"""`swarmpy service update`: read-modify-write of a service spec.
 
-Everything that no flag names goes back as it was read, fields unknown to this version included. What does
-not belong here: the flags (`service_flags`), value grammars, waiting (`progress`).
+Fields that no flag changes are written back as read, including fields unknown to this version.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _ROLLBACK_FLAGS = {"rollback", "detach", "quiet"}
 
 
 def update(parsed: ParsedArgs) -> int:
-    """Update a service, print what the user called it, and wait until it has converged."""
+    """Update a service, print its reference, and wait for it to converge."""
     client = Client(parsed.host)
     reference = parsed.args[0]
     service = client.get(f"/services/{path_segment(reference)}")
@@ -69,11 +68,24 @@ def update(parsed: ParsedArgs) -> int:
 
 
 def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
-    """Apply the flags to a spec that was read. Raises CommandError for what does not fit it."""
+    """Apply the flags to an existing spec. Raises CommandError for flags that conflict with it."""
     apply_fields(spec, update_flags(), parsed)
     _update_replicas(spec, parsed)
-    for step in (_update_labels, _update_lists, _update_env, _update_mounts, _update_dns, _update_hosts, _update_placement, _update_generic_resources, _update_ports,
-                 _update_ulimits, _update_healthcheck, _update_log_driver, _update_capabilities):  # fmt: skip
+    for step in (
+        _update_labels,
+        _update_lists,
+        _update_env,
+        _update_mounts,
+        _update_dns,
+        _update_hosts,
+        _update_placement,
+        _update_generic_resources,
+        _update_ports,
+        _update_ulimits,
+        _update_healthcheck,
+        _update_log_driver,
+        _update_capabilities,
+    ):
         step(spec, parsed)
     if parsed.get_bool("force"):
         template = ensure_section(spec, "TaskTemplate")
@@ -81,7 +93,7 @@ def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _get_field(spec: Spec, path: str) -> Any:
-    """What is at a dotted path, without making it."""
+    """Return the value at a dotted path without creating it."""
     value: Any = spec
     for name in path.split("."):
         value = (value or {}).get(name)
@@ -122,7 +134,7 @@ def _update_labels(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _update_lists(spec: Spec, parsed: ParsedArgs) -> None:
-    """Lists of words, kept sorted so that an update that changes nothing is seen as such."""
+    """Update string lists, keeping them sorted so that a no-op update leaves the spec unchanged."""
     for flag, path in (
         ("group", f"{_CONTAINER}.Groups"),
         ("constraint", "TaskTemplate.Placement.Constraints"),
@@ -135,7 +147,9 @@ def _update_lists(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _merge_by_key(old: list[Any], new: list[Any], removed: set[str], key: Callable[[Any], str]) -> list[Any]:
-    """`old` without what is gone, then `new`, one of a key: the last, at the place of the first."""
+    """Merge `new` into `old` minus `removed`. For a duplicate key, the last item takes the first one's
+    position.
+    """
     result = {key(item): item for item in old if key(item) not in removed}
     result.update((key(item), item) for item in new)
     return list(result.values())
@@ -184,7 +198,7 @@ def _update_dns(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _update_hosts(spec: Spec, parsed: ParsedArgs) -> None:
-    """Entries are `IP NAME [ALIAS...]`; `NAME` or `NAME:IP` removes the name; entries left empty go too."""
+    """Update `IP NAME [ALIAS...]` entries. Removal takes `NAME` or `NAME:IP` and drops entries left empty."""
     if not parsed.has("host-add", "host-rm"):
         return
     removed = [
@@ -231,17 +245,21 @@ def _update_generic_resources(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _port_key(port: dict[str, Any]) -> tuple[Any, ...]:
-    return (port.get("PublishedPort") or 0, port.get("TargetPort"), port.get("Protocol") or "tcp",
-            port.get("PublishMode") or "ingress")  # fmt: skip
+    return (
+        port.get("PublishedPort") or 0,
+        port.get("TargetPort"),
+        port.get("Protocol") or "tcp",
+        port.get("PublishMode") or "ingress",
+    )
 
 
 def _port_extensions(port: dict[str, Any]) -> tuple[Any, Any]:
-    """What swarmpy offers beyond Docker: naming a published port again with another of these replaces it."""
+    """Return the port's swarmpy-only fields. Re-adding a port with different values replaces it."""
     return (port.get("HostIP") or "", port.get("Source") or "")
 
 
 def _update_ports(spec: Spec, parsed: ParsedArgs) -> None:
-    """Removing matches target port, protocol and mode."""
+    """Update published ports. Removal matches on target port, protocol and mode."""
     if not parsed.has("publish-add", "publish-rm"):
         return
     removed = {_port_key(item)[1:] for item in parsed.get_list("publish-rm")}
@@ -249,8 +267,8 @@ def _update_ports(spec: Spec, parsed: ParsedArgs) -> None:
     ports = {_port_key(item): item for item in old if _port_key(item)[1:] not in removed}
     extended = {_port_key(item) for item in old if any(_port_extensions(item))}
     for one in parsed.get_list("publish-add"):
-        if _port_key(one) in extended:  # what is not sent stays as it was
-            one = {"HostIP": "", "Source": "", **one}  # noqa: PLW2901  the same port, in full
+        if _port_key(one) in extended:  # omitted fields would keep their old values
+            one = {"HostIP": "", "Source": "", **one}  # noqa: PLW2901  same port with explicit defaults
         if (
             _port_extensions(ports.get(_port_key(one), {})) != _port_extensions(one)
             or _port_key(one) not in ports
@@ -285,9 +303,13 @@ def _update_healthcheck(spec: Spec, parsed: ParsedArgs) -> None:
     check = ensure_section(container, "Healthcheck")
     if (check.get("Test") or [""])[0] == "NONE":
         del check["Test"]
-    for flag, field in (("health-interval", "Interval"), ("health-timeout", "Timeout"),
-                        ("health-start-period", "StartPeriod"), ("health-start-interval", "StartInterval"),
-                        ("health-retries", "Retries")):  # fmt: skip
+    for flag, field in (
+        ("health-interval", "Interval"),
+        ("health-timeout", "Timeout"),
+        ("health-start-period", "StartPeriod"),
+        ("health-start-interval", "StartInterval"),
+        ("health-retries", "Retries"),
+    ):
         if parsed.has(flag):
             set_field(check, field, parsed.values[flag])
     if parsed.has("health-cmd"):
@@ -297,11 +319,11 @@ def _update_healthcheck(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _update_log_driver(spec: Spec, parsed: ParsedArgs) -> None:
-    """A new driver replaces the old one with all its options."""
+    """Replace the log driver together with all its options."""
     if not parsed.get_str("log-driver"):
         if parsed.has("log-opt"):
             raise CommandError(
-                "--log-opt needs --log-driver: a new driver replaces the old one with its options"
+                "--log-opt requires --log-driver: the driver and its options are replaced together"
             )
         return
     options = parse_key_values(parsed.get_list("log-opt"))
@@ -312,7 +334,9 @@ def _update_log_driver(spec: Spec, parsed: ParsedArgs) -> None:
 
 
 def _update_capabilities(spec: Spec, parsed: ParsedArgs) -> None:
-    """Adding what was dropped (or dropping what was added) only takes that back; RESET forgets the list."""
+    """Update capabilities. Adding a dropped one, or the reverse, only cancels that entry. RESET clears the
+    list.
+    """
     if not parsed.has("cap-add", "cap-drop"):
         return
     container = ensure_section(spec, _CONTAINER)

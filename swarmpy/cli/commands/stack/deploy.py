@@ -20,7 +20,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 IMAGE_LABEL = "com.docker.stack.image"
 MAX_CONCURRENT_LOOKUPS = 8
-"""Images that are looked up in registries at the same time."""
+"""Maximum number of concurrent registry lookups."""
 DEPLOY_TIMEOUT = 300.0
 _ACTION_LABELS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
 _ACTION_SYMBOLS = {"create": "+", "update": "~", "remove": "-"}
@@ -50,7 +50,7 @@ def config(parsed: ParsedArgs) -> int:
 
 
 def deploy(parsed: ParsedArgs) -> int:
-    """Deploy, or with --plan say what that would do."""
+    """Deploy a stack, or with --plan print the changes without applying them."""
     name, resolve = validate_stack_name(parsed.args[0]), parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
@@ -68,7 +68,8 @@ def deploy(parsed: ParsedArgs) -> int:
     for step in steps:
         for warning in step["warnings"]:
             warn(
-                f"Warning: {_location_prefix(stack, step)}{step['kind']} {step['name']}: {escape_control(warning)}"
+                f"Warning: {_location_prefix(stack, step)}{step['kind']} {step['name']}: "
+                f"{escape_control(warning)}"
             )
     for orphan in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
         warn(f"Warning: service {orphan} is no longer in the file and keeps running: --prune removes it")
@@ -140,8 +141,11 @@ def _registry_auth(services: list[Spec]) -> dict[str, str]:
 def _pin_images(
     host: str, services: list[Spec], deployed: dict[str, Spec], auth: dict[str, str], resolve: str
 ) -> None:
-    """Give each service its image's digest and platforms. An image whose name has not changed keeps the
-    deployed ones unless the registry says otherwise, so that a registry outage restarts nothing."""
+    """Pin each service's image digest and platforms.
+
+    An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
+    registry outage restarts nothing.
+    """
     lookups: dict[tuple[str, str], list[Spec]] = {}
     for spec in services:
         image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})

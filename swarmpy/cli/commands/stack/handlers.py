@@ -1,4 +1,4 @@
-"""`swarmpy stack ls | ps | services | rm`. As in Swarm, a stack is the objects that carry its label."""
+"""`swarmpy stack ls | ps | services | rm`. As in Swarm, a stack is the set of objects with its label."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NAMESPACE_LABEL = "com.docker.stack.namespace"
 
 
 def validate_stack_name(name: str) -> str:
-    """The name of a stack. Raises CommandError."""
+    """Return `name` if it is a valid stack name. Raises CommandError otherwise."""
     if not re.fullmatch(r"[a-zA-Z0-9][a-zA-Z0-9_-]*", name):
         raise CommandError(f"invalid stack name {name!r}: use letters, digits, - and _")
     return name
@@ -29,7 +29,7 @@ def validate_stack_name(name: str) -> str:
 def list_stack_objects(
     client: Client, name: str, path: str, extra_filters: Iterable[tuple[str, str]] = (), **query: str
 ) -> Any:
-    """The stack's objects in the list at `path`."""
+    """List the stack's objects at the API endpoint `path`."""
     return client.get(
         path,
         **query,
@@ -72,7 +72,7 @@ def services(parsed: ParsedArgs) -> int:
 
 
 def remove(parsed: ParsedArgs) -> int:
-    """Remove stacks, going on past failures, and wait until their tasks have stopped."""
+    """Remove stacks, continuing after failures, and wait until their tasks have stopped."""
     client, names = Client(parsed.host), list(map(validate_stack_name, parsed.args))
     failures: list[str] = []
     for name in names:
@@ -100,7 +100,7 @@ def remove(parsed: ParsedArgs) -> int:
 
 
 def _wait_until_stopped(client: Client, name: str) -> None:
-    """Tasks on nodes that are down are not waited for."""
+    """Wait for the stack's tasks to stop, ignoring tasks on nodes that are down."""
     last_reported = 0
     while True:
         tasks = list_stack_objects(client, name, "/tasks", [("desired-state", "remove")])
@@ -113,7 +113,10 @@ def _wait_until_stopped(client: Client, name: str) -> None:
         stopping = sum(task.get("NodeID") not in down for task in tasks)
         if not stopping:
             if tasks:
-                warn(f"Warning: {len(tasks)} tasks of {name} stop only when their nodes are back")
+                warn(
+                    f"Warning: {len(tasks)} tasks of {name} are on nodes that are down and will stop "
+                    "when those nodes return"
+                )
             return
         if stopping != last_reported:
             echo(f"Waiting for {stopping} {'task' if stopping == 1 else 'tasks'} of {name} to stop")

@@ -1,6 +1,6 @@
-"""Waiting for several services at once, with one line of progress each, until each has converged or failed.
+"""Rollout progress for several services, one line each, until each has converged or failed.
 
-`stack deploy` and `secret update` use this. Unlike Swarm's progress display it gives up on a service that
+Used by `stack deploy` and `secret update`. Unlike Swarm's progress display, it gives up on a service that
 keeps failing or that no node can run.
 """
 
@@ -18,17 +18,18 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
 
 MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
-"""A service has failed when one slot has failed so often, over so long. Services often crash a few times
-while their database starts."""
+"""A service fails once one slot has failed this many times over at least this many seconds. Services often
+crash a few times while their database starts.
+"""
 PENDING_TIMEOUT = 60.0
-"""For how long a task may fit on no node."""
+"""Seconds that a task may remain unschedulable."""
 MAX_REDRAWN_LINES = 20
-"""Lines that are redrawn in place: more may not fit the terminal."""
+"""Maximum number of lines redrawn in place; more may not fit the terminal."""
 
 
 @dataclass
 class RolloutProgress:
-    """One service's progress. `settled`: it was not changed, so there is no need to watch it stay up."""
+    """One service's rollout progress. An `unchanged` service that stays up skips the monitor period."""
 
     unchanged: bool = False
     text: str = ""
@@ -41,7 +42,7 @@ class RolloutProgress:
     _pending_since: float | None = None
 
     def observe(self, status: dict[str, Any], now: float) -> None:
-        """Take in the service's status at `now`, in seconds."""
+        """Update the progress from the service's `status` at time `now`, in seconds."""
         up = status["completed"] if status["job"] else status["running"] + status["finished"]
         self.text = f"{up}/{status['total']} {'completed' if status['job'] else 'running'}"
         state = (status["update"] or {}).get("state", "")
@@ -90,7 +91,7 @@ class RolloutProgress:
 def wait_for_services(
     client: Client, ids: Iterable[str], *, quiet: bool, unchanged: Collection[str] = ()
 ) -> None:
-    """Return once all have converged. Raises CommandError that names those which failed."""
+    """Wait until all services have converged. Raises CommandError listing those that failed."""
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
     plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
@@ -108,7 +109,7 @@ def wait_for_services(
                     )
                     failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
             removed = waiting.keys() - {status["id"] for status in statuses}
-            failures += (f"service {key} was removed meanwhile" for key in sorted(removed))
+            failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
             waiting = {key: one for key, one in waiting.items() if not one.done and key not in removed}
             time.sleep(POLL_INTERVAL if waiting else 0)
     except KeyboardInterrupt:

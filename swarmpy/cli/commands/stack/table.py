@@ -1,4 +1,4 @@
-"""The command table of `swarmpy stack`. The commands are in `stack` and `stack_deploy`."""
+"""Command definitions for `swarmpy stack`."""
 
 from __future__ import annotations
 
@@ -7,15 +7,19 @@ from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, STRINGS, choice
 
 _FILE_FLAGS = (
-    Flag("compose-file", STRINGS, 'Path to a Compose file, or "-" for standard input (default: '
-         "compose.yaml or docker-compose.yml)", short="c"),
+    Flag(
+        "compose-file",
+        STRINGS,
+        'Path to a Compose file, or "-" for standard input (default: compose.yaml or docker-compose.yml)',
+        short="c",
+    ),
     Flag("env-file", LIST, "Read variables for interpolation from this file instead of .env"),
     Flag("profile", LIST, "Enable the services of a profile"),
-)  # fmt: skip
+)
 _DEPLOY_FLAGS = (
     *_FILE_FLAGS,
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
-    Flag("plan", BOOL, "Print what would change and restart, and change nothing"),
+    Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("prune", BOOL, "Remove services that are no longer in the file"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
     Flag(
@@ -33,17 +37,52 @@ GROUP = CommandGroup(
     "stack",
     "Manage stacks from Compose files",
     (
-        Command("config", "Print the Compose files merged and interpolated", "swarmpy.cli.commands.stack.deploy:config",
-             flags=(*_FILE_FLAGS, _SKIP_INTERPOLATION)),
-        Command("deploy", "Deploy a new stack or update an existing one", "swarmpy.cli.commands.stack.deploy:deploy",
-             aliases=("up",), args="STACK", count=(1, 1), flags=_DEPLOY_FLAGS, completes="stack"),
-        Command("ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)),
-        Command("ps", "List the tasks of a stack", "swarmpy.cli.commands.stack.handlers:ps", args="STACK", count=(1, 1), flags=PS_FLAGS,
-             completes="stack"),
-        Command("rm", "Remove one or more stacks; volumes are kept", "swarmpy.cli.commands.stack.handlers:remove",
-             aliases=("remove", "down"), args="STACK [STACK...]", count=(1, -1), flags=(_DETACH,),
-             completes="stack"),
-        Command("services", "List the services of a stack", "swarmpy.cli.commands.stack.handlers:services", args="STACK",
-             count=(1, 1), flags=(FILTERS, FORMAT, QUIET_IDS), completes="stack"),
+        Command(
+            "config",
+            "Print the Compose files merged and interpolated",
+            "swarmpy.cli.commands.stack.deploy:config",
+            flags=(*_FILE_FLAGS, _SKIP_INTERPOLATION),
+        ),
+        Command(
+            "deploy",
+            "Deploy a new stack or update an existing one",
+            "swarmpy.cli.commands.stack.deploy:deploy",
+            aliases=("up",),
+            args="STACK",
+            count=(1, 1),
+            flags=_DEPLOY_FLAGS,
+            completes="stack",
+        ),
+        Command(
+            "ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)
+        ),
+        Command(
+            "ps",
+            "List the tasks of a stack",
+            "swarmpy.cli.commands.stack.handlers:ps",
+            args="STACK",
+            count=(1, 1),
+            flags=PS_FLAGS,
+            completes="stack",
+        ),
+        Command(
+            "rm",
+            "Remove one or more stacks; volumes are kept",
+            "swarmpy.cli.commands.stack.handlers:remove",
+            aliases=("remove", "down"),
+            args="STACK [STACK...]",
+            count=(1, -1),
+            flags=(_DETACH,),
+            completes="stack",
+        ),
+        Command(
+            "services",
+            "List the services of a stack",
+            "swarmpy.cli.commands.stack.handlers:services",
+            args="STACK",
+            count=(1, 1),
+            flags=(FILTERS, FORMAT, QUIET_IDS),
+            completes="stack",
+        ),
     ),
-)  # fmt: skip
+)

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""The `swarmpy swarm` commands and their top-level aliases."""

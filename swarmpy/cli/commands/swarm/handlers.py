@@ -1,7 +1,4 @@
-"""`swarmpy init`, `join`, `join-token`, `leave` and `swarm update`: making, joining and leaving clusters.
-
-What does not belong here: starting a daemon (`start`), the flags (`swarm_table`).
-"""
+"""Handlers for `swarmpy init`, `join`, `join-token`, `leave` and `swarm update`."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from swarmpy.host.versions import kernel_problem
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
 LEAVE_TIMEOUT = 300.0
-"""A node that leaves first stops its tasks, for which they have a minute, and removes what is left."""
+"""Seconds. A leaving node first gives its tasks a minute to stop, then cleans up."""
 
 
 def _availability(parsed: ParsedArgs) -> str:
@@ -32,14 +29,14 @@ def _availability(parsed: ParsedArgs) -> str:
 
 
 def _listen_address(parsed: ParsedArgs) -> str:
-    """The listen address with its port."""
+    """Return the listen address, adding the default port if it has none."""
     text = parsed.get_str("listen-addr") or f"0.0.0.0:{DEFAULT_PORT}"
     bare = text.rpartition("]")[2]
     return text if ":" in bare else f"{text}:{DEFAULT_PORT}"
 
 
 def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
-    """The daemon, started where none answers."""
+    """Return a client for the daemon, starting the daemon if it is not running."""
     if problem := kernel_problem(os.uname().release):
         warn(f"WARNING: {problem}. Overlay networks and published ports may not work on this node.")
     client = Client(parsed.host)
@@ -53,12 +50,12 @@ def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
 
 
 def _report_interrupted(action: str) -> int:
-    warn(f"\nInterrupted: the daemon may still {action}; `swarmpy info` shows how far it is.")
+    warn(f"\nInterrupted: the daemon may still {action}; run `swarmpy info` to check its state.")
     return EXIT_INTERRUPTED
 
 
 def init(parsed: ParsedArgs) -> int:
-    """Make a new cluster."""
+    """Create a cluster."""
     availability = _availability(parsed)
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
@@ -81,7 +78,7 @@ def init(parsed: ParsedArgs) -> int:
     try:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
-        return _report_interrupted("make the cluster")
+        return _report_interrupted("create the cluster")
     except CommandError as error:
         if "could not choose an IP address to advertise" in error.message or (
             "could not find the system's IP address" in error.message
@@ -107,7 +104,7 @@ def _print_unlock_key(client: Client) -> None:
 
 
 def _print_join_command(client: Client, node: str, role: str) -> None:
-    """The command that adds a node of that role; nothing where the node is no manager."""
+    """Print the join command for `role`, or nothing if `node` is not a manager."""
     address = (client.get(f"/nodes/{node}").get("ManagerStatus") or {}).get("Addr", "")
     tokens = client.get("/swarm")["JoinTokens"]
     if address:
@@ -178,10 +175,10 @@ def leave(parsed: ParsedArgs) -> int:
 
 
 def update(parsed: ParsedArgs) -> int:
-    """Change the cluster's spec; without flags, help."""
+    """Update the cluster spec. Without flags, print the help."""
     command = GROUP.find("update")
     if command is None:
-        raise AssertionError("the table has no update")
+        raise AssertionError("the swarm command group has no update command")
     if not parsed.given:
         from swarmpy.cli.parser.help_text import command_help
 
@@ -206,9 +203,9 @@ def update(parsed: ParsedArgs) -> int:
 
 
 def unsupported(parsed: ParsedArgs) -> int:
-    """Verbs of Docker's that this version does not have."""
+    """Reject a `docker swarm` command that this version does not implement."""
     raise CommandError(
-        f"'{parsed.path}' is not supported by this version of swarmpy: it neither rotates the cluster's root "
-        "certificate nor locks managers; join tokens can be rotated with `swarmpy join-token --rotate`",
+        f"'{parsed.path}' is not supported by this version of swarmpy: root CA rotation and manager "
+        "autolock are not implemented; to rotate join tokens, run `swarmpy join-token --rotate`",
         125,
     )

@@ -1,8 +1,7 @@
-"""Starting a daemon for `init` and `join` where none answers.
+"""Automatic daemon startup for `init` and `join`.
 
-Where systemd runs and has our unit, systemd starts it; elsewhere `swarmpy daemon` is started detached, with
-its output in a log file. Only root may: the daemon programs the machine's network. What does not belong
-here: the daemon itself.
+Uses the systemd unit if it is installed. Otherwise `swarmpy daemon` is started detached, with its output in a
+log file. Requires root, because the daemon configures host networking.
 """
 
 from __future__ import annotations
@@ -19,18 +18,18 @@ UNIT = "swarmpy.service"
 SYSTEMD_RUN_DIR = "/run/systemd/system"
 DEFAULT_LOG_PATH = "/var/log/swarmpy/daemon.log"
 STARTUP_TIMEOUT = 30.0
-"""Seconds that a new daemon has until its socket answers."""
+"""Seconds to wait for a new daemon to respond on its socket."""
 POLL_INTERVAL = 0.05
 DAEMON_COMMAND = (sys.executable, "-m", "swarmpy", "daemon")
-"""What is started; `--socket PATH` is added."""
+"""The daemon's command line; `--socket PATH` is appended."""
 
 
 def start_daemon(host: str) -> None:
-    """Start a daemon that serves this address and return once it answers. Raises CommandError."""
+    """Start a daemon at `host` and wait until it responds. Raises CommandError."""
     if os.geteuid() != 0:
         raise CommandError(
-            f"no swarmpy daemon answers at {host}, and only root can start one: run the command as root, or "
-            "have the daemon started with systemctl start swarmpy"
+            f"no swarmpy daemon is running at {host}, and only root can start one: run the command as "
+            "root, or start the daemon with systemctl start swarmpy"
         )
     if host == DEFAULT_HOST and _is_unit_installed():
         _start_unit(host)
@@ -53,21 +52,21 @@ def _start_unit(host: str) -> None:
     result = subprocess.run(["systemctl", "start", UNIT], capture_output=True, text=True, check=False)
     if result.returncode:
         raise CommandError(
-            f"systemd could not start {UNIT}: {result.stderr.strip() or 'no reason given'}; "
-            f"`journalctl -u {UNIT}` has the daemon's log"
+            f"systemd could not start {UNIT}: {result.stderr.strip() or 'no reason given'}; see "
+            f"`journalctl -u {UNIT}`"
         )
     deadline = time.monotonic() + STARTUP_TIMEOUT
     while not _is_responding(host):
         if time.monotonic() > deadline:
             raise CommandError(
-                f"systemd started {UNIT}, but nothing answers at {host} after {STARTUP_TIMEOUT:.0f} seconds; "
-                f"`journalctl -u {UNIT}` has the daemon's log"
+                f"systemd started {UNIT}, but the daemon did not respond at {host} within "
+                f"{STARTUP_TIMEOUT:.0f} seconds; see `journalctl -u {UNIT}`"
             )
         time.sleep(POLL_INTERVAL)
 
 
 def log_path(host: str) -> str:
-    """Where the output of a daemon that we start goes: next to its socket, unless that is the default."""
+    """Return the log path for a detached daemon: next to its socket, unless that is the default socket."""
     return (
         DEFAULT_LOG_PATH
         if host == DEFAULT_HOST
@@ -76,7 +75,7 @@ def log_path(host: str) -> str:
 
 
 def _spawn_detached(host: str) -> None:
-    """Start `swarmpy daemon` in a session of its own."""
+    """Start `swarmpy daemon` in a new session."""
     import subprocess
 
     path = log_path(host)
@@ -104,18 +103,18 @@ def _spawn_detached(host: str) -> None:
             child.kill()
             child.wait()
             raise CommandError(
-                f"the swarmpy daemon was started, but did not answer at {host} within "
-                f"{STARTUP_TIMEOUT:.0f} seconds and was stopped; {_last_log_line(path, log_offset)}"
+                f"the swarmpy daemon did not respond at {host} within {STARTUP_TIMEOUT:.0f} seconds of "
+                f"starting and was stopped; {_last_log_line(path, log_offset)}"
             ) from None
         raise CommandError(
-            f"the swarmpy daemon ended with exit code {code} instead of answering at {host}; "
+            f"the swarmpy daemon for {host} exited with code {code} during startup; "
             f"{_last_log_line(path, log_offset)}"
         )
-    # The daemon outlives this command; its handle would warn about that when it is collected.
+    # The daemon outlives this command. Suppress Popen's ResourceWarning about that.
     child.returncode = 0
     warn(
-        f"Started the swarmpy daemon (process {child.pid}); its log is {path}. "
-        "After a reboot nothing starts it: for that, run `swarmpy install`"
+        f"Started the swarmpy daemon (process {child.pid}); its log is {path}. To start it at boot, "
+        "run `swarmpy install`"
     )
 
 
@@ -126,15 +125,15 @@ def _is_responding(host: str) -> bool:
     except DaemonUnreachableError:
         return False
     except CommandError:
-        return False  # the socket is there, but its owner is still starting
+        return False  # the socket exists, but the daemon is still starting
     finally:
         client.close()
     return True
 
 
 def _last_log_line(path: str, log_offset: int) -> str:
-    """The last line that the daemon logged since `begin`, as the end of a sentence."""
+    """Describe the last line logged after `log_offset`, for use in an error message."""
     with open(path, "rb") as file:
         file.seek(log_offset)
         lines = [line for line in file.read().decode(errors="replace").splitlines() if line.strip()]
-    return f"its last words in {path}: {lines[-1].strip()}" if lines else f"it left no word in {path}"
+    return f"last line of {path}: {lines[-1].strip()}" if lines else f"it logged nothing to {path}"

@@ -1,7 +1,4 @@
-"""The table of `swarmpy swarm`, whose first verbs are also reached as `swarmpy init`, `join` and so on.
-
-What the verbs do is in `swarm`.
-"""
+"""Command definitions for `swarmpy swarm`. `init`, `join`, `join-token` and `leave` are also top-level."""
 
 from __future__ import annotations
 
@@ -44,7 +41,7 @@ SPEC_FLAGS = (
     Flag(
         "max-snapshots",
         UINT,
-        "Number of additional Raft snapshots to retain (kept, but has no effect in swarmpy)",
+        "Number of additional Raft snapshots to retain (stored, but has no effect in swarmpy)",
         default="0",
         field="Raft.KeepOldSnapshots",
         pointer=True,
@@ -52,7 +49,7 @@ SPEC_FLAGS = (
     Flag(
         "snapshot-interval",
         UINT,
-        "Number of log entries between Raft snapshots (kept, but has no effect in swarmpy)",
+        "Number of log entries between Raft snapshots (stored, but has no effect in swarmpy)",
         default="10000",
         field="Raft.SnapshotInterval",
     ),
@@ -78,7 +75,7 @@ UNSUPPORTED_HANDLER = "swarmpy.cli.commands.swarm.handlers:unsupported"
 
 GROUP = CommandGroup(
     "swarm",
-    "Manage the cluster (Docker's words)",
+    "Manage the swarm",
     (
         Command(
             "init",
@@ -143,7 +140,7 @@ GROUP = CommandGroup(
                 Flag(
                     "default-addr-pool-add",
                     STRINGS,
-                    "Add a default address pool in CIDR format (swarmpy's own: Docker cannot)",
+                    "Add a default address pool in CIDR format (swarmpy extension)",
                 ),
             ),
         ),

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Top-level commands that belong to no group, such as `info`, `explain`, `doctor` and `install`."""

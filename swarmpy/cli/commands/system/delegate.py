@@ -1,6 +1,6 @@
-"""Commands whose command line belongs to another room: `daemon`, `lab`, `sim`.
+"""Commands that have their own argument parser: `daemon`, `lab` and `sim`.
 
-Their modules are loaded by name at the moment of the call, so that no other command pays for them.
+Their modules are imported lazily to keep other commands fast.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ def _run_main(module: str, name: str, parsed: ParsedArgs) -> int:
                 f"{name} needs the Python package {error.name}, which is not installed; install swarmpy with "
                 "its dependencies"
             ) from None
-        raise CommandError(f"this installation of swarmpy has no {name}") from None
+        raise CommandError(f"this installation of swarmpy does not include the {name}") from None
     try:
         code = main(parsed.args)
-    except SystemExit as exit_error:  # argparse: --help, or what is wrong with the words
+    except SystemExit as exit_error:  # raised by argparse for --help and usage errors
         code = exit_error.code
     return int(code or 0)
 
@@ -33,10 +33,10 @@ def daemon(parsed: ParsedArgs) -> int:
 
 
 def lab(parsed: ParsedArgs) -> int:
-    """Run the lab's own command line."""
+    """Run the lab CLI."""
     return _run_main("swarmpy.lab.main", "lab", parsed)
 
 
 def sim(parsed: ParsedArgs) -> int:
-    """Run the simulator's own command line."""
+    """Run the simulator CLI."""
     return _run_main("swarmpy.sim.main", "simulator", parsed)

@@ -1,4 +1,4 @@
-"""`swarmpy doctor`: checks this machine and its node, before or after it joins a cluster."""
+"""`swarmpy doctor`: check this host and its node, before or after it joins a cluster."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def doctor(parsed: ParsedArgs) -> int:
 
 
 def try_get(host: str, path: str, server_name: str) -> tuple[dict[str, Any] | None, str]:
-    """A server's JSON answer, or None and the reason."""
+    """GET `path` and return (JSON object, ""), or (None, error message) on failure."""
     client = Client(host)
     socket = socket_path(client.host)
     if os.path.exists(socket) and not os.access(socket, os.W_OK):
@@ -44,13 +44,13 @@ def try_get(host: str, path: str, server_name: str) -> tuple[dict[str, Any] | No
     try:
         response = client.get(path)
     except DaemonUnreachableError:
-        return None, f"{server_name} does not answer at {client.host}"
+        return None, f"{server_name} is not responding at {client.host}"
     except CommandError as error:
-        return None, f"cannot ask {server_name} at {client.host}: {error.message}"
+        return None, f"cannot query {server_name} at {client.host}: {error.message}"
     return (
         (response, "")
         if isinstance(response, dict)
-        else (None, f"what answers at {client.host} is not {server_name}")
+        else (None, f"the server at {client.host} is not {server_name}")
     )
 
 
@@ -65,7 +65,7 @@ def _engine_config_error() -> str:
 
 def _observe(parsed: ParsedArgs) -> checks.Observed:
     status, daemon_error = try_get(parsed.host, "/swarmpy/v1/status", "the swarmpy daemon")
-    # The daemon says where its Engine and its state are; an older one does not.
+    # The daemon reports its Engine and state paths; older versions do not.
     paths = (status or {}).get("paths", {})
     engine, engine_error = try_get(paths.get("engine", ENGINE_HOST), "/info", "the Docker Engine")
     directories = [paths.get("state", str(STATE_DIR)), (engine or {}).get("DockerRootDir")]

@@ -1,8 +1,7 @@
-"""`swarmpy explain`: why a task or service runs where it does, or does not.
+"""`swarmpy explain`: print the daemon's explanation of a task's or service's placement.
 
-The judgement is the daemon's; this prints it: the summary, what each task waits for, every node's verdict,
-the smallest change that would help, and whatever else a newer daemon answers. What does not belong here:
-judging.
+Shows the summary, what each task is waiting for, each node's verdict and the smallest change that would help.
+Unknown fields from a newer daemon are printed as JSON.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ _KNOWN_KEYS = {"kind", "id", "name", "summary", "at", "tasks", "nodes", "smalles
 
 
 def format_explanation(response: dict[str, Any]) -> list[str]:
-    """An explanation as lines."""
+    """Format an explanation as lines."""
     lines = [f"{response.get('name', '')}: {response.get('summary', '')}"]
     tasks = response.get("tasks") or []
     if tasks:
         rows = [_task_row(task, int(response.get("at") or 0)) for task in tasks]
-        lines += ["", *align_columns([["TASK", "STATE", "DESIRED", "NODE", "WAITS"], *rows])]
+        lines += ["", *align_columns([["TASK", "STATE", "DESIRED", "NODE", "DETAILS"], *rows])]
     nodes = response.get("nodes") or []
     if nodes:
-        header = ["NODE", "FITS", "WHY NOT", "WHAT WOULD HELP"]
+        header = ["NODE", "FITS", "REASON", "SUGGESTED CHANGE"]
         lines += ["", *align_columns([header, *(_node_row(node) for node in nodes)])]
     if response.get("smallest_change"):
         lines += ["", f"Smallest change: {response['smallest_change']}"]

@@ -1,7 +1,4 @@
-"""`swarmpy info`: what this node is, and what it sees of its cluster.
-
-What does not belong here: the Engine's own information (`docker info` through the same socket has it).
-"""
+"""`swarmpy info`: this node's cluster status. For Engine details, use `docker info` on the same socket."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from swarmpy.cli.parser.definitions import ParsedArgs
 
 
 def info(parsed: ParsedArgs) -> int:
-    """Print the node's place in its cluster."""
+    """Print the node's cluster status."""
     client = Client(parsed.host)
     data = client.get("/info")
     format_ = parsed.get_str("format")

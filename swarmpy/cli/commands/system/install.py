@@ -1,4 +1,4 @@
-"""`swarmpy install` and `swarmpy uninstall`: read the machine, plan (host/installation.py), apply."""
+"""`swarmpy install` and `uninstall`: inspect the host, plan the changes and apply them."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def install(parsed: ParsedArgs) -> int:
     _await_live_restore()
     for user, endpoint in machine.contexts.items():
         if endpoint not in ("", API):
-            warn(f"WARNING: {user} has a docker context named {CONTEXT} for {endpoint}; it was left alone.")
-    echo(f"\nswarmpy {__version__} is running. `swarmpy doctor` checks this machine.")
+            warn(f"WARNING: {user} has a docker context named {CONTEXT} for {endpoint}; it was not changed.")
+    echo(f"\nswarmpy {__version__} is running. Run `swarmpy doctor` to check this host.")
     if not machine.in_cluster:
         echo("Start a cluster with `swarmpy init`, or join one with `swarmpy join`.")
     if machine.contexts:
@@ -47,7 +47,9 @@ def install(parsed: ParsedArgs) -> int:
 
 
 def _await_live_restore() -> None:
-    """The Engine reloads in the background, and only its log says that it rejected the file."""
+    """Wait until live-restore is enabled. The Engine reloads asynchronously and reports a rejected config
+    only in its log.
+    """
     deadline = time.monotonic() + _RELOAD_TIMEOUT
     while not (try_get(ENGINE_HOST, "/info", "the Docker Engine")[0] or {}).get("LiveRestoreEnabled"):
         if time.monotonic() > deadline:
@@ -96,12 +98,12 @@ def _apply_changes(action: str, changes: Sequence[Change], *, dry_run: bool) -> 
 
 
 def _inspect_host(parsed: ParsedArgs) -> Machine:
-    """Raises InstallError."""
+    """Collect the host state that the installation plan depends on. Raises InstallError."""
     if os.geteuid() != 0 and not parsed.get_bool("dry-run"):
         raise InstallError("only root can change system services. Run it with sudo")
     files = probe.files(installation.FILES)
     engine_unit = probe.output("systemctl", "cat", "docker.service")
-    # Asking an Engine that is stopped would start it, by socket activation.
+    # Querying a stopped Engine would start it through socket activation.
     running = probe.output("systemctl", "is-active", "docker.service") is not None
     engine = try_get(ENGINE_HOST, "/info", "the Docker Engine")[0] if running else None
     status = try_get(API, "/swarmpy/v1/status", "the swarmpy daemon")[0] if running else None

@@ -1,4 +1,4 @@
-"""The table of the commands without a noun that are swarmpy's own."""
+"""Command definitions for the top-level commands that belong to no group."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ GROUP = CommandGroup(
     (
         Command(
             "info",
-            "Show what this node is and what it sees of its cluster",
+            "Display information about this node and its cluster",
             "swarmpy.cli.commands.system.info:info",
             flags=(Flag("format", STRING, "Format output: 'json', or a Go template", short="f"),),
         ),
         Command(
             "explain",
-            "Say why a task or service runs where it does, or does not",
+            "Explain the placement of a task or service, or why it is not running",
             "swarmpy.cli.commands.system.explain:explain",
             args="TASK|SERVICE",
             count=(1, 1),
             completes="service",
-            flags=(Flag("json", BOOL, "Print the whole answer as JSON"),),
+            flags=(Flag("json", BOOL, "Print the full response as JSON"),),
         ),
         Command(
             "doctor",
-            "Check that this machine and its node are healthy",
+            "Check the health of this host and its node",
             "swarmpy.cli.commands.system.doctor:doctor",
             flags=(Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),),
         ),
@@ -46,7 +46,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "daemon",
-            "Run this node's daemon",
+            "Run the node daemon",
             "swarmpy.cli.commands.system.delegate:daemon",
             args="[OPTIONS]",
             count=(0, -1),
@@ -54,7 +54,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "lab",
-            "Run a whole cluster on this machine",
+            "Run a test cluster on this host",
             "swarmpy.cli.commands.system.delegate:lab",
             args="COMMAND",
             count=(0, -1),
@@ -71,7 +71,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "completion",
-            "Print a shell's completion script",
+            "Print a shell completion script",
             "swarmpy.cli.parser.completion:print_script",
             args="bash|zsh|fish",
             count=(1, 1),
