@@ -1,10 +1,8 @@
-"""The name servers of this node's networks: DNS over UDP and TCP inside the networks' namespaces.
+"""DNS servers for this node's networks, on UDP and TCP inside each network's namespace.
 
-names: the port Names. zone: one network's sockets and limits. answers: from a packet to what to say.
-wire: packets. memory: answers kept, and clients' allowances. upstream: asking others. sockets: namespaces.
-standin: who answers while the daemon is away. keeper: the daemon's side of it. handover: what they say.
-
-What belongs here: the protocol and its bounds. What does not: which names exist (the agent's `resolve`).
+`servers` implements the `DnsServers` port, with a `zone` per network. `resolver`, `packets`, `cache` and
+`upstream` answer queries, using the agent's `resolve` function for the records. `standby`, `supervisor` and
+`handover` keep DNS working while the daemon is down.
 """
 
 from swarmpy.adapters.dns.servers import NetworkDnsServers

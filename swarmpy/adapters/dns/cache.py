@@ -1,22 +1,19 @@
-"""What a name server keeps: answers by packet, and what each client may still ask. Both bounded.
-
-What belongs here: keeping and forgetting. What does not: what the answers are.
-"""
+"""A bounded DNS response cache and a per-client rate limiter."""
 
 from __future__ import annotations
 
 from swarmpy.adapters.dns.resolver import LocalReply
 
 MAX_CACHE_BYTES = 8 << 20
-"""Kept per network; when it is full all is forgotten, which costs a moment of work."""
+"""Cache size per network, in bytes. A full cache is cleared entirely, since refilling it is cheap."""
 ENTRY_OVERHEAD = 400
 MAX_PACKET_SIZE = 320
-"""Packets that are longer are not kept: a name has at most 255 bytes."""
+"""Longer queries are not cached; a name has at most 255 bytes."""
 MAX_CLIENTS = 4096
 
 
 class ResponseCache:
-    """Answers by (client, packet without its id)."""
+    """Replies, keyed by (client, query packet without its ID)."""
 
     def __init__(self, max_bytes: int = MAX_CACHE_BYTES) -> None:
         self.entries: dict[tuple[str, bytes], LocalReply] = {}
@@ -24,7 +21,7 @@ class ResponseCache:
         self._used_bytes = 0
 
     def put(self, key: tuple[str, bytes], answer: LocalReply) -> None:
-        """Keep it, if it is one that lasts."""
+        """Store `answer` if it is cacheable."""
         if not answer.cacheable or len(key[1]) > MAX_PACKET_SIZE:
             return
         weight = ENTRY_OVERHEAD + len(key[1]) + sum(map(len, answer.bodies))
@@ -34,20 +31,20 @@ class ResponseCache:
         self._used_bytes += weight
 
     def clear(self) -> None:
-        """Nothing that was kept counts."""
+        """Remove all entries."""
         self.entries.clear()
         self._used_bytes = 0
 
 
 class ClientRateLimiter:
-    """How much work each client may cause: a bucket that fills with `rate` units a second, up to `burst`."""
+    """A token bucket per client, refilled at `rate` tokens per second up to `burst`."""
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
         self._buckets: dict[str, list[float]] = {}
 
     def allow(self, client: str, cost: float, now: float) -> bool:
-        """Whether the client may; if so, it is charged."""
+        """Charge `client` for `cost` tokens if it has them, and return whether it did."""
         bucket = self._buckets.get(client)
         if bucket is None:
             if len(self._buckets) >= MAX_CLIENTS:

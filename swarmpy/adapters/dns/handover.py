@@ -1,7 +1,6 @@
-"""What the daemon and its stand-in say to each other: calls and replies, with open sockets beside them.
+"""The socket handover protocol between the daemon and the standby DNS server.
 
-What belongs here: the messages, and carrying them over a local socket that keeps them apart. What does not:
-what either does (supervisor.py is the daemon's side, standby.py the other).
+Requests and replies travel over a SOCK_SEQPACKET Unix socket, with file descriptors attached.
 """
 
 from __future__ import annotations
@@ -17,15 +16,15 @@ from swarmpy.adapters.dns.sockets import ListenSockets
 from swarmpy.model import codec
 
 MAX_MESSAGE_SIZE = 1 << 17
-"""Bytes of a message: the list of some thousand networks."""
+"""Maximum message size in bytes, enough to list a few thousand networks."""
 MAX_SOCKETS = 64
-"""Sockets beside one message: two for each address of a network."""
+"""Maximum sockets attached to a message; a network has two per address."""
 REPLY_TIMEOUT = 3.0
-"""Seconds until an answer is there; each takes a millisecond."""
+"""Reply timeout, in seconds. A request normally takes a millisecond."""
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """A network's name server: the identity of its namespace, and where it is bound there."""
+    """Where a network's DNS server is bound: its namespace and addresses."""
 
     network_id: str
     namespace_id: tuple[int, int] = msgspec.field(name="space")
@@ -33,8 +32,14 @@ class Binding(msgspec.Struct, frozen=True):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """What the daemon asks. `hold`: keep these sockets (`serve`: and answer there). `take`: give them to me,
-    and answer there no longer. `drop`: close them. `list`: which there are. `end`: close all, and end."""
+    """A request from the daemon.
+
+    - `hold`: keep the attached sockets, and with `serve` also answer queries on them.
+    - `take`: stop answering on a network's sockets and send them to the daemon.
+    - `drop`: close a network's sockets.
+    - `list`: list the networks held.
+    - `end`: close all sockets and exit.
+    """
 
     action: Literal["hold", "take", "drop", "list", "end"] = msgspec.field(name="what")
     binding: Binding | None = msgspec.field(default=None, name="held")
@@ -43,14 +48,14 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """`version` is that of the program that answers; `networks` those that it holds."""
+    """A reply from the standby server, with its version and the networks that it holds."""
 
     version: str = ""
     networks: tuple[Binding, ...] = ()
 
 
 def listen(path: str) -> socket.socket:
-    """A socket at the path, in place of what is there."""
+    """Return a socket listening at `path`, atomically replacing any existing one."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     temp_path = f"{path}.{os.getpid()}"
     try:
@@ -64,13 +69,13 @@ def listen(path: str) -> socket.socket:
 
 
 def send(connection: socket.socket, message: Request | Reply, pairs: Sequence[ListenSockets] = ()) -> None:
-    """Raises OSError."""
+    """Send a message with the sockets in `pairs` attached. Raise `OSError` on failure."""
     descriptors = [item.fileno() for pair in pairs for item in (pair.udp, pair.tcp)]
     socket.send_fds(connection, [codec.encode(message)], descriptors)
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[socket.socket]]:
-    """A message and the sockets beside it; b"" where the other side has gone. Raises OSError."""
+    """Return a message and its attached sockets; b"" if the peer has closed. Raise `OSError` on failure."""
     data, descriptors, _, _ = socket.recv_fds(
         connection, MAX_MESSAGE_SIZE, MAX_SOCKETS, socket.MSG_CMSG_CLOEXEC
     )
@@ -78,11 +83,11 @@ def receive(connection: socket.socket) -> tuple[bytes, list[socket.socket]]:
 
 
 def pair_sockets(addresses: Sequence[str], sockets: Sequence[socket.socket]) -> list[ListenSockets]:
-    """The pairs again. Raises OSError, with all closed, where they are not complete."""
+    """Group received sockets into UDP/TCP pairs. If the count is wrong, close all and raise `OSError`."""
     if len(sockets) != 2 * len(addresses):
         for item in sockets:
             item.close()
-        raise OSError(f"{len(sockets)} sockets for {len(addresses)} addresses")
+        raise OSError(f"received {len(sockets)} sockets for {len(addresses)} addresses")
     for item in sockets:
         item.setblocking(False)
     return [

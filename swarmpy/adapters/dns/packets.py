@@ -1,8 +1,8 @@
-"""DNS packets: questions as strangers send them, and our replies.
+"""Parsing of untrusted DNS queries, and rendering of replies.
 
-What belongs here: bytes. What does not: names that exist, sockets. Questions are decoded by dnspython, which
-knows the traps (pointers that loop, lengths that lie); before, the header must be that of a question, so that
-the work stays small. Replies echo the question as it was asked, and own their records by a pointer to it.
+dnspython does the parsing, because it handles pointer loops and false lengths. The header is checked first to
+bound the work. A reply echoes the question verbatim, and its records name their owner with a compression
+pointer to it.
 """
 
 from __future__ import annotations
@@ -25,19 +25,22 @@ RECORD = struct.Struct("!HHIH")
 QNAME_POINTER = b"\xc0\x0c"
 DEFAULT_UDP_SIZE = 512
 MAX_UDP_SIZE = 1232
-"""More than this may be fragmented on the way, and fragments get lost."""
+"""Maximum UDP reply size, in bytes. Larger replies may be fragmented, and fragments get lost."""
 MAX_TCP_SIZE = 65535
 MAX_QUERY_SIZE = 2048
-"""A name and its options need less; the work of decoding grows with the length."""
+"""Maximum query size, in bytes. It fits any name plus options, and bounds the parsing cost."""
 NEGATIVE_TTL = 5
-"""Seconds that a client may remember that there is nothing: a service may come at any time."""
+"""Negative caching TTL, in seconds. It is short because a service can appear at any time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A question that is well-formed. `question` is its section as asked; `name` lower case without the
-    final dot; `limit` what fits in a UDP reply; `edns` whether it had an OPT record, `plain` whether that
-    (or its absence) is like in others, so that the packet is likely to come again."""
+    """A well-formed DNS query.
+
+    `raw_question` is the question section as received, and `name` is lowercase without the trailing dot.
+    `udp_size` is the maximum UDP reply size. `edns` is True if there was an OPT record. `cacheable` is True
+    if there were no EDNS options or TSIG, so that the same packet is likely to recur.
+    """
 
     id: bytes
     flags: int
@@ -53,8 +56,10 @@ class Query:
 
 
 def decode(packet: bytes) -> Query | bytes | None:
-    """The query; or the reply that refuses what is none; or None for what is better not answered at all: an
-    answer to a reply could be answered again for ever."""
+    """Return the parsed query, an error reply for an invalid one, or None if the packet must be ignored.
+
+    Responses are ignored, because replying to one could start a loop.
+    """
     if len(packet) < HEADER.size:
         return None
     _, flags, questions, answer_count, authorities, additional = HEADER.unpack_from(packet)
@@ -67,7 +72,7 @@ def decode(packet: bytes) -> Query | bytes | None:
     try:
         return _parse_query(packet, flags)
     except (dns.exception.DNSException, ValueError, IndexError, struct.error):
-        # The latter three are what dnspython lets through for some malformed options.
+        # dnspython leaks the last three for some malformed options.
         return _header_only_reply(packet, flags, FORMERR)
 
 
@@ -78,7 +83,7 @@ def _parse_query(packet: bytes, flags: int) -> Query:
     end = HEADER.size + len(qname) + 4
     raw_question = packet[HEADER.size : end]
     if raw_question[:-4].lower() != qname.lower():
-        raise ValueError("the name of a question has nothing to point to")
+        raise ValueError("the question name must not be compressed")
     edns = message.edns >= 0
     limit = max(DEFAULT_UDP_SIZE, min(message.payload, MAX_UDP_SIZE)) if edns else DEFAULT_UDP_SIZE
     return Query(
@@ -104,12 +109,14 @@ def _header_only_reply(packet: bytes, flags: int, rcode: int) -> bytes:
 def render(
     query: Query, records: Sequence[bytes] = (), rcode: int = NOERROR, *, limit: int, negative: bool = False
 ) -> bytes:
-    """The reply without its id: as many of the records as fit, marked as cut short if not all do.
-    `negative`: with the SOA record by which clients remember that there is nothing."""
+    """Render a reply without its ID, with as many records as fit in `limit`, setting TC if some do not.
+
+    `negative` adds the SOA record for negative caching.
+    """
     flags = QR | query.flags & (RD | CD) | RA | rcode & 15
     if rcode in (NOERROR, NXDOMAIN):
         flags |= AA
-    # OPT: the size is in place of the class, the upper bits of the code in that of the time to live.
+    # OPT: the class field holds the UDP size, and the TTL field the upper bits of the rcode.
     opt = b"\0" + RECORD.pack(OPT, MAX_UDP_SIZE, rcode >> 4 << 24, 0) if query.edns else b""
     space = limit - HEADER.size - len(query.raw_question) - len(opt)
     fitting = len(records)
@@ -127,7 +134,7 @@ def render(
 
 
 def address_records(query: Query, addresses: Sequence[str], ttl: int) -> list[bytes]:
-    """One record per address of the family that was asked. Raises OSError for what is no address."""
+    """Return a record for each address of the queried family. Raise `OSError` for an invalid address."""
     families = ((A, 4, socket.AF_INET), (AAAA, 16, socket.AF_INET6))
     records = []
     for rtype, size, family in families:
@@ -140,13 +147,15 @@ def address_records(query: Query, addresses: Sequence[str], ttl: int) -> list[by
 
 
 def ptr_record(name: str, ttl: int) -> bytes:
-    """A PTR record. Raises DNSException for what is no name."""
+    """Return a PTR record. Raise `DNSException` for an invalid name."""
     data = _encode_name(dns.name.from_text(name))
     return QNAME_POINTER + RECORD.pack(PTR, 1, ttl, len(data)) + data
 
 
 def fit_reply(reply: bytes, query: Query, limit: int) -> bytes:
-    """Another server's reply, with the asker's id; without its records where they do not fit."""
+    """Return an upstream reply with the client's query ID. If it exceeds `limit`, drop its records and set
+    TC.
+    """
     if len(reply) <= limit:
         return query.id + reply[2:]
     flags = int.from_bytes(reply[2:4]) | TC
@@ -154,7 +163,7 @@ def fit_reply(reply: bytes, query: Query, limit: int) -> bytes:
 
 
 def is_reply_to(reply: bytes, query_id: bytes, raw_question: bytes) -> bool:
-    """Whether the packet is the reply to the question asked under that id."""
+    """Return whether `reply` is a response with this query ID and question."""
     return (
         len(reply) >= HEADER.size + len(raw_question)
         and reply[:2] == query_id
@@ -166,7 +175,7 @@ def is_reply_to(reply: bytes, query_id: bytes, raw_question: bytes) -> bool:
 
 def _encode_name(name: dns.name.Name) -> bytes:
     data = name.to_wire()
-    assert data is not None  # it is only without a file to write to
+    assert data is not None  # None only when writing to a file
     return data
 
 

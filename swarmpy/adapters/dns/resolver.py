@@ -1,7 +1,4 @@
-"""From a packet to what to say: ourselves, or another server.
-
-What belongs here: the protocol's decisions; pure but for the shuffling. What does not: sockets, waiting.
-"""
+"""DNS query handling: reply locally or forward upstream. Pure, except for shuffling records."""
 
 from __future__ import annotations
 
@@ -17,22 +14,24 @@ from swarmpy.ports.network import ResolveFunc
 log = logging.getLogger(__name__)
 
 MAX_ROTATIONS = 16
-"""Different orders of an answer that are made ready, where it will be remembered."""
+"""Maximum number of record orders pre-rendered for a cached reply."""
 META_QTYPES = range(249, 255)
-"""TKEY to MAILA: transfers of zones and the like, which are no questions about a name."""
+"""TKEY to MAILA: zone transfers and other meta-queries."""
 
 
 @dataclass(slots=True)
 class LocalReply:
-    """Our own reply, without the id, in several orders that take turns. `lasting`: the same packet gets the
-    same answer until something changes."""
+    """A locally generated reply, without its ID, in several record orders that are served round-robin.
+
+    `cacheable` means that the same packet gets the same reply until the records change.
+    """
 
     bodies: Sequence[bytes]
     cacheable: bool = False
     cursor: int = 0
 
     def next(self) -> bytes:
-        """The body whose turn it is."""
+        """Return the next body in rotation."""
         body = self.bodies[self.cursor]
         self.cursor = (self.cursor + 1) % len(self.bodies)
         return body
@@ -40,7 +39,7 @@ class LocalReply:
 
 @dataclass(frozen=True, slots=True)
 class ForwardRequest:
-    """Another server is to be asked. () is the node's own."""
+    """A query to forward. An empty `upstream` means the node's own resolvers."""
 
     query: packets.Query
     upstream: tuple[str, ...]
@@ -50,7 +49,7 @@ class ForwardRequest:
 def handle_query(
     packet: bytes, network_id: str, client: str, resolve: ResolveFunc, *, tcp: bool
 ) -> LocalReply | ForwardRequest | None:
-    """What to say to the packet; None: nothing."""
+    """Return a local reply, a forwarding request, or None to ignore the packet."""
     query = packets.decode(packet)
     if query is None:
         return None
@@ -64,18 +63,18 @@ def handle_query(
     try:
         answer = resolve(DnsQuery(network_id, client, query.name, query.qtype_name))
         if answer.passed:
-            return servfail(query, limit)  # after which every Engine's resolver asks the next server
+            return servfail(query, limit)  # makes every Engine's resolver try the next server
         if answer.forward:
             return ForwardRequest(query, answer.upstream, limit)
         return _local_reply(query, answer, limit, rotations=1 if tcp else MAX_ROTATIONS)
     except Exception:
-        # Whatever a client asks, the others are served on.
-        log.exception("no answer for %s %s", query.qtype_name, query.name)
+        # One bad query must not stop the server.
+        log.exception("cannot resolve DNS query: type=%s name=%s", query.qtype_name, query.name)
         return servfail(query, limit)
 
 
 def servfail(query: packets.Query, limit: int) -> LocalReply:
-    """The reply where there is no answer."""
+    """Return a SERVFAIL reply."""
     return LocalReply((packets.render(query, rcode=packets.SERVFAIL, limit=limit),))
 
 

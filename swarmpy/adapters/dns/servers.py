@@ -1,7 +1,4 @@
-"""The port Names: a zone for each network, and asking others for all of them.
-
-What belongs here: beginning and ending to serve, the bound on questions under way. What does not: packets.
-"""
+"""The `DnsServers` implementation: a zone per network, and shared, bounded upstream forwarding."""
 
 from __future__ import annotations
 
@@ -22,9 +19,9 @@ from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.ports.network import NetworkError, ResolveFunc
 
 DRAIN_TIMEOUT = 1.0
-"""Seconds in which questions are answered that were read before all ends."""
+"""Seconds allowed at shutdown for answering queries that were already read."""
 Location = tuple[tuple[int, int], tuple[str, ...]]
-"""Identity of the namespace, and addresses."""
+"""A namespace's identity, and the addresses in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +31,11 @@ class _ServedZone:
 
 
 class NetworkDnsServers:
-    """Serves networks with what `resolve` knows, which must return at once; it may be given later, by
-    `begin`. `keeper` has the process that answers where this one does not any more. Implements the port
-    Names."""
+    """The DNS servers of this node's networks; implements `DnsServers`.
+
+    `resolve` must not block, and may be supplied later with `set_resolver`. `supervisor` manages the standby
+    server that takes over when this process stops.
+    """
 
     def __init__(
         self,
@@ -58,13 +57,15 @@ class NetworkDnsServers:
         self._lock = asyncio.Lock()
 
     def set_resolver(self, resolve: ResolveFunc) -> None:
-        """Answer with this from now on."""
+        """Replace the resolver function and clear the caches."""
         self._resolve = resolve
         self.invalidate_cache()
 
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None:
-        """Serve at these addresses of the namespace, instead of where the network was served before. Nothing
-        happens where that is the same. Raises FabricError; the network is not served then."""
+        """Serve the network on `addresses` in `namespace`, replacing its previous location if that differs.
+
+        Raise `NetworkError` on failure, leaving the network unserved.
+        """
         async with self._lock:
             try:
                 location = (namespace_id(namespace), tuple(addresses))
@@ -81,7 +82,7 @@ class NetworkDnsServers:
             )
 
     async def _acquire_sockets(self, binding: Binding, namespace: str) -> list[ListenSockets]:
-        """The sockets that were held for us, else new ones, which are held for who comes after us."""
+        """Take the sockets from the standby server, or bind new ones and have it hold copies."""
         if self._supervisor is not None and (taken := await self._supervisor.take(binding)):
             return taken
         pairs = await bind_sockets(namespace, binding.addresses, self._port)
@@ -95,41 +96,41 @@ class NetworkDnsServers:
         return pairs
 
     async def adopt(self, network_id: str, location: Location, pairs: Sequence[ListenSockets]) -> None:
-        """Serve at sockets that are there already; they are ours from now on."""
+        """Serve a network on existing sockets, taking ownership of them."""
         async with self._lock:
             self._open(network_id, location, pairs)
 
     async def release(self, network_id: str) -> None:
-        """Somebody else answers at these sockets from now on. What was asked already is answered."""
+        """Stop reading a network's sockets so that another process can, and finish the pending queries."""
         async with self._lock:
             served = self._served.pop(network_id, None)
             if served is not None:
-                task = asyncio.create_task(served.zone.drain(), name="last answers")
+                task = asyncio.create_task(served.zone.drain(), name="dns zone drain")
                 self._draining.add(task)
                 task.add_done_callback(self._draining.discard)
 
     async def withdraw(self, network_id: str) -> None:
-        """Serve that network no longer. Its namespace cannot vanish before."""
+        """Stop serving a network. Its sockets keep the namespace alive until then."""
         async with self._lock:
             await self._close(network_id)
 
     def invalidate_cache(self) -> None:
-        """Nothing that was remembered counts."""
+        """Clear all cached replies."""
         for served in self._served.values():
             served.zone.cache.clear()
 
     async def stop(self) -> None:
-        """Serve nothing any more; who stands in does."""
+        """Stop serving and hand over to the standby server."""
         async with self._lock:
             await self._close_all(self._supervisor.hand_over if self._supervisor else None)
 
     async def wipe(self) -> None:
-        """Serve nothing any more, and have nobody stand in."""
+        """Stop serving and shut down the standby server."""
         async with self._lock:
             await self._close_all(self._supervisor.shut_down if self._supervisor else None)
 
     def _lookup(self, query: DnsQuery) -> DnsAnswer:
-        assert self._resolve is not None, "begin comes before serve"
+        assert self._resolve is not None, "set_resolver must be called before serve"
         return self._resolve(query)
 
     def _open(self, network_id: str, location: Location, pairs: Sequence[ListenSockets]) -> None:
@@ -138,7 +139,7 @@ class NetworkDnsServers:
         zone.open(pairs)
 
     async def _close_all(self, handoff: Callable[[], Awaitable[None]] | None) -> None:
-        """Read nothing, have `then` done, and close when what was read is answered, or after a while."""
+        """Stop reading, run `handoff`, and close once pending queries finish or `DRAIN_TIMEOUT` passes."""
         zones = [served.zone for served in self._served.values()]
         self._served.clear()
         for zone in zones:
@@ -162,7 +163,7 @@ class NetworkDnsServers:
     async def _forward(
         self, network_id: str, request: resolver.ForwardRequest, packet: bytes, client: str
     ) -> bytes | None:
-        """Another server's reply, or our own that there is none."""
+        """Forward a query and return the upstream reply, or SERVFAIL."""
         servfail = request.query.id + resolver.servfail(request.query, request.limit).next()
         limits = self._pending_limits(network_id, request.upstream, client)
         if any(self._pending[key] >= limit for key, limit in limits.items()):
@@ -181,9 +182,12 @@ class NetworkDnsServers:
     def _pending_limits(
         self, network_id: str, service_servers: tuple[str, ...], client: str
     ) -> dict[tuple[str, str], int]:
-        """What a question counts for, and how many of each may be under way. Servers that a service names may
-        be silent: neither they nor several such keep all others from their answers. Nor does a container that
-        asks from many addresses: those of other networks have half of the node's."""
+        """Return the counters that a forwarded query is charged to, each with its concurrency limit.
+
+        A service's own DNS servers may be unresponsive, so one set gets a quarter of the node's limit and all
+        sets together three quarters. A network gets half, so that a container with many source addresses
+        cannot starve other networks.
+        """
         limit = self._limits.pending
         limits = {
             ("node", ""): limit,

@@ -1,7 +1,7 @@
-"""Sockets inside network namespaces. A socket stays in the namespace it was made in, whoever uses it.
+"""Binding DNS sockets inside network namespaces.
 
-What belongs here: binding. What does not: entering a namespace (linux/netns), serving. The sockets keep
-the namespace alive until they are closed.
+A socket stays in the namespace where it was created, whichever process uses it, and keeps that namespace
+alive until it is closed.
 """
 
 from __future__ import annotations
@@ -21,41 +21,41 @@ from swarmpy.ports.network import NetworkError
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78
 UDP_RECEIVE_BUFFER = 1 << 20
-"""Of received packets: what a burst of clients needs until we get the processor."""
+"""UDP receive buffer, in bytes: enough to hold a burst of queries until the process is scheduled."""
 TCP_SEND_BUFFER = 1 << 17
-"""Of replies by TCP: the most that a client who does not read has us keep."""
+"""TCP send buffer, in bytes. It bounds the memory held for a client that does not read."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListenSockets:
-    """The sockets of one address."""
+    """The UDP and TCP sockets of one address."""
 
     address: str
     udp: socket.socket
     tcp: socket.socket
 
     def close(self) -> None:
-        """Close both."""
+        """Close both sockets."""
         self.udp.close()
         self.tcp.close()
 
 
 def namespace_id(namespace: str) -> tuple[int, int]:
-    """What tells the namespace from others. Raises FabricError if there is none."""
+    """Return the namespace's (device, inode). Raise `NetworkError` if it does not exist."""
     try:
         stat = os.stat(namespace)
     except OSError as error:
-        raise NetworkError(f"no name server in {namespace}: {error.strerror}") from error
+        raise NetworkError(f"cannot start a DNS server in {namespace}: {error.strerror}") from error
     return stat.st_dev, stat.st_ino
 
 
 async def bind_sockets(namespace: str, addresses: Sequence[str], port: int) -> list[ListenSockets]:
-    """Sockets at the addresses in the namespace, TCP listening. Raises FabricError."""
+    """Bind a UDP and a listening TCP socket per address in `namespace`. Raise `NetworkError` on failure."""
     future = Future[list[ListenSockets]]()
     try:
         await asyncio.to_thread(lambda: future.set_result(_bind_in_namespace(namespace, addresses, port)))
     except asyncio.CancelledError:
-        future.add_done_callback(_close_all)  # in that thread: nobody may be left here to do it
+        future.add_done_callback(_close_all)  # runs in the thread: the event loop may be gone by then
         raise
     return future.result()
 
@@ -66,7 +66,7 @@ def _close_all(future: Future[list[ListenSockets]]) -> None:
 
 
 def _bind_in_namespace(namespace: str, addresses: Sequence[str], port: int) -> list[ListenSockets]:
-    if namespace_id(namespace) == namespace_id(netns.PROCESS_NETNS):  # entering it again would need root
+    if namespace_id(namespace) == namespace_id(netns.PROCESS_NETNS):  # setns would need root
         return _bind_all(namespace, addresses, port)
     return netns.run_in_netns(namespace, _bind_all, namespace, addresses, port)
 
@@ -83,8 +83,10 @@ def _bind_all(namespace: str, addresses: Sequence[str], port: int) -> list[Liste
         if isinstance(error, OSError):
             reason = error.strerror or reason
             if error.errno == errno.EADDRINUSE:
-                reason = "another server listens there"
-        raise NetworkError(f"no name server at {address} port {port} in {namespace}: {reason}") from error
+                reason = "another server is listening there"
+        raise NetworkError(
+            f"cannot start a DNS server on {address} port {port} in {namespace}: {reason}"
+        ) from error
     return pairs
 
 
@@ -99,7 +101,7 @@ def _bind(address: str, port: int) -> ListenSockets:
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, TCP_SEND_BUFFER)
         for item in (udp, tcp):
             item.setblocking(False)
-            # An IPv6 address is not bindable before the kernel found that nobody else has it.
+            # Without FREEBIND, an IPv6 address cannot be bound until duplicate address detection ends.
             if version == 4:
                 item.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
             else:

@@ -1,12 +1,9 @@
-"""Who answers while the daemon is away: a small process that outlives it.
+"""The standby DNS server: a small process that answers queries while the daemon is down.
 
-It holds the daemon's sockets as open files, and reads from none of them while the daemon does. The moment the
-daemon is gone, however it went, the connection between them ends and the stand-in answers, by the tables that
-the daemon left on the disk; a daemon that comes back takes network after network over. So no packet meets a
-closed port, and none is answered twice.
-
-What belongs here: holding, beginning and ending to answer. What does not: what is answered (`load`), starting
-the process (swarmpy/dns_standby.py), the daemon's side (supervisor.py).
+It holds copies of the daemon's sockets, but does not read them while the daemon does. When the daemon exits
+or crashes, their connection closes and the standby server starts answering from the tables that the daemon
+persisted. A restarted daemon takes the networks back one at a time. No query hits a closed port, and none is
+answered twice.
 """
 
 from __future__ import annotations
@@ -28,17 +25,16 @@ from swarmpy.ports.network import ResolveFunc
 logger = logging.getLogger(__name__)
 
 PATH_CHECK_INTERVAL = 5.0
-"""Seconds between looks whether the place at which we are found is still ours."""
+"""Seconds between checks that the socket path still belongs to this process."""
 
 ResolverLoader = Callable[[], tuple[ResolveFunc, Collection[str]]]
-"""What answers, and the networks of which it knows."""
+"""Returns a resolver function and the IDs of the networks that it covers."""
 DaemonEvent = tuple[socket.socket, bytes | None, list[socket.socket]]
-"""A message of a daemon's, b"" for its end, None for its coming."""
+"""(connection, data, sockets). `data` is a message, b"" on disconnect, or None on connect."""
 
 
 class StandbyServer:
-    """Serves daemons, one after the other, at the local socket `path`; `first` is the connection to the one
-    that started us. `names` makes name servers."""
+    """Serves one daemon at a time on the Unix socket `path`. `make_servers` creates the DNS servers."""
 
     def __init__(
         self,
@@ -56,7 +52,11 @@ class StandbyServer:
         self._ended = False
 
     async def run(self, first: socket.socket | None = None) -> None:
-        """Until it is told to end, or nobody speaks to it and it holds nothing, or cannot be found."""
+        """Run until an `end` request, or until no daemon is connected and either no sockets are held or
+        `path` is lost.
+
+        `first` is the connection to the daemon that started this process.
+        """
         loop = asyncio.get_running_loop()
         listener = handover.listen(self._path)
         listener.setblocking(False)
@@ -88,14 +88,14 @@ class StandbyServer:
         except OSError:
             return False
 
-    # ------------------------------------------------------------ who comes and goes
+    # ------------------------------------------------------------ daemon connections
 
     def _accept(self, listener: socket.socket) -> None:
         with suppress(OSError):
             self._attach_daemon(listener.accept()[0])
 
     def _attach_daemon(self, daemon: socket.socket) -> None:
-        """There is one daemon at a time: who comes last. It answers for what it has taken."""
+        """Make `daemon` the current connection, replacing any other. It serves only the networks it takes."""
         self._detach_daemon()
         daemon.setblocking(False)
         self._daemon = daemon
@@ -119,7 +119,7 @@ class StandbyServer:
             self._detach_daemon()
         self._events.put_nowait((daemon, data, sockets))
 
-    # ------------------------------------------------------------ what is done
+    # ------------------------------------------------------------ requests
 
     async def _handle_event(
         self, daemon: socket.socket, data: bytes | None, sockets: list[socket.socket]
@@ -135,14 +135,14 @@ class StandbyServer:
             if request.action == "list":
                 reply = Reply(self._version, tuple(binding for binding, _ in self._bindings.values()))
         except (codec.CodecError, OSError) as error:
-            logger.warning("what the daemon says is not understood: %s", error)
+            logger.warning("invalid request from daemon: error=%s", error)
             for item in sockets:
                 item.close()
         with suppress(OSError):
             handover.send(daemon, reply, pairs)
 
     async def _execute(self, request: Request, sockets: Sequence[socket.socket]) -> list[ListenSockets]:
-        """Do what is asked; the sockets that are given."""
+        """Execute a request and return the sockets to attach to the reply."""
         match request.action:
             case "hold" if request.binding is not None:
                 pairs = handover.pair_sockets(request.binding.addresses, sockets)
@@ -166,21 +166,23 @@ class StandbyServer:
         return []
 
     async def _serve(self, networks: Collection[str]) -> None:
-        """Answer for those of which is known what is there; questions for the others wait for the daemon."""
+        """Start serving those `networks` that have persisted tables. Queries for others wait for the
+        daemon.
+        """
         if not networks:
             return
         try:
             resolve, known = self._load()
             self._servers.set_resolver(resolve)
             chosen = sorted(set(networks) & set(known))
-            logger.info("the daemon does not answer for %d networks: this process does", len(chosen))
+            logger.info("standby DNS server taking over: networks=%d", len(chosen))
             for network_id in chosen:
                 binding, pairs = self._bindings[network_id]
                 copies = [ListenSockets(pair.address, pair.udp.dup(), pair.tcp.dup()) for pair in pairs]
                 self._serving.add(network_id)
                 await self._servers.adopt(network_id, (binding.namespace_id, binding.addresses), copies)
         except Exception:
-            logger.exception("names are not answered")  # to end would close the sockets, and lose them
+            logger.exception("standby DNS server cannot serve queries")  # exiting would lose the sockets
 
     async def _drop(self, network_id: str) -> None:
         if network_id in self._serving:

@@ -1,8 +1,7 @@
-"""The daemon's stand-in, as the daemon has it: finding or starting it, and what it is told.
+"""The daemon's supervisor for the standby DNS server: connects to it, starts it and hands over sockets.
 
-What belongs here: the daemon's side of the handover, and what becomes of a stand-in that fails. What does
-not: its own side (standby.py). Nothing here is needed to answer names, so nothing that goes wrong here is an
-error for who asks: it is logged, and tried again later; and nobody waits until a process has begun.
+The daemon can serve DNS without a standby server. Failures are therefore logged and retried instead of
+raised, and a missing server is started in the background.
 """
 
 from __future__ import annotations
@@ -28,14 +27,16 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 RESTART_DELAY = 10.0
-"""Seconds until another one is started for one that was lost, or did not begin."""
+"""Seconds before restarting a standby server that exited or failed to start."""
 Spawn = Callable[[socket.socket], None]
-"""Starts a stand-in that has this connection; it outlives us. Raises OSError, SubprocessError."""
+"""Starts a detached standby server on the given connection. Raises `OSError` or `SubprocessError`."""
 
 
 class StandbySupervisor:
-    """The stand-in that is found at `path`; `spawn` starts one where there is none, or one of another
-    `version`. Its callers take turns."""
+    """Manages the standby server at `path`. Requests are serialized.
+
+    `spawn` starts a server if there is none, or if the existing one has a different `version`.
+    """
 
     def __init__(self, path: str, version: str, spawn: Spawn) -> None:
         self._path, self._version, self._spawn = path, version, spawn
@@ -45,46 +46,48 @@ class StandbySupervisor:
         self._restart_task: asyncio.Task[None] | None = None
 
     async def take(self, binding: Binding) -> list[ListenSockets] | None:
-        """The sockets of a network, which are the caller's now, if they are held as they should be."""
+        """Take over a network's sockets, or return None if the standby server holds none that match
+        `binding`.
+        """
         _, sockets = await self._request(Request("take", binding))
         if not sockets:
             return None
         try:
             pairs = handover.pair_sockets(binding.addresses, sockets)
         except OSError as error:
-            logger.warning("the stand-in gave %s", error)
+            logger.warning("cannot take sockets from standby DNS server: error=%s", error)
             return None
         self._bindings[binding.network_id] = (binding, pairs)
         return pairs
 
     async def hold(self, binding: Binding, pairs: Sequence[ListenSockets]) -> None:
-        """Have these sockets held; they are dropped before they are closed."""
+        """Have the standby server hold copies of these sockets. Call `drop` before closing them."""
         self._bindings[binding.network_id] = (binding, pairs)
         try:
             await self._request(Request("hold", binding), pairs)
         except asyncio.CancelledError:
-            del self._bindings[binding.network_id]  # who gives up closes them
+            del self._bindings[binding.network_id]  # the cancelled caller closes them
             raise
         if self._connection is None:
             self._schedule_restart(0)
 
     async def drop(self, network_id: str) -> None:
-        """Have a network's sockets closed; unknown is fine."""
+        """Have the standby server close a network's sockets, if it holds any."""
         self._bindings.pop(network_id, None)
         await self._request(Request("drop", network_id=network_id))
 
     async def hand_over(self) -> None:
-        """We answer no longer: it does."""
+        """Disconnect from the standby server, which then starts answering queries."""
         if self._restart_task is not None:
             self._restart_task.cancel()
             await asyncio.gather(self._restart_task, return_exceptions=True)
-            self._restart_task = None  # one that was cancelled before it began has not said so
+            self._restart_task = None  # a task cancelled before it starts does not reset this
         async with self._lock:
             self._disconnect()
             self._bindings = {}
 
     async def shut_down(self) -> None:
-        """Nobody is to answer any more."""
+        """Make the standby server exit."""
         await self._request(Request("end"), last=True)
         await self.hand_over()
 
@@ -93,7 +96,10 @@ class StandbySupervisor:
     async def _request(
         self, request: Request, pairs: Sequence[ListenSockets] = (), *, last: bool = False
     ) -> tuple[Reply, list[socket.socket]]:
-        """Its reply; an empty one where there is none to ask. It may go after the `last` one."""
+        """Send a request and return the reply, or an empty one if there is no standby server.
+
+        With `last`, disconnect afterwards so that the server's exit is not treated as a failure.
+        """
 
         def exchange() -> tuple[Reply, list[socket.socket]]:
             if self._connection is None and (existing := self._connect_existing()) is not None:
@@ -108,17 +114,17 @@ class StandbySupervisor:
             return answer
 
     async def _run_in_thread(self, job: Callable[[], T]) -> T | None:
-        """A job of the connection's, in a thread; None where it failed, and the connection is given up."""
+        """Run blocking I/O on the connection in a thread. On failure, disconnect and return None."""
         self._unwatch()
         task = asyncio.ensure_future(asyncio.to_thread(job))
         try:
             result = await asyncio.shield(task)
         except asyncio.CancelledError:
-            await asyncio.wait([task])  # it has the connection: bounded by PATIENCE
+            await asyncio.wait([task])  # the thread is using the connection; bounded by REPLY_TIMEOUT
             self._disconnect()
             raise
         except (OSError, subprocess.SubprocessError, codec.CodecError) as error:
-            logger.warning("nobody stands in for this daemon's name servers: %s", error)
+            logger.warning("standby DNS server unavailable: error=%s", error)
             self._disconnect()
             self._schedule_restart(RESTART_DELAY)
             return None
@@ -126,7 +132,7 @@ class StandbySupervisor:
         return result
 
     def _connect_existing(self) -> socket.socket | None:
-        """The connection to one that is there, of our version."""
+        """Connect to a running standby server, if any, replacing it if its version differs."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         sock.settimeout(handover.REPLY_TIMEOUT)
         try:
@@ -138,7 +144,7 @@ class StandbySupervisor:
             reply, _ = _round_trip(sock, Request("list"))
         except (OSError, codec.CodecError) as error:
             _shut_down(sock)
-            logger.warning("the stand-in did not answer (%s) and was ended", error)
+            logger.warning("killed unresponsive standby DNS server: error=%s", error)
             return None
         return sock if reply.version == self._version else self._replace_standby(sock, reply)
 
@@ -155,8 +161,8 @@ class StandbySupervisor:
         return ours
 
     def _replace_standby(self, old: socket.socket, listing: Reply) -> socket.socket:
-        """A stand-in of our version that has what the other had, which has gone."""
-        logger.info("the stand-in is of version %s: replaced", listing.version)
+        """Start a new standby server, move the old one's sockets to it, and stop the old one."""
+        logger.info("replacing standby DNS server: old_version=%s", listing.version)
         new = self._spawn_standby()
         try:
             with old:
@@ -172,7 +178,7 @@ class StandbySupervisor:
             raise
         return new
 
-    # ------------------------------------------------------------ where it is lost
+    # ------------------------------------------------------------ failure handling
 
     def _watch(self) -> None:
         if self._connection is not None:
@@ -183,8 +189,10 @@ class StandbySupervisor:
             asyncio.get_running_loop().remove_reader(self._connection)
 
     def _on_connection_lost(self) -> None:
-        """It never speaks first, so it has gone."""
-        logger.warning("the process that would stand in for this daemon's name servers has gone")
+        """Schedule a restart. The server sends nothing unsolicited, so a readable connection means it
+        exited.
+        """
+        logger.warning("lost connection to standby DNS server")
         self._disconnect()
         self._schedule_restart(RESTART_DELAY)
 
@@ -204,7 +212,7 @@ class StandbySupervisor:
             )
 
     async def _restart_loop(self, delay: float) -> None:
-        """Start one and tell it all. That takes a while, in which names are begun and ended."""
+        """Start a standby server and send it all sockets. Networks may come and go while it starts."""
         try:
             while not self._is_connected():
                 await asyncio.sleep(delay)
@@ -238,21 +246,21 @@ class StandbySupervisor:
                 task.result().close()
             raise
         except (OSError, subprocess.SubprocessError) as error:
-            logger.warning("nobody stands in for this daemon's name servers: %s", error)
+            logger.warning("cannot start standby DNS server: error=%s", error)
             return None
 
     def _send_bindings(self) -> None:
-        assert self._connection is not None, "it was just made"
+        assert self._connection is not None, "the connection must be open"
         for binding, pairs in list(self._bindings.values()):
             _round_trip(self._connection, Request("hold", binding), pairs)
 
 
 def _shut_down(connection: socket.socket) -> None:
-    """End the process at the other side, which has sockets that we need, and wait for it."""
+    """Kill the peer process, which holds sockets that the daemon needs, and wait for it to exit."""
     with connection:
         pid = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
     if pid <= 1:
-        return  # it is none of ours
+        return  # not a standby server
     with suppress(OSError):
         process = os.pidfd_open(pid)
         try:
@@ -268,5 +276,5 @@ def _round_trip(
     handover.send(connection, request, pairs)
     data, sockets = handover.receive(connection)
     if not data:
-        raise ConnectionResetError("it has gone")
+        raise ConnectionResetError("the standby DNS server closed the connection")
     return codec.decode(Reply, data), sockets

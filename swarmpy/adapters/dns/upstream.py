@@ -1,8 +1,7 @@
-"""Asking other name servers.
+"""Forwarding of DNS queries to upstream servers.
 
-What belongs here: which are asked, in what order, how long, and whether a reply is one. What does not:
-whether a question may be asked of others. Questions go out from the process's own namespace, each from a
-socket of its own: the kernel picks the port and takes packets of that server only, and the id is random.
+Queries leave from the process's own namespace. Each uses a random ID and its own connected socket, so the
+kernel picks the source port and accepts packets only from that server.
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ from pathlib import Path
 from swarmpy.adapters.dns import packets
 
 QUERY_TIMEOUT = 3.5
-"""Seconds for one question: the Engine's own resolver waits for 4."""
+"""Total timeout for one query, in seconds. The Engine's resolver waits for 4."""
 STAGGER_DELAY = 0.8
-"""A server that was silent for so long is not waited for alone."""
+"""Seconds to wait for a server before also querying the next one."""
 ROUNDS = 2
 PENALTY_SECONDS = 10.0
-"""Seconds for which a server that was silent is asked last."""
+"""Seconds for which an unresponsive server is tried last."""
 RETRY_RCODES = (packets.FORMERR, packets.SERVFAIL, packets.NOTIMP, packets.REFUSED)
-"""Replies after which another server may know better."""
+"""Response codes after which the next server is tried."""
 MAX_SERVERS = 8
-"""More are not asked."""
+"""Maximum number of upstream servers used."""
 
 
 class ResolvConf:
-    """The servers of a resolv.conf, read again when the file changed."""
+    """The name servers in a resolv.conf, reloaded when the file changes."""
 
     def __init__(self, path: str | Path) -> None:
         self._path = Path(path)
@@ -38,7 +37,7 @@ class ResolvConf:
         self._servers: tuple[str, ...] = ()
 
     def servers(self) -> tuple[str, ...]:
-        """() where there is no such file."""
+        """Return the servers, or () if the file cannot be read."""
         try:
             info = self._path.stat()
             signature = (info.st_mtime_ns, info.st_ino, info.st_size)
@@ -53,7 +52,7 @@ class ResolvConf:
 
 
 class _ReplyProtocol(asyncio.DatagramProtocol):
-    """Waits for the reply to one question."""
+    """Waits for the UDP reply to one query."""
 
     def __init__(self, query_id: bytes, raw_question: bytes) -> None:
         self.reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -69,7 +68,7 @@ class _ReplyProtocol(asyncio.DatagramProtocol):
 
 
 class Forwarder:
-    """Asks servers on `port`."""
+    """Forwards queries to upstream servers on `port`."""
 
     def __init__(
         self, *, port: int = 53, deadline: float = QUERY_TIMEOUT, stagger: float = STAGGER_DELAY
@@ -78,8 +77,11 @@ class Forwarder:
         self._penalized_until: dict[str, float] = {}
 
     async def forward(self, packet: bytes, raw_question: bytes, servers: Sequence[str]) -> bytes | None:
-        """The reply to the packet, under another id; None where no server gave any. Servers are asked in
-        order; the next one joins in as soon as the ones before failed or were silent for a while."""
+        """Return an upstream reply, which has a different query ID, or None if no server replied.
+
+        Servers are tried in order. The next one is queried as soon as an earlier one fails or the stagger
+        delay passes.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + self._deadline
         queue = deque(self._order_servers(servers, loop.time()) * ROUNDS)
@@ -106,14 +108,14 @@ class Forwarder:
             await self._cancel_pending(in_flight, loop.time(), winner)
 
     def _order_servers(self, servers: Sequence[str], now: float) -> list[str]:
-        # A name instead of an address would have to be looked up first, by us.
+        # Skip host names: resolving them would need this server.
         unique = [server for server in dict.fromkeys(servers) if _is_address(server)][:MAX_SERVERS]
         return sorted(unique, key=lambda server: self._penalized_until.get(server, 0) > now)
 
     async def _cancel_pending(
         self, in_flight: dict[asyncio.Task[bytes | None], str], now: float, winner: str
     ) -> None:
-        """Those that are still asked were silent longer than others, but for the one that answered `well`."""
+        """Cancel the outstanding queries and penalize their servers, except `winner`."""
         if len(self._penalized_until) > 64:
             self._penalized_until.clear()
         for task, server in in_flight.items():
@@ -123,7 +125,7 @@ class Forwarder:
         await asyncio.gather(*in_flight, return_exceptions=True)
 
     async def _query_server(self, server: str, packet: bytes, raw_question: bytes) -> bytes | None:
-        """One server's reply: by UDP, or by TCP if it was cut short."""
+        """Query one server over UDP, retrying over TCP if the reply is truncated."""
         try:
             reply = await self._query_udp(server, packet, raw_question)
         except OSError:

@@ -1,10 +1,8 @@
-"""One network's name server: its sockets, and what its clients may cost.
+"""One network's DNS server: socket I/O and per-client limits.
 
-What belongs here: reading, writing, limits. What does not: what is said (answers).
-
-A packet that came before is answered from memory with a look-up or two. Others are decoded, resolved and
-rendered, which costs many times as much, so clients are charged accordingly: one that asks without end, or
-makes up names, is ignored beyond its allowance while the others are served.
+A repeated query is answered from the cache with a lookup or two. A miss must be parsed, resolved and
+rendered, which costs many times more, and is charged accordingly. A client that floods the server or queries
+random names is ignored above its rate limit while the others are still served.
 """
 
 from __future__ import annotations
@@ -27,20 +25,23 @@ from swarmpy.ports.network import ResolveFunc
 log = logging.getLogger(__name__)
 
 MAX_BATCH = 128
-"""Packets read before others of the process get their turn…"""
+"""Maximum packets read before yielding to the event loop."""
 MAX_BATCH_MISSES = 8
-"""…and how many of them may be ones that are not remembered."""
+"""Maximum cache misses handled before yielding to the event loop."""
 ACCEPT_RETRY_DELAY = 1.0
-"""Seconds without accepting after that failed."""
+"""Seconds to pause after `accept` fails."""
 CACHE_MISS_COST = 20
-"""What a packet costs that is not remembered; one that is costs 1."""
+"""Rate limiter tokens charged for a cache miss; a hit costs 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class DnsLimits:
-    """Per network, but for `pending` (of the node; half of it at most for one network, a quarter for servers
-    that a service names, and as much is left for the node's own). `rate` and `burst` are a client's
-    remembered answers per second; others cost 20 times as much. `idle` in seconds."""
+    """DNS server limits, per network except for the `pending` ones.
+
+    `pending` limits the node's concurrent forwarded queries. One network may use half and one service's own
+    servers a quarter, and a quarter is reserved for the node's resolvers. `rate` (per second) and `burst`
+    count a client's cache hits; a miss costs 20 times as much. `idle_timeout` is in seconds.
+    """
 
     rate: float = 20_000
     burst: float = 10_000
@@ -52,11 +53,11 @@ class DnsLimits:
 
 
 Forward = Callable[[resolver.ForwardRequest, bytes, str], Awaitable[bytes | None]]
-"""(what, packet, client) to the reply, id included."""
+"""Forwards (request, packet, client) and returns the reply, including its ID."""
 
 
 class Zone:
-    """Serves a network at its pairs of sockets."""
+    """The DNS server for one network."""
 
     def __init__(self, network_id: str, resolve: ResolveFunc, forward: Forward, limits: DnsLimits) -> None:
         self.network_id = network_id
@@ -69,7 +70,7 @@ class Zone:
         self._accept_timers: list[asyncio.TimerHandle] = []
 
     def open(self, pairs: Sequence[ListenSockets]) -> None:
-        """Begin to serve; the sockets are ours from now on."""
+        """Start serving on these sockets, taking ownership of them."""
         loop = asyncio.get_running_loop()
         self._pairs = list(pairs)
         for pair in pairs:
@@ -77,7 +78,7 @@ class Zone:
             loop.add_reader(pair.udp, self._on_readable, pair)
 
     async def drain(self) -> None:
-        """Read nothing more, answer what was read, and close."""
+        """Stop reading, finish the pending queries and close."""
         self.stop_reading()
         try:
             if in_flight := [*self._tasks, *self._connections]:
@@ -86,7 +87,9 @@ class Zone:
             await self.close()
 
     def stop_reading(self) -> None:
-        """Read and accept nothing more. Who has these sockets as well finds there what we left."""
+        """Stop reading and accepting. Unread packets stay queued for another process that shares the
+        sockets.
+        """
         loop = asyncio.get_running_loop()
         for pair in self._pairs:
             loop.remove_reader(pair.udp)
@@ -96,7 +99,7 @@ class Zone:
         self._accept_timers.clear()
 
     async def close(self) -> None:
-        """Serve no longer."""
+        """Cancel the pending queries and close the sockets."""
         self.stop_reading()
         tasks = [*self._tasks, *self._connections]
         for task in tasks:
@@ -109,14 +112,14 @@ class Zone:
     # ------------------------------------------------------------------ UDP
 
     def _on_readable(self, pair: ListenSockets) -> None:
-        """The fast path: everything that every packet costs is in here."""
+        """Read and answer a batch of UDP queries. This is the hot path, so cache hits are handled inline."""
         receive, send = pair.udp.recvfrom, pair.udp.sendto
         entries, allow = self.cache.entries, self._rate_limiter.allow
         now, misses = time.monotonic(), 0
         for _ in range(MAX_BATCH):
             try:
                 packet, peer = receive(packets.MAX_QUERY_SIZE + 1)
-            except OSError:  # none left; or a network that is going away
+            except OSError:  # no more packets, or the network is being removed
                 return
             client = peer[0]
             cached = entries.get((client, packet[2:]))
@@ -128,7 +131,7 @@ class Zone:
                 if misses >= MAX_BATCH_MISSES:
                     return
                 continue
-            # A full buffer, or a client that is gone: it will ask again.
+            # The buffer is full or the client is gone; the client will retry.
             with contextlib.suppress(OSError):
                 send(packet[:2] + cached.next(), peer)
 
@@ -154,18 +157,21 @@ class Zone:
 
     # ------------------------------------------------------------------ TCP
 
-    # Not by asyncio.start_server: what a closed server had accepted, and not yet given to us, is lost.
+    # Not asyncio.start_server: closing it loses connections that it accepted but has not delivered.
 
     def _accept(self, pair: ListenSockets) -> None:
-        """Each that is accepted is ours in the same moment, and so awaited by who leaves."""
+        """Accept connections and register each one synchronously, so that `drain` waits for it."""
         for _ in range(MAX_BATCH_MISSES):
             try:
                 connection, peer = pair.tcp.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
-            except OSError as error:  # no more files: those who wait in the kernel's queue are taken later
+            except OSError as error:  # out of descriptors: clients wait in the listen backlog
                 log.warning(
-                    "no connection is accepted at %s for %g s: %s", pair.address, ACCEPT_RETRY_DELAY, error
+                    "cannot accept DNS connections, pausing: address=%s seconds=%g error=%s",
+                    pair.address,
+                    ACCEPT_RETRY_DELAY,
+                    error,
                 )
                 self._pause_accepting(pair)
                 return
@@ -188,7 +194,7 @@ class Zone:
 
     def _on_connection_done(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
         self._connections.pop(task, None)
-        if task.cancelled():  # before it began: nobody else closes it
+        if task.cancelled():  # cancelled before it started, so the socket is still open
             connection.close()
 
     async def _serve_connection(self, connection: socket.socket, client: str) -> None:
@@ -197,9 +203,9 @@ class Zone:
             while await self._serve_tcp_query(reader, writer, client):
                 pass
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
-            pass  # went away, or said nothing for too long
+            pass  # the client disconnected or was idle too long
         except asyncio.CancelledError:
-            pass  # made way for another client, or the zone closes; nobody awaits this task but us
+            pass  # evicted, or the zone is closing; only the zone awaits this task
         finally:
             if writer.transport.get_write_buffer_size():
                 writer.transport.abort()  # closing would wait for a client that does not read
@@ -207,8 +213,11 @@ class Zone:
                 writer.close()
 
     def _admit(self, client: str) -> bool:
-        """Whether one more connection may be. When all are taken, the client with the most gives up its
-        oldest, if it has more than the one who comes."""
+        """Return whether `client` may open another connection.
+
+        At the limit, evict the oldest connection of the client with the most, if it would still have more
+        than `client`.
+        """
         counts: dict[str, int] = {}
         for owner in self._connections.values():
             counts[owner] = counts.get(owner, 0) + 1
@@ -228,7 +237,7 @@ class Zone:
     async def _serve_tcp_query(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: str
     ) -> bool:
-        """One question and its answer; whether more may come."""
+        """Answer one query, and return whether to keep the connection open."""
         async with asyncio.timeout(self._limits.idle_timeout):
             packet = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
         if not self._rate_limiter.allow(client, CACHE_MISS_COST, time.monotonic()):

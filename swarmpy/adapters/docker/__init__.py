@@ -1,7 +1,4 @@
-"""The container engine's hand: ports.Engine over Docker's API.
-
-Nothing else belongs here.
-"""
+"""The `Engine` port, implemented over the Docker Engine API."""
 
 from swarmpy.adapters.docker.engine import DockerEngine
 

@@ -1,7 +1,5 @@
-"""How a Docker Engine is asked: connections, patience, refusals.
-
-What belongs here: calls on its socket, in the version of the API that it speaks. What does not: what it is
-asked (engine.py, networks.py, inspect_cache.py), translation (decoding.py).
+"""The HTTP client for the Docker Engine's socket: API version negotiation, timeouts and concurrency
+limits.
 """
 
 from __future__ import annotations
@@ -23,21 +21,23 @@ from swarmpy.ports import EngineError, EngineUnavailableError
 T = TypeVar("T")
 
 READ_TIMEOUT = 120.0
-"""Seconds without a byte after which the Engine counts as gone; a start on a loaded machine takes long."""
+"""Seconds without data before the Engine counts as unavailable. A start on a loaded host is slow."""
 MAX_REQUESTS = 64
-"""Calls under way at once. One that was given up counts until it is answered, or an Engine that hangs would
-be asked without end."""
+"""Maximum concurrent requests. An abandoned request counts until it completes, so that requests cannot pile
+up on a hung Engine.
+"""
 MAX_SLOW_REQUESTS = 512
-"""Likewise those that wait for a container's grace period, or until its volumes are filled."""
+"""The separate limit for requests that wait for a stop grace period or for volumes to be populated."""
 
 MAX_OUTAGE = 180.0
-"""Seconds for which an Engine that answers may say that what runs its containers is away: an upgrade restarts
-that, and does not take longer."""
+"""Seconds for which the Engine may report its container runtime as unavailable before that becomes an error.
+A runtime restart during an upgrade takes less.
+"""
 OUTAGE_RESET_AFTER = 20.0
-"""Seconds without such an answer after which the next one begins another outage."""
+"""Seconds without such a report after which the next one starts a new outage."""
 
 MAX_API_VERSION = "1.51"
-"""The API version of Engine 28.5. A newer Engine is spoken to in this one for as long as it supports it."""
+"""The API version of Engine 28.5. It is also used with newer Engines, as long as they support it."""
 
 Query = Mapping[str, str | int]
 
@@ -47,17 +47,19 @@ def _parse_version(version: str) -> tuple[int, ...]:
 
 
 class DockerClient:
-    """Calls to the Engine whose socket is at `url` (unix:///path)."""
+    """A client for the Engine socket at `url` (unix:///path)."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._session: aiohttp.ClientSession | None = None
         self._version = ""
-        """The negotiated API version. It may be another Engine once this one was away."""
+        """The negotiated API version. Reset on connection errors, because the Engine may have been
+        upgraded.
+        """
         self.has_answered = False
-        """Whether an Engine has ever answered here."""
+        """Whether the Engine has ever responded."""
         self._outage = (-math.inf, -math.inf)
-        """When the Engine first and last said so in the present outage, on the monotonic clock."""
+        """Monotonic times of the first and last report in the current runtime outage."""
         self._semaphores = {
             False: asyncio.Semaphore(MAX_REQUESTS),
             True: asyncio.Semaphore(MAX_SLOW_REQUESTS),
@@ -67,15 +69,15 @@ class DockerClient:
 
     @property
     def in_flight(self) -> int:
-        """How many calls wait for their answer, streams aside."""
+        """The number of requests in flight, excluding streams."""
         return len(self._tasks)
 
     async def close(self) -> None:
-        """Give up all calls, and drop all connections; the next call makes new ones."""
+        """Cancel all requests and close all connections. The next request reconnects."""
         tasks = tuple(self._tasks)
         for task in tasks:
             task.cancel()
-        for response in tuple(self._responses):  # a session that ends leaves its readers waiting
+        for response in tuple(self._responses):  # closing the session would leave their readers waiting
             response.close()
         await asyncio.gather(*tasks, return_exceptions=True)
         session, self._session = self._session, None
@@ -83,18 +85,18 @@ class DockerClient:
             await session.close()
 
     def gone_error(self, reason: object) -> EngineUnavailableError:
-        """That the Engine does not answer, and why."""
-        return EngineUnavailableError(f"the container engine at {self._url} does not answer: {reason}")
+        """Return the error for an unresponsive Engine."""
+        return EngineUnavailableError(f"the container engine at {self._url} is not responding: {reason}")
 
     async def request(
         self, method: str, path: str, *, query: Query | None = None, body: Mapping[str, Any] | None = None,
         read_timeout: float | None = READ_TIMEOUT, slow: bool = False,
     ) -> Any:  # fmt: skip
-        """The answer, from JSON. Who is cancelled leaves the call to be carried out.
+        """Send a request and return its decoded JSON. The request continues if the caller is cancelled.
 
-        `silence`: seconds that may pass without a byte, None: any number. `slow`: it counts among those that
-        may take long. Raises EngineError with the Engine's sentence, and EngineGoneError, whose cause is a
-        TimeoutError after a silence.
+        `read_timeout` is the allowed time without data, in seconds (None for no limit). `slow` counts the
+        request against `MAX_SLOW_REQUESTS`. Raise `EngineError` with the Engine's message, or
+        `EngineUnavailableError`, whose cause is a `TimeoutError` after a read timeout.
         """
         semaphore = self._semaphores[slow]
         await semaphore.acquire()
@@ -105,7 +107,7 @@ class DockerClient:
     async def run_shielded(
         self, work: Coroutine[Any, Any, T], on_done: Callable[[], None] = lambda: None
     ) -> T:
-        """What the work returns. Who is cancelled leaves it to go on; `over` is called when it has ended."""
+        """Run `work` shielded from cancellation and return its result. Call `on_done` when it ends."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
 
@@ -113,7 +115,7 @@ class DockerClient:
             self._tasks.discard(task)
             on_done()
             if not task.cancelled():
-                task.exception()  # maybe nobody waits any more, and asyncio would complain
+                task.exception()  # retrieve it, or asyncio warns if the caller is gone
 
         task.add_done_callback(done_callback)
         return await asyncio.shield(task)
@@ -128,7 +130,7 @@ class DockerClient:
             return msgspec.json.decode(raw) if raw else None
         except msgspec.DecodeError as error:
             raise EngineError(
-                f"what answers at {self._url} says {raw[:60]!r}, which is no JSON: is it a Docker Engine?"
+                f"the response from {self._url} is not JSON: {raw[:60]!r}; is it a Docker Engine?"
             ) from error
 
     @asynccontextmanager
@@ -136,7 +138,9 @@ class DockerClient:
         self, method: str, path: str, *, query: Query | None = None, body: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None, read_timeout: float | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
-        """The answer as soon as it begins, to be read inside; leaving ends the call. Raises as `ask` does."""
+        """Yield the response once its headers arrive; leaving the block ends it. Errors are as for
+        `request`.
+        """
         try:
             if not self._version:
                 self._version = await self._negotiate_version()
@@ -161,8 +165,11 @@ class DockerClient:
             ) from error
 
     def _escalate_outage(self, error: EngineError) -> EngineError:
-        """Callers wait for an Engine that is away. One that says so itself does not mend itself after long:
-        then they hear why it refuses."""
+        """Turn an `EngineUnavailableError` into a plain `EngineError` once the outage exceeds `MAX_OUTAGE`.
+
+        Callers wait for an unavailable Engine. After that long it is unlikely to recover, so they should get
+        the error.
+        """
         if not isinstance(error, EngineUnavailableError):
             return error
         now, (first, last) = time.monotonic(), self._outage
@@ -176,9 +183,9 @@ class DockerClient:
             engine = msgspec.json.decode(raw, type=dict[str, Any])
             newest = min(str(engine["ApiVersion"]), MAX_API_VERSION, key=_parse_version)
             return max(newest, str(engine.get("MinAPIVersion") or newest), key=_parse_version)
-        except (msgspec.MsgspecError, KeyError, ValueError):  # whoever answers in its place, it is not there
+        except (msgspec.MsgspecError, KeyError, ValueError):  # something other than an Engine responded
             raise self.gone_error(
-                f"asked for its version, it says {raw[:60]!r}; is it a Docker Engine?"
+                f"unexpected response to GET /version: {raw[:60]!r}; is it a Docker Engine?"
             ) from None
 
     def _send(

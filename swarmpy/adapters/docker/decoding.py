@@ -1,7 +1,4 @@
-"""Docker's JSON to the small types of the port: containers, log frames, errors.
-
-What belongs here: pure translation, and what Docker's words really mean. What does not: any request.
-"""
+"""Pure decoding of Docker Engine responses into the port's types: containers, log frames and errors."""
 
 from __future__ import annotations
 
@@ -19,36 +16,37 @@ from swarmpy.ports import EngineError, EngineUnavailableError, LogFrame, Observe
 _EXITED = re.compile(r"Exited \((\d+)\)")
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _DEFAULT_HEALTH_RETRIES = 3
-"""Probes that fail in a row until a container is unhealthy, where its health check does not say it."""
+"""Docker's default number of consecutive failed probes before a container is unhealthy."""
 _STREAMS = {1: "stdout", 2: "stderr"}
 _SYSTEM_ERR_STREAM = 3
-"""The stream in which the Engine says why there is no more output, without a time."""
+"""The stream on which the Engine reports why the output ended. Its frames have no timestamp."""
 _PLUGIN_KINDS = {
     "docker.volumedriver": "Volume",
     "docker.networkdriver": "Network",
     "docker.logdriver": "Log",
 }
-"""What a managed plugin can do, in the words of GET /info."""
+"""Managed plugin capabilities, mapped to their names in GET /info."""
 _HEADER = struct.Struct(">BxxxL")
 MAX_TTY_LINE = 16 * ((16 << 10) + 31)
-"""Bytes of a terminal's line that are held back until it ends: full-screen programs never end one. The Engine
-keeps it in pieces of 16 KiB, each with a stamp, and none of these is to be cut in two."""
+"""Maximum bytes buffered for one TTY line; full-screen programs never end a line. It is a multiple of the
+Engine's 16 KiB pieces plus their timestamps, so that no timestamp is split.
+"""
 _RUNTIME_UNAVAILABLE = re.compile(
     r"code = unavailable|transport is closing|client connection is closing|shutting down|: unavailable\Z",
     re.IGNORECASE,
 )
-"""In a 5xx: dockerd answers, but what runs its containers does not, or it is about to go."""
+"""Matches a 5xx response in which dockerd reports that its runtime is down or that it is shutting down."""
 _VOLUME_PLUGIN_PREFIX = "VolumeDriver."
-"""Then what a volume's plugin asks is away, and the Engine is not: another node may do better."""
+"""Marks an error from a volume plugin's backend rather than the Engine; another node may succeed."""
 _STALE_SHIM = re.compile(r"id already in use|shim\b.*: mkdir .*: file exists")
-"""Of a start, after the Engine died in the middle of one: what is left of that is in the way for good."""
+"""Matches a start that is permanently blocked by leftovers from an Engine crash during an earlier start."""
 _SUBNET_CONFLICT = re.compile(
     r"\A(?>.*?cannot program address )(\S+) (?>.*?conflicts with existing route )(?>.*?Dst: )(\S+)", re.DOTALL
 )
 
 
 def split_reference(image: str) -> tuple[str, str]:
-    """An image's name, and its tag or digest: "latest" unless it says."""
+    """Split an image reference into its name and its tag or digest, which defaults to "latest"."""
     name, digest = image.partition("@")[::2]
     if digest:
         return name, digest
@@ -57,12 +55,12 @@ def split_reference(image: str) -> tuple[str, str]:
 
 
 def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
-    """A container from GET /containers/ID/json."""
+    """Decode a container from GET /containers/ID/json."""
     state = inspected.get("State") or {}
     health = state.get("Health") or {}
     check = (inspected.get("Config") or {}).get("Healthcheck") or {}
     log = health.get("Log") or []
-    alive = bool(state.get("Running"))  # of an ended container, the Engine's word on its health is arbitrary
+    alive = bool(state.get("Running"))  # the health of an exited container is arbitrary
     return ObservedContainer(
         id=str(inspected["Id"]),
         name=str(inspected.get("Name", "")).lstrip("/"),
@@ -83,9 +81,9 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
 
 
 def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """GET /info with the enabled ones of GET /plugins in its lists, by their names there: with the tag."""
+    """Return GET /info with the enabled plugins from GET /plugins added, named with their tags."""
     names = {kind: list(known or ()) for kind, known in (info.get("Plugins") or {}).items()}
-    for plugin in sorted(plugins, key=lambda item: str(item["Name"])):  # the Engine has them in any order
+    for plugin in sorted(plugins, key=lambda item: str(item["Name"])):  # the Engine's order is arbitrary
         types = plugin["Config"]["Interface"]["Types"] if plugin["Enabled"] else None
         for interface in types or ():  # "docker.volumedriver/1.0"
             kind = _PLUGIN_KINDS.get(interface.partition("/")[0])
@@ -95,7 +93,7 @@ def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str,
 
 
 def container_from_list(listed: Mapping[str, Any]) -> ObservedContainer:
-    """What the entry in GET /containers/json tells of a container: all there is to one that never ran."""
+    """Decode an entry of GET /containers/json. The result is complete only for a container that never ran."""
     status = str(listed.get("Status") or "")
     code, health = _EXITED.match(status), _HEALTH.search(status)
     return ObservedContainer(
@@ -122,8 +120,11 @@ def _network_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _health_status(health: Mapping[str, Any], retries: int = _DEFAULT_HEALTH_RETRIES) -> str:
-    """The Engine also says "unhealthy" while nobody probes (a paused container, or one just unpaused): then
-    fewer probes have failed than it takes, and the truth is that it is not known yet. No listing tells."""
+    """Return the health status, mapping "unhealthy" to "starting" if fewer than `retries` probes failed.
+
+    The Engine also reports "unhealthy" while no probes run (paused, or just unpaused), when the health is
+    really unknown. A listing cannot distinguish the two.
+    """
     status = str(health.get("Status") or "")
     if status == "none":
         return ""
@@ -143,13 +144,11 @@ def _published_ports(published: Mapping[str, Any]) -> tuple[tuple[str, int, int]
 
 
 def decode_error(status: int, body: bytes) -> EngineError:
-    """An answer of status 400 or more, as the port's error with the Engine's own sentence."""
+    """Convert a response with status 400 or above to an `EngineError` with the Engine's message."""
     try:
         message = str(json.loads(body)["message"])
     except (ValueError, LookupError, TypeError):
-        message = (
-            body.decode(errors="replace").strip() or f"the container engine answers with status {status}"
-        )
+        message = body.decode(errors="replace").strip() or f"the container engine returned status {status}"
     if status >= 500 and _VOLUME_PLUGIN_PREFIX not in message and _RUNTIME_UNAVAILABLE.search(message):
         return EngineUnavailableError(message)
     conflict = status == 409 or _STALE_SHIM.search(message) is not None
@@ -157,20 +156,22 @@ def decode_error(status: int, body: bytes) -> EngineError:
 
 
 def _clarify_message(message: str) -> str:
-    """What the Engine says in a way that helps nobody, in a sentence."""
+    """Rewrite the Engine's obscure subnet conflict error; return other messages unchanged."""
     match = _SUBNET_CONFLICT.search(message)
     if match is None:
         return message
     return (
-        f"two networks of the container share addresses ({match[1]} and {match[2]}); one of them may be the "
-        "Engine's docker_gwbridge, by which containers reach the outside: make the cluster's network anew "
-        "with another --subnet"
+        f"two of the container's networks have overlapping subnets ({match[1]} and {match[2]}); one "
+        "may be the Engine's docker_gwbridge, which carries outbound traffic: recreate the cluster "
+        "network with a different --subnet"
     )
 
 
 async def multiplexed_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIterator[LogFrame]:
-    """Docker's framed output (8-byte header: stream, length): one LogFrame per frame. Raises EngineError
-    with what the Engine says where it cannot read on, such as in a damaged file."""
+    """Yield a `LogFrame` per frame of Docker's multiplexed stream (8-byte header: stream, length).
+
+    Raise `EngineError` if the Engine reports a read error, such as a corrupt log file.
+    """
     buffer = bytearray()
     async for chunk in chunks:
         buffer += chunk
@@ -189,8 +190,10 @@ async def multiplexed_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> 
 
 
 async def tty_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIterator[LogFrame]:
-    """The raw output of a terminal: no frames; cut into lines so that stamps can be told from text. All
-    pieces of a line have the same one."""
+    """Yield frames from unframed TTY output, split into lines to separate timestamps from text.
+
+    All pieces of a line have the same timestamp.
+    """
     time = ""
     async for piece in split_lines(chunks, MAX_TTY_LINE):
         frame = LogFrame("stdout", piece, time) if time else _log_frame("stdout", piece, timestamps)
@@ -201,7 +204,7 @@ async def tty_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIte
 
 
 async def split_lines(chunks: AsyncIterator[bytes], max_length: float = math.inf) -> AsyncIterator[bytes]:
-    """Whole lines, with their ends; at last what remains. One that grows beyond `longest` comes in pieces."""
+    """Yield lines with their terminators, then any remainder. Lines over `max_length` come in pieces."""
     rest = b""
     async for chunk in chunks:
         *complete, rest = (rest + chunk).split(b"\n")
@@ -215,11 +218,11 @@ async def split_lines(chunks: AsyncIterator[bytes], max_length: float = math.inf
 
 
 def parse_json_line(line: bytes) -> dict[str, Any]:
-    """A line of a JSON stream. Raises ConnectionError where the Engine went in the middle of it."""
+    """Parse one line of a JSON stream. Raise `ConnectionError` if it was truncated."""
     try:
         value = json.loads(line)
     except ValueError:
-        raise ConnectionError(f"its answer broke off after {line[-60:]!r}") from None
+        raise ConnectionError(f"the response was truncated after {line[-60:]!r}") from None
     return value if isinstance(value, dict) else {}
 
 

@@ -1,8 +1,4 @@
-"""ports.Engine over a Docker Engine's socket (API 1.41, Engine 20.10, to current).
-
-What belongs here: which call does what the port says, with Docker's own JSON for bodies. What does not: how
-the Engine is called (client.py), what is run when (plan/agent/tasks/reconcile, agent/tasks/worker), translation (decoding.py).
-"""
+"""`DockerEngine`: the `Engine` port over a Docker Engine's socket, for API 1.41 (Engine 20.10) and later."""
 
 from __future__ import annotations
 
@@ -41,14 +37,14 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 EVENT_ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
-"""Events that change what ContainerSeen shows; the rest (exec_…, attach, top) is noise."""
+"""Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
 
 LOG_FRAMES_PER_YIELD = 64
-"""Frames of output after which others have their turn."""
+"""Log frames delivered before yielding to the event loop."""
 
 
 class DockerEngine:
-    """A Docker Engine at `url` (unix:///path). To be used by one event loop."""
+    """A Docker Engine at `url` (unix:///path). Use it from a single event loop."""
 
     def __init__(self, url: str = "unix:///var/run/docker.sock") -> None:
         self.url = url
@@ -57,7 +53,7 @@ class DockerEngine:
         self._task_cache, self._standalone_cache = InspectCache(), InspectCache(always_inspect=True)
 
     async def close(self) -> None:
-        """Drop all connections; the Engine is connected to again when it is used again."""
+        """Close all connections. The next call reconnects."""
         await self.client.close()
 
     async def _checked(self, request: Awaitable[T]) -> T:
@@ -66,13 +62,13 @@ class DockerEngine:
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             detail = f"{type(error).__name__}: {error}"
             raise EngineError(
-                f"the container engine at {self.url} gave an answer that cannot be understood ({detail})"
+                f"the container engine at {self.url} returned a malformed response ({detail})"
             ) from error
 
-    # ------------------------------------------------------------ looking
+    # ------------------------------------------------------------ queries
 
     async def info(self) -> Mapping[str, Any]:
-        """GET /info, with the plugins that the Engine manages: it lists them apart from the others."""
+        """Return GET /info, adding the managed plugins, which the Engine lists separately."""
         return await self._checked(self._info())
 
     async def _info(self) -> Mapping[str, Any]:
@@ -81,21 +77,21 @@ class DockerEngine:
             return with_managed_plugins(info, await self.client.request("GET", "/plugins"))
         except EngineUnavailableError:
             raise
-        except EngineError as error:  # such as of an Engine that manages none
-            logger.debug("the Engine's managed plugins cannot be listed: %s", error)
+        except EngineError as error:  # such as an Engine without plugin support
+            logger.debug("cannot list managed Engine plugins: error=%s", error)
             return info
 
     async def version(self) -> Mapping[str, Any]:
-        """GET /version."""
+        """Return GET /version."""
         result: Mapping[str, Any] = await self._checked(self.client.request("GET", "/version"))
         return result
 
     async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
-        """Containers that carry every label, running or not."""
+        """Return the containers that have all of `labels`, running or not."""
         return await self._checked(self._task_cache.containers(self.client, list(labels)))
 
     async def inspect(self, container_id: str) -> ObservedContainer:
-        """One container. Raises EngineError(missing=True)."""
+        """Inspect a container. Raise `EngineError` with `missing` set if it does not exist."""
 
         async def fetch() -> ObservedContainer:
             return container_from_inspect(
@@ -105,7 +101,7 @@ class DockerEngine:
         return await self._checked(fetch())
 
     async def has_image(self, image: str) -> bool:
-        """Whether the reference resolves locally."""
+        """Return whether the image is present locally."""
         try:
             await self._checked(self.client.request("GET", f"/images/{quote(image, safe='/:@')}/json"))
         except EngineError as error:
@@ -114,10 +110,10 @@ class DockerEngine:
             return False
         return True
 
-    # ------------------------------------------------------------ acting
+    # ------------------------------------------------------------ pull and create
 
     async def pull(self, image: str, auth: str = "") -> None:
-        """Pull. A cancelled pull is ended at the Engine too."""
+        """Pull an image. Cancelling the call also cancels the pull in the Engine."""
         name, tag = split_reference(image)
         try:
             await self._checked(self._pull({"fromImage": name, "tag": tag}, auth))
@@ -126,23 +122,25 @@ class DockerEngine:
         except EngineError as error:
             if name in str(error):
                 raise
-            raise EngineError(f"{image} cannot be pulled: {error}", missing=error.missing) from error
+            raise EngineError(f"cannot pull {image}: {error}", missing=error.missing) from error
 
     async def _pull(self, query: Mapping[str, str], auth: str) -> None:
         headers = {"X-Registry-Auth": auth} if auth else {}
         async with self.client.stream("POST", "/images/create", query=query, headers=headers) as response:
             async for line in split_lines(response.content.iter_any()):
                 progress = parse_json_line(line) if line.strip() else {}
-                if "errorDetail" in progress or "error" in progress:  # the second is deprecated
+                if "errorDetail" in progress or "error" in progress:  # "error" is deprecated
                     detail = progress.get("errorDetail")
                     message = detail.get("message") if isinstance(detail, dict) else None
                     raise EngineError(str(message or progress.get("error") or detail))
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
-        """POST /containers/create. Raises NameTakenError, and EngineError for any other conflict."""
+        """Create a container. Raise `NameConflictError` if the name is taken, or `EngineError` for other
+        conflicts.
+        """
 
         async def send_create() -> str:
-            # For as long as it takes: the Engine fills new volumes first, and says nothing meanwhile.
+            # No timeout: the Engine sends nothing while it populates new volumes.
             created = await self.client.request(
                 "POST", "/containers/create", query={"name": name}, body=config, read_timeout=None, slow=True
             )
@@ -151,9 +149,8 @@ class DockerEngine:
         try:
             return await self._checked(send_create())
         except EngineError as error:
-            name_taken = error.conflict and "already in use" in str(
-                error
-            )  # a volume of another driver is none
+            # A volume driver mismatch is also a conflict.
+            name_taken = error.conflict and "already in use" in str(error)
             raise (NameConflictError(str(error)) if name_taken else error) from None
 
     # ------------------------------------------------------------ networks
@@ -161,17 +158,18 @@ class DockerEngine:
     async def ensure_network(
         self, name: str, network_id: str, config: Mapping[str, Any] | None = None
     ) -> None:
-        """A local network of our driver: addresses are ours (null IPAM), and arrive with each endpoint."""
+        """Ensure that the local network exists. By default it uses swarmpy's driver with null IPAM."""
 
         async def ensure() -> None:
-            # The Engine makes two of one name for two who ask at once, and then accepts it from nobody.
+            # Concurrent creates can yield two networks with one name, which the Engine then rejects as
+            # ambiguous.
             async with self._network_lock:
                 await nets.ensure(self.client, name, network_id, config)
 
         await self._checked(self.client.run_shielded(ensure()))
 
     async def networks(self) -> Mapping[str, str]:
-        """Networks of ours: cluster-wide id by name."""
+        """Return the cluster network ID of each local swarmpy network, by name."""
 
         async def fetch() -> dict[str, str]:
             found = await nets.list_networks(self.client, label=nets.NETWORK_LABEL)
@@ -180,7 +178,7 @@ class DockerEngine:
         return await self._checked(fetch())
 
     async def remove_network(self, name: str) -> None:
-        """Remove it; missing is fine."""
+        """Remove a network, if it exists."""
         try:
             await nets.remove(self.client, name)
         except EngineError as error:
@@ -190,7 +188,7 @@ class DockerEngine:
     async def connect(
         self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
     ) -> None:
-        """One more network for a container that does not run yet."""
+        """Connect a container that has not started yet to an additional network."""
         endpoint = {"DriverOpts": dict(options), "Aliases": list(aliases) or None}
         config = {"Container": container_id, "EndpointConfig": endpoint}
         try:
@@ -199,7 +197,7 @@ class DockerEngine:
             self._task_cache.invalidate(container_id)
 
     async def disconnect(self, container_id: str, network: str) -> None:
-        """Disconnect by force; not connected, or gone, is fine."""
+        """Force-disconnect a container, ignoring one that is missing or not connected."""
         config = {"Container": container_id, "Force": True}
         try:
             await self.client.request("POST", f"/networks/{network}/disconnect", body=config)
@@ -210,20 +208,20 @@ class DockerEngine:
             self._task_cache.invalidate(container_id)
 
     async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
-        """Containers on networks of ours that carry no such label."""
+        """Return the containers on swarmpy networks that lack the label `without`."""
         return await self._checked(nets.connected_containers(self.client, self._standalone_cache, without))
 
-    # ------------------------------------------------------------ running
+    # ------------------------------------------------------------ container lifecycle
 
     async def start(self, container_id: str) -> None:
-        """Start it; started already is fine."""
+        """Start a container, unless it is already running."""
         try:
             await self.client.request("POST", f"/containers/{container_id}/start")
         finally:
             self._task_cache.invalidate(container_id)
 
     async def stop(self, container_id: str, grace_seconds: float) -> None:
-        """Stop signal, then SIGKILL after the grace period, which the Engine counts in whole seconds."""
+        """Send the stop signal, then SIGKILL after the grace period, rounded up to whole seconds."""
         grace = math.ceil(grace_seconds)
         try:
             await self.client.request(
@@ -237,7 +235,9 @@ class DockerEngine:
             self._task_cache.invalidate(container_id)
 
     async def remove(self, container_id: str) -> None:
-        """Remove by force, with anonymous volumes; missing, or being removed already, is fine."""
+        """Force-remove a container and its anonymous volumes, unless it is missing or already being
+        removed.
+        """
         try:
             await self.client.request("DELETE", f"/containers/{container_id}", query={"v": 1, "force": 1})
         except EngineError as error:
@@ -250,7 +250,7 @@ class DockerEngine:
     # ------------------------------------------------------------ streams
 
     async def events(self) -> AsyncIterator[EngineEvent]:
-        """Container events from now on. Raises EngineGoneError when the Engine goes."""
+        """Yield new container events. Raise `EngineUnavailableError` when the stream ends."""
         query = {"filters": json.dumps({"type": ["container"], "event": list(EVENT_ACTIONS)})}
         self._task_cache.begin_stream()
         watchdog = asyncio.create_task(self._watch_healthchecks(), name="probes")
@@ -277,11 +277,11 @@ class DockerEngine:
             try:
                 last_probes = await self._checked(healthchecks.restart_stalled(self.client, last_probes))
             except EngineError as error:
-                logger.info("whether health checks go on cannot be seen: %s", error)
+                logger.info("cannot check for stalled health checks: error=%s", error)
             await asyncio.sleep(healthchecks.POLL_INTERVAL)
 
     async def logs(self, container_id: str, query: LogQuery) -> AsyncIterator[LogFrame]:
-        """Output frames; with query.follow until the container stops."""
+        """Yield a container's log frames; with `query.follow`, until it stops."""
         params: dict[str, str | int] = {
             "stdout": int(query.stdout),
             "stderr": int(query.stderr),
@@ -303,7 +303,6 @@ class DockerEngine:
             async for frame in framing(response.content.iter_any(), query.timestamps):
                 yield frame
                 count += 1
-                if (
-                    not count % LOG_FRAMES_PER_YIELD
-                ):  # thousands may be there already, and nothing else would happen
+                # Thousands of buffered frames would otherwise block the event loop.
+                if not count % LOG_FRAMES_PER_YIELD:
                     await asyncio.sleep(0)

@@ -1,9 +1,8 @@
-"""Health checks that an Engine forgot. Versions before 23 do not go on with them when they are restarted and
-leave their containers running (moby #41871): what was healthy stayed so for ever, and a task that was just
-starting never got further. Such an Engine begins them anew when the container is paused and goes on.
+"""A workaround for health checks that stall after an Engine restart (moby #41871).
 
-What belongs here: noticing that nobody probes, and that pause, of milliseconds. What does not: what a
-container's health means (decoding.py).
+Engines before 23 do not resume the health checks of containers that kept running. A healthy container then
+stays healthy indefinitely, and a starting task never progresses. Pausing and unpausing the container, which
+takes milliseconds, restarts the checks.
 """
 
 from __future__ import annotations
@@ -24,24 +23,25 @@ from swarmpy.ports import EngineError, EngineUnavailableError
 logger = logging.getLogger(__name__)
 
 AFFECTED_VERSIONS = range(17, 23)
-"""Major versions of such Engines."""
+"""Major versions of the affected Engines."""
 POLL_INTERVAL = 60.0
-"""Seconds between looks at whether tasks' containers are probed."""
+"""Seconds between checks for stalled health checks."""
 OVERDUE_GRACE = 30.0
-"""Seconds for which a probe may be overdue: one that hangs takes longer than it may."""
+"""Seconds by which a probe may be overdue; a hung probe can overrun its timeout."""
 HEALTH_STATES = ("starting", "healthy", "unhealthy")
 DEFAULT_PERIOD_NS = 30 * 10**9
-"""Docker's interval and timeout where a health check does not say, ns."""
+"""Docker's default health check interval and timeout, in ns."""
 UNPAUSE_TIMEOUT = 5.0
-"""Seconds that an Engine has to let a container go on while this daemon ends."""
+"""Timeout for unpausing a container during daemon shutdown, in seconds."""
 
 LastProbes = Mapping[str, tuple[str, float]]
-"""When the last probe of each container ended, in the Engine's words, and since when we know that, on the
-monotonic clock: clocks jump, and a machine that slept looks as if nobody had probed for long."""
+"""Per container: the Engine's end time for the last probe, and the monotonic time when it was first seen. The
+wall clock is not used, because a clock jump or a suspend would look like a stall.
+"""
 
 
 async def restart_stalled(client: DockerClient, previous: LastProbes) -> LastProbes:
-    """See to it once that the containers of tasks are probed, by what was seen before. Raises EngineError."""
+    """Restart the task health checks that have stalled since `previous`. Raise `EngineError` on failure."""
     version = re.match(r"\d+", str((await client.request("GET", "/version")).get("Version")))
     if version is None or int(version[0]) not in AFFECTED_VERSIONS:
         return {}
@@ -58,7 +58,7 @@ async def _check_container(
     try:
         inspected = await client.request("GET", f"/containers/{container_id}/json")
     except EngineError:
-        return previous  # it is gone by now, or damaged
+        return previous  # the container is gone or damaged
     check = inspected["Config"].get("Healthcheck") or {}
     probes = (inspected["State"].get("Health") or {}).get("Log") or [{"End": "none yet"}]
     ended, now = str(probes[-1]["End"]), time.monotonic()
@@ -71,22 +71,22 @@ async def _check_container(
         + OVERDUE_GRACE
     ):
         return previous
-    logger.warning("the health check of container %s ended, and begins anew", container_id)
+    logger.warning("restarting stalled health check: container=%s", container_id)
     await client.run_shielded(_restart_healthcheck(client, f"/containers/{container_id}"))
-    return ended, math.inf  # once, until it is probed again
+    return ended, math.inf  # do not restart it again until a probe has run
 
 
 async def _restart_healthcheck(client: DockerClient, path: str) -> None:
     try:
-        with suppress(EngineUnavailableError):  # it may be paused all the same
+        with suppress(EngineUnavailableError):  # the pause may still have taken effect
             await client.request("POST", path + "/pause")
         await _unpause(client, path)
-    except asyncio.CancelledError:  # this daemon ends, and nobody else would do it
+    except asyncio.CancelledError:  # daemon shutdown: do not leave the container paused
         with suppress(EngineError):
             await client.request("POST", path + "/unpause", read_timeout=UNPAUSE_TIMEOUT)
         raise
     except EngineError:
-        pass  # somebody else paused it, or it has ended
+        pass  # already paused by someone else, or exited
 
 
 async def _unpause(client: DockerClient, path: str) -> None:

@@ -1,8 +1,4 @@
-"""What the Engine's containers are like, asked no more often than it takes.
-
-What belongs here: inspecting what was listed, and how long the answer counts. What does not: translation
-(decoding.py), when anybody looks (agent/tasks/worker.py).
-"""
+"""A cache of container inspect results, invalidated by Engine events and listings."""
 
 from __future__ import annotations
 
@@ -21,17 +17,18 @@ from swarmpy.ports import EngineError, EngineUnavailableError, ObservedContainer
 logger = logging.getLogger(__name__)
 
 INSPECT_TIMEOUT = 5.0
-"""Seconds for which one container may hold up the look at all of them. The Engine is there: it has just
-listed them."""
+"""Seconds for which one container may delay a poll. It is short because the Engine has just responded to the
+listing.
+"""
 RETRY_INTERVAL, FIRST_RETRY_INTERVAL = 60.0, 10.0
-"""Seconds until one that did not answer is asked again; SOON where nothing is known of it but the listing."""
+"""Seconds before retrying an inspect that timed out. The shorter applies if none has succeeded yet."""
 MAX_TIMEOUTS = 3
-"""So many in one look that do not answer are the Engine's fault."""
+"""Number of inspect timeouts in one poll after which the Engine counts as unavailable."""
 _LIVE_STATES = ("running", "paused", "restarting")
 
 
 async def list_containers(client: DockerClient, **filters: list[str]) -> list[Mapping[str, Any]]:
-    """All containers, running or not, that match these filters."""
+    """Return the containers that match `filters`, running or not."""
     wanted = json.dumps({kind: values for kind, values in filters.items() if values})
     found: list[Mapping[str, Any]] = await client.request(
         "GET", "/containers/json", query={"all": 1, "filters": wanted}
@@ -40,35 +37,38 @@ async def list_containers(client: DockerClient, **filters: list[str]) -> list[Ma
 
 
 class InspectCache:
-    """What was seen last counts while the listing and the stream of events both say that nothing changed: a
-    node with hundreds of containers is listed every few seconds. `whole`: what is in no listing is needed, of
-    whose changes no event tells: each look asks for it, and the last answer has to do where none comes."""
+    """Caches inspect results while neither the listing nor the event stream shows a change.
+
+    A node with hundreds of containers is polled every few seconds. Set `always_inspect` if fields are needed
+    that neither listings nor events cover. Every poll then inspects, and falls back to the last result on
+    failure.
+    """
 
     def __init__(self, *, always_inspect: bool = False) -> None:
         self._always_inspect = always_inspect
         self.streams = 0
-        """Streams of events that are open: without one, nothing is remembered."""
+        """Number of open event streams. Nothing is cached without one."""
         self._cached: dict[str, tuple[tuple[str, ...], ObservedContainer]] = {}
         self._generations: dict[str, int] = {}
         self._last_inspected: dict[str, ObservedContainer] = {}
-        """What the last inspect said, out of date or not: for those that do not answer any more."""
+        """The last inspect result, even if stale, as a fallback when an inspect fails."""
         self._timed_out_at: dict[str, float] = {}
-        """When a container did not answer, on the monotonic clock."""
+        """Monotonic time of each container's last inspect timeout."""
 
     async def containers(self, client: DockerClient, labels: list[str]) -> list[ObservedContainer]:
-        """Those that carry every label, running or not."""
+        """Return the containers that have all of `labels`, running or not."""
         return await self.inspect_listed(client, await list_containers(client, label=labels))
 
     async def inspect_listed(
         self, client: DockerClient, listed: list[Mapping[str, Any]]
     ) -> list[ObservedContainer]:
-        """These and no others, as they were just listed."""
+        """Inspect the containers of a fresh listing, and evict all others from the cache."""
         found, started = list[ObservedContainer](), time.monotonic()
         for entry in listed:
             if (observed := await self._inspect(client, entry)) is not None:
                 found.append(observed)
             if sum(at >= started for at in self._timed_out_at.values()) >= MAX_TIMEOUTS:
-                raise client.gone_error("it lists containers, and tells no more of them")
+                raise client.gone_error("it lists containers, but inspecting them times out")
         present = {container.id for container in found}
         for table in (self._cached, self._last_inspected, self._timed_out_at):
             for gone in set(table) - present:
@@ -76,11 +76,9 @@ class InspectCache:
         return found
 
     async def _inspect(self, client: DockerClient, listed: Mapping[str, Any]) -> ObservedContainer | None:
-        """A listed container, None once it is gone. One that cannot be inspected must not hide the others."""
+        """Inspect a listed container, or return None if it is gone. One failure must not hide the others."""
         if listed.get("State") == "created" and not self._always_inspect:
-            return container_from_list(
-                listed
-            )  # which says it all; an inspect waits for its start, and that can hang
+            return container_from_list(listed)  # an inspect would block on its start, which can hang
         container_id, signature = str(listed["Id"]), _signature(listed)
         cached = self._cached.get(container_id)
         if cached is not None and self.streams and cached[0] == signature:
@@ -94,7 +92,7 @@ class InspectCache:
         ):
             return self._fallback(listed)
         generation = self._generations.get(container_id, 0)
-        # What became of one that has ended is judged once, and the listing does not tell enough.
+        # An exit is evaluated only once and the listing lacks the details, so wait longer.
         timeout = (
             INSPECT_TIMEOUT
             if inspected_before or self._always_inspect or listed.get("State") in _LIVE_STATES
@@ -106,24 +104,28 @@ class InspectCache:
         except EngineUnavailableError as error:
             if timeout == READ_TIMEOUT or not isinstance(error.__cause__, TimeoutError):
                 raise
-            logger.warning("container %s cannot be inspected in %g s: it is let be", container_id, timeout)
+            logger.warning(
+                "container inspect timed out, skipping: container=%s timeout=%gs", container_id, timeout
+            )
             self._timed_out_at[container_id] = time.monotonic()
             return self._fallback(listed)
         except EngineError as error:
             if error.missing:
                 return None
-            logger.debug("container %s cannot be inspected: %s", container_id, error)
+            logger.debug("cannot inspect container: container=%s error=%s", container_id, error)
             return self._fallback(listed)
         self._timed_out_at.pop(container_id, None)
         self._last_inspected[container_id] = observed
-        # The health of one that was just unpaused has one name for "nobody knows" and for "its probes fail".
+        # Just after an unpause, the listing shows "unhealthy" both for unknown health and for failing probes.
         ambiguous = observed.health == "starting" and "(unhealthy)" in signature
         if self.streams and not ambiguous and self._generations.get(container_id, 0) == generation:
             self._cached[container_id] = (signature, observed)
         return observed
 
     def _fallback(self, listed: Mapping[str, Any]) -> ObservedContainer:
-        """A container that does not answer: as it was seen last, unless the listing knows better."""
+        """Return the last inspect result updated from the listing, for a container that cannot be
+        inspected.
+        """
         current, last = container_from_list(listed), self._last_inspected.get(str(listed["Id"]))
         if last is None:
             return current
@@ -134,29 +136,31 @@ class InspectCache:
         return replace(last, health=current.health)
 
     def invalidate(self, container_id: str) -> None:
-        """What was seen of it is out of date."""
+        """Mark a container's cached state as stale."""
         self._generations[container_id] = self._generations.get(container_id, 0) + 1
         self._cached.pop(container_id, None)
         self._timed_out_at.pop(container_id, None)
 
     def remove(self, container_id: str) -> None:
-        """It is gone."""
+        """Drop all state for a removed container."""
         for table in (self._cached, self._generations, self._last_inspected, self._timed_out_at):
             table.pop(container_id, None)
 
     def begin_stream(self) -> None:
-        """Events are heard from now on; what was seen before may have changed unheard."""
+        """Register an open event stream, and clear the cache because earlier events may have been missed."""
         self._cached.clear()
         self.streams += 1
 
     def end_stream(self) -> None:
-        """They are not heard any more."""
+        """Unregister an event stream."""
         self.streams -= 1
 
 
 def _merge_inspected(current: ObservedContainer, last: ObservedContainer) -> ObservedContainer:
-    """What was just listed, with what no listing tells. The namespace is another after each start, as the
-    endpoints are."""
+    """Add the fields that only an inspect provides to a listed container.
+
+    The namespace changes on every start, as do the endpoints, so it is kept only if they are unchanged.
+    """
     options = {name: last.options[name] for name, _ in current.networks if name in last.options}
     current = replace(current, options=options, hostname=last.hostname)
     if (current.state, current.networks) != (last.state, last.networks):
@@ -165,5 +169,5 @@ def _merge_inspected(current: ObservedContainer, last: ObservedContainer) -> Obs
 
 
 def _signature(listed: Mapping[str, Any]) -> tuple[str, ...]:
-    """What a listing tells of a container's state: "exited", "(137)"; "running", "(healthy)"."""
+    """Return the state shown in a listing, such as ("exited", "(137)") or ("running", "(healthy)")."""
     return (str(listed.get("State", "")), *re.findall(r"\([^)]*\)", str(listed.get("Status", ""))))

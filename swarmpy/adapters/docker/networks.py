@@ -1,7 +1,4 @@
-"""The Engine's networks of ours: making one, and finding what is connected to any of them.
-
-What belongs here: calls about networks. What does not: what the port promises of them (engine.py).
-"""
+"""The Engine's local counterparts of cluster networks: creation, removal and connected containers."""
 
 from __future__ import annotations
 
@@ -15,33 +12,35 @@ from swarmpy.adapters.docker.inspect_cache import InspectCache, list_containers
 from swarmpy.ports import EngineError, EngineUnavailableError, ObservedContainer
 
 NETWORK_DRIVER = "swarmpy"
-"""The network driver's name: that of its socket in the Engine's plugin folder."""
+"""The network driver's name, which is also its socket's name in the Engine's plugin directory."""
 NETWORK_LABEL = "io.swarmpy.network"
 
 
 async def list_networks(client: DockerClient, **filters: str) -> list[Mapping[str, Any]]:
-    """The Engine's networks that match: names match by their parts, too."""
+    """Return the Engine's networks that match `filters`. The name filter also matches substrings."""
     wanted = json.dumps({kind: [text] for kind, text in filters.items()})
     found: list[Mapping[str, Any]] = await client.request("GET", "/networks", query={"filters": wanted})
     return found
 
 
 async def remove(client: DockerClient, network: str) -> None:
-    """Remove it, by its id or name."""
+    """Remove a network by ID or name."""
     await client.request("DELETE", f"/networks/{network}")
 
 
 async def ensure(
     client: DockerClient, name: str, network_id: str, config: Mapping[str, Any] | None = None
 ) -> None:
-    """Have the network. Without `config` its addresses are ours (null IPAM), and arrive with each endpoint.
-    Not to be asked by two at once."""
+    """Create the network if it is missing, and remove duplicates. Calls must not run concurrently.
+
+    Without `config` it uses null IPAM: swarmpy supplies the addresses with each endpoint.
+    """
 
     async def find_matching() -> list[str]:
         found: list[tuple[str, str]] = []
         for entry in await list_networks(client, name=name):
             if entry["Name"] != name:
-                continue  # the filter matches parts of names
+                continue  # the filter matches substrings
             label = (entry.get("Labels") or {}).get(NETWORK_LABEL)
             if label == network_id:
                 found.append((str(entry["Created"]), str(entry["Id"])))
@@ -50,8 +49,8 @@ async def ensure(
                 await _remove_stale(client, name, str(entry["Id"]))
                 continue
             raise EngineError(
-                f"this node's Engine has a network {name} of its own: remove or rename that one, so that "
-                "the cluster's network can be there",
+                f"this node's Engine already has a local network named {name}: remove or rename it so "
+                "that the cluster network can be created",
                 conflict=True,
             )
         return [key for _, key in sorted(found)]
@@ -73,14 +72,16 @@ async def ensure(
     surplus = len(existing) - 1
     for item in reversed(existing):
         if surplus > 0:
-            with suppress(EngineError):  # it is in use: another one must go
+            with suppress(EngineError):  # in use: remove another duplicate instead
                 await remove(client, item)
                 surplus -= 1
 
 
 async def _load_config_network(client: DockerClient, name: str) -> dict[str, Any]:
-    """The settings of a config-only network. They are copied, because the Engine allows no label of ours on a
-    network with ConfigFrom."""
+    """Return the settings of a config-only network.
+
+    They are copied because the Engine does not allow labels on a network with ConfigFrom.
+    """
     for item in await list_networks(client, name=name):
         if item["Name"] == name and item.get("ConfigOnly"):
             return {key: item[key] for key in ("IPAM", "Options", "Internal", "EnableIPv6") if key in item}
@@ -91,7 +92,7 @@ async def _load_config_network(client: DockerClient, name: str) -> dict[str, Any
 
 
 async def _remove_stale(client: DockerClient, name: str, docker_id: str) -> None:
-    """Remove the counterpart of a network that was removed from the cluster, for its namesake."""
+    """Remove the local counterpart of a deleted cluster network, so that its name can be reused."""
     try:
         await remove(client, docker_id)
     except EngineUnavailableError:
@@ -100,8 +101,8 @@ async def _remove_stale(client: DockerClient, name: str, docker_id: str) -> None
         if error.missing:
             return
         raise EngineError(
-            f"this node's Engine still has containers of a network {name} that is gone: the cluster's new "
-            f"one takes its place when they have ended ({error})",
+            f"this node's Engine still has containers on a deleted network named {name}: the new "
+            f"cluster network will replace it when they have exited ({error})",
             conflict=True,
         ) from None
 
@@ -109,8 +110,10 @@ async def _remove_stale(client: DockerClient, name: str, docker_id: str) -> None
 async def connected_containers(
     client: DockerClient, cache: InspectCache, without: str
 ) -> list[ObservedContainer]:
-    """Containers on networks of ours that carry no such label. `looks` are whole: whose guest a container is
-    stands in no listing."""
+    """Return the containers on swarmpy networks that lack the label `without`.
+
+    `cache` must have `always_inspect` set, because listings omit a standalone container's attachment details.
+    """
     names = [str(item["Name"]) for item in await list_networks(client, label=NETWORK_LABEL)]
     if not names:
         return []
@@ -120,5 +123,5 @@ async def connected_containers(
         if without not in (item.get("Labels") or {})
     ]
     found = await cache.inspect_listed(client, listed)
-    # The filter matches beginnings of ids, too.
+    # The network filter also matches ID prefixes.
     return [item for item in found if any(name in names for name, _ in item.networks)]

@@ -1,13 +1,11 @@
-"""The driver: turns of the core with the disk as a barrier between what it decides and what it says.
+"""The Raft driver loop: runs the core, persists its changes, then releases its output.
 
-What belongs here: the loop, the barrier, snapshots in the background, and waiting for conditions. What does
-not: Raft (consensus/core.py) and what callers mean (log.py).
+Each iteration feeds queued events to the core, ticks it once, and writes its records with one append and one
+sync. Only then are its messages and callbacks released, in order. Nothing enters the core during the write.
+An I/O error, a corrupt file or a violated invariant stops the driver before anything more is sent.
 
-A turn: what arrived goes into the core, the core ticks once, what it wrote goes to disk in one append and
-one sync, and only then its messages and callbacks go out, in order. While the disk works, nothing enters
-the core. An I/O error, a corrupt file or a broken invariant ends the driver before anything more goes out.
-One thing does not wait for the disk: a leader's entries travel to the others while it writes them itself
-(Ongaro 2014, 10.2.1). They promise nothing of its own disk, and no answer to them is heard before it is done.
+The exception is a leader's entries, which are sent in parallel with its own write (Ongaro 2014, 10.2.1). They
+promise nothing about the leader's disk, and replies are processed only after the write.
 """
 
 from __future__ import annotations
@@ -38,13 +36,13 @@ from swarmpy.ports import Disk, SnapshotData
 logger = logging.getLogger(__name__)
 
 Event = Callable[[], None]
-"""Something for the core to do at the beginning of the next turn."""
+"""A call into the core, made at the start of the next iteration."""
 
 MembershipChange = tuple[Callable[[Membership], Membership], Callable[[int, Any, int], None]]
 
 
 class Driver:
-    """One running member. Ends by `stop`, or by itself with `failed` called with the reason."""
+    """Runs one member until `stop` is called, or until an error, which is reported to `on_failed`."""
 
     def __init__(
         self,
@@ -73,19 +71,19 @@ class Driver:
         self._dialed_membership: tuple[int, Membership] | None = None
         self._stopping = False
         self._loop_task: asyncio.Task[None] | None = None
-        self.hindrance: str | None = None
+        self.catch_up_error: str | None = None
         jitter = core.env.random() / 5
         self._snapshot_entries = int(settings.snapshot_entries * (1 + jitter))
 
     def start(self, transport: PeerTransport) -> None:
-        """Begin."""
+        """Start the transport and the loop."""
         self.transport = transport
         transport.start()
         self._after_step()
         self._loop_task = asyncio.create_task(self._run())
 
     async def stop(self) -> None:
-        """Finish the turn, close the connections, fail who waits."""
+        """Finish the current iteration, close the connections and cancel all waiters."""
         self._stopping = True
         self._wake.set()
         self._timer.cancel()
@@ -94,7 +92,7 @@ class Driver:
             loop_tasks.add(self._loop_task)
             await asyncio.wait(loop_tasks, timeout=5.0)
         await self.transport.stop()
-        tasks = self._background | loop_tasks  # only now: others may have been begun meanwhile
+        tasks = self._background | loop_tasks  # collected last: more may have started meanwhile
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -102,40 +100,42 @@ class Driver:
             future.cancel()
         self._watchers.clear()
 
-    # -------------------------------------------------- what comes in
+    # -------------------------------------------------- input
 
     def post(self, event: Event) -> None:
-        """Let the core do this in the next turn."""
+        """Queue `event` for the next iteration."""
         self._events.append(event)
         self._wake.set()
 
     def propose(self, proposal: Proposal) -> None:
-        """Append in one of the next turns, when this member leads."""
+        """Queue a proposal, to be appended if this member is the leader."""
         self.core.proposals.append(proposal)
         self._wake.set()
 
     def change_membership(self, change: MembershipChange) -> None:
-        """Change the membership as soon as the change before is committed."""
+        """Queue a membership change, to start once the previous one is committed."""
         self._changes.append(change)
         self._wake.set()
 
     def backlog(self) -> int:
-        """Proposals that wait to be appended."""
+        """Return the number of proposals waiting to be appended."""
         return len(self.core.proposals)
 
     async def on_message(self, peer: str, body: dict[str, Any]) -> None:
-        """From the transport: waits while too much waits for a turn."""
+        """Queue a message from the transport, waiting while the inbox is full."""
         while len(self._events) >= self._settings.max_inbox and not self._stopping:
             self._inbox_space.clear()
             await self._inbox_space.wait()
         self.post(partial(self.core.receive, peer, body))
 
     def epoch(self) -> int | None:
-        """From the transport."""
+        """Return the log epoch."""
         return self.core.epoch
 
     def accepts_peer(self, peer: str, epoch: object) -> bool:
-        """From the transport. Who was removed is heard, so that it can be told."""
+        """Return whether the log epochs are compatible. A removed peer is accepted so that it can be
+        notified.
+        """
         local_epoch = self.core.epoch
         return (
             None in (local_epoch, epoch)
@@ -144,19 +144,21 @@ class Driver:
         )
 
     def on_connected(self, peer: str) -> None:
-        """From the transport."""
+        """Pass a new connection on to the core."""
         self.post(partial(self.core.connection_up, peer))
 
     def on_disconnected(self, peer: str) -> None:
-        """From the transport."""
+        """Pass a lost connection on to the core."""
         self.post(partial(self.core.connection_down, peer))
 
     def on_refused(self, peer: str) -> None:
-        """From the transport."""
+        """Count a rejected channel as contact with the peer."""
         self.post(partial(self.core.record_contact, peer))
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
-        """Wait until the condition holds after some turn. Cancelled when the driver ends."""
+        """Wait until `condition`, checked after each iteration, holds. Stopping the driver cancels the
+        wait.
+        """
         if condition():
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -180,21 +182,21 @@ class Driver:
             await self.transport.stop()
 
     def _fail(self, error: Exception) -> None:
-        """Say why and stop. A disk's refusal and damage are the world's fault, anything else is ours."""
+        """Stop and report the reason. Anything other than a disk error or corruption is logged as a bug."""
         if self._stopping:
             return
         self._stopping = True
         if isinstance(error, OSError):
             reason = str(DiskError.from_os_error(error))
         elif isinstance(error, CorruptError):
-            reason = f"the log stopped: {error}"
+            reason = f"the Raft log stopped: {error}"
         else:
-            logger.error("the log stops", exc_info=error)
-            reason = f"the log stopped: {str(error) or type(error).__name__}"
+            logger.error("raft log stopped by an unexpected error", exc_info=error)
+            reason = f"the Raft log stopped: {str(error) or type(error).__name__}"
         self._on_failed(reason)
 
     async def _wait_for_work(self) -> None:
-        """Until an event, the core's next deadline, or the slow timer."""
+        """Wait for an event or the core's next deadline, for at most `tick_interval`."""
         if not self._wake.is_set():
             remaining = self.core.next_deadline() - self.core.now
             self._timer.set(min(max(remaining, 0.0005), self._settings.tick_interval))
@@ -208,7 +210,7 @@ class Driver:
             while self._events:
                 self._events.popleft()()
             core.tick()
-            self._start_membership_changes()  # later than the tick: a lone leader would commit what is not on its disk
+            self._start_membership_changes()  # after the tick, or a sole leader would commit before syncing
             core.confirm_reads()
             batch = core.log.take_batch()
             outgoing, core.outbox = core.outbox, []
@@ -221,25 +223,28 @@ class Driver:
                 self._deliver(early)
             await self._persist(batch, term_durable=term_durable)
             if core.raft_state == LEADER and not core.voters:
-                self._wake.set()  # durable here is committed, and no answer of another will say so
+                self._wake.set()  # a sole voter commits on the next tick, and no reply will trigger one
         self._deliver(outgoing)
         self._after_step()
         if core.has_unapplied():
             self._wake.set()
-            await asyncio.sleep(0)  # everything else that runs here gets its turn before the next part
+            await asyncio.sleep(0)  # yield to other tasks before applying more
 
     async def _persist(self, batch: WriteBatch, *, term_durable: bool) -> None:
-        """Wait until the batch is durable. Who `speaks` (its term is durable) keeps its heart beating, but
-        not for long: the others can elect a leader with a better disk. Raises OSError."""
+        """Wait until the batch is durable. Raise `OSError` if the write fails or times out.
+
+        If `term_durable`, send keepalives meanwhile, but only for `stall_step_down` seconds, so that the
+        others can elect a leader with a working disk.
+        """
         write = asyncio.ensure_future(self._disk.run_blocking(partial(self._store.write, batch)))
-        remaining = self._settings.stall_timeout  # counted in beats: a machine that was paused blames no disk
+        remaining = self._settings.stall_timeout  # counted in heartbeats, so a host pause is not a stall
         while not write.done():
             await asyncio.wait({write}, timeout=self._settings.heartbeat)
             remaining -= self._settings.heartbeat
             if not write.done() and remaining < 0:
                 write.add_done_callback(lambda task: task.cancelled() or task.exception())
                 raise TimeoutError(
-                    ETIMEDOUT, f"a write takes more than {self._settings.stall_timeout:g} seconds"
+                    ETIMEDOUT, f"a write took longer than {self._settings.stall_timeout:g} seconds"
                 )
             if (
                 not write.done()
@@ -275,7 +280,7 @@ class Driver:
             members = {} if core.removed else {m.id: m.address for m in others}
             self.transport.set_members(members)
         if core.proposals and core.transfer_to is None:
-            self._wake.set()  # more was waiting than fits one turn
+            self._wake.set()  # proposals are left over for the next iteration
         self._snapshot_if_due()
         if core.blob_wanted and not self._reading_blob:
             core.blob_wanted, self._reading_blob = False, True
@@ -318,7 +323,7 @@ class Driver:
         try:
             await self._snapshot_disk.run_blocking(job)
         except OSError as error:
-            logger.warning("the snapshot at %d was not stored, will try again: %s", index, error)
+            logger.warning("cannot store snapshot, will retry: index=%d error=%s", index, error)
             self._snapshot_retry_at = self.core.now + self._settings.snapshot_retry
         except Exception as error:
             self.post(partial(_raise, error))
@@ -333,8 +338,8 @@ class Driver:
             keep, keep_bytes = settings.keep_entries, settings.keep_bytes
             oldest = core.oldest_transfer_index()
             if oldest is not None and core.raft_state == LEADER:
-                # A member that is being sent an older snapshot needs what follows it; if that were trimmed,
-                # it would only ever be sent one snapshot after the other.
+                # A member that is receiving an older snapshot needs the entries after it. Compacting them
+                # would force one snapshot transfer after another.
                 keep = max(keep, index - oldest)
                 keep_bytes = max(keep_bytes, settings.snapshot_bytes)
             core.log.compact(index, keep, keep_bytes)
@@ -360,7 +365,7 @@ class Driver:
             self.post(partial(self.core.set_snapshot_blob, *found))
 
     async def _install(self, received: ReceivedSnapshot) -> None:
-        """Make a received snapshot ready: decoded and durable before the core takes it over."""
+        """Decode a received snapshot and make it durable, then have the core install it."""
 
         def job() -> tuple[Snapshot, Callable[[], None]]:
             snapshot = received.decode()
@@ -371,29 +376,32 @@ class Driver:
         try:
             found = await self._snapshot_disk.run_blocking(job)
         except ValueError as error:
-            await asyncio.sleep(self._settings.snapshot_retry)  # refused, it comes again at once, all of it
+            # a rejection triggers an immediate full resend
+            await asyncio.sleep(self._settings.snapshot_retry)
             self.post(partial(self.core.reject_install, received, str(error)))
-        except OSError as error:  # no room, say: once there is some, it need not be sent again
-            self.hindrance = (
-                "this manager is behind the others, and its disk refuses what it needs from them "
-                f"({error.strerror or error}): make room on it, or look into the kernel's log"
+        except OSError as error:  # such as a full disk: retry locally to avoid a resend
+            self.catch_up_error = (
+                "this manager is behind the others and cannot store the leader's snapshot "
+                f"({error.strerror or error}): free disk space or check the kernel log"
             )
-            logger.warning("%s", self.hindrance)
+            logger.warning("%s", self.catch_up_error)
             await asyncio.sleep(self._settings.snapshot_retry)
             if self.core.is_still_needed(received):
                 self._spawn(self._install(received))
             else:
-                self.hindrance = None
+                self.catch_up_error = None
         except Exception as error:
             self.post(partial(_raise, error))
         else:
-            self.hindrance = None
+            self.catch_up_error = None
             self.post(partial(self.core.install, received, *found))
 
 
 def _can_send_before_sync(item: Outgoing, durable_index: int) -> bool:
-    """Whether a leader may say this before its disk has what this turn wrote: entries and heartbeats, unless
-    they tell of a commit that rests on it. The term is that of the turn before, so it is durable."""
+    """Return whether a leader whose term is durable may send `item` before this iteration's write.
+
+    That holds for entries and heartbeats, unless their commit index depends on that write.
+    """
     return (
         isinstance(item, Send)
         and item.body["type"] == "append_entries"
@@ -402,5 +410,5 @@ def _can_send_before_sync(item: Outgoing, durable_index: int) -> bool:
 
 
 def _raise(error: Exception) -> None:
-    """What failed beside the turns ends the driver as what fails in them does: nothing more goes out."""
+    """Re-raise a background task's error inside the loop, which stops the driver."""
     raise error

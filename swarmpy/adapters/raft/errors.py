@@ -1,4 +1,4 @@
-"""What this log refuses beyond ports.log. Nothing else belongs here."""
+"""Errors of the Raft log, in addition to those in `ports.log`."""
 
 from __future__ import annotations
 
@@ -7,37 +7,37 @@ import errno
 from swarmpy.ports import RaftError
 
 DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
-"""What the operating system says where there is no room."""
+"""The errno values that indicate a full disk."""
 DISK_FULL = "its disk is full"
-"""In what such a manager says of itself."""
+"""The phrase that identifies a full disk in a manager's error message."""
 
 
 class DiskError(OSError):
-    """The log's disk refused; the message is a sentence for the operator."""
+    """An I/O error on the Raft log's disk, with a message for the operator."""
 
     @staticmethod
     def from_os_error(error: OSError) -> DiskError:
-        """What the operating system said, why it matters and what would help."""
+        """Wrap an `OSError` in a message that gives the cause and the remedy."""
         reason = error.strerror or str(error) or type(error).__name__
         if error.filename:
             reason = f"{reason}: {error.filename}"
         if error.errno in DISK_FULL_ERRNOS:
-            problem, remedy = DISK_FULL, "make room on it, and the log starts again by itself"
+            problem, remedy = DISK_FULL, "free disk space and the log will restart automatically"
         else:
             problem = "its disk failed"
             remedy = (
-                "look into the kernel's log; when the disk works again the log starts by itself, and when it "
-                "does not, remove this manager from the cluster and join it again on another disk"
+                "check the kernel log; the Raft log restarts automatically if the disk recovers; "
+                "otherwise remove this manager from the cluster and rejoin it with another disk"
             )
         return DiskError(
-            f"the log of this manager is stopped because {problem} ({reason}); nothing that was acknowledged is "
-            f"lost; {remedy}"
+            f"this manager's Raft log is stopped because {problem} ({reason}); no acknowledged write "
+            f"is lost; {remedy}"
         )
 
 
 class MembershipError(RaftError):
-    """A change of the membership was refused; the message says why and what would help."""
+    """A membership change was rejected; the message gives the reason and the remedy."""
 
 
 class ApplyError(RaftError):
-    """The entry was committed, but the machine raised on it (a bug in the machine)."""
+    """The entry was committed, but the state machine raised on it, which is a bug."""

@@ -1,8 +1,4 @@
-"""RaftLog: the replicated log as ports.Log.
-
-What belongs here: what callers see: proposals, reads, membership, status, starting and stopping. What does
-not: the turns (driver.py), Raft (consensus/core.py), the disk's layout (storage/store.py).
-"""
+"""`RaftLog`, the Raft implementation of `ReplicatedLog`: lifecycle, proposals, reads and membership."""
 
 from __future__ import annotations
 
@@ -46,17 +42,19 @@ T = TypeVar("T")
 
 
 class RaftLog:
-    """A member of a Raft cluster. See ports.Log.
+    """A member of a Raft cluster; see `ReplicatedLog`.
 
-    A new cluster starts with `bootstrap_members` (the same everywhere; usually just this member); a joining
-    member starts without and with an empty disk, and waits as a learner until a leader adds it. After
-    that the members come from the disk only, and the argument is ignored. `disk` has to be the log's own
-    when it works in threads. `bulk` may be a second Disk on the same folder for slow work (snapshots).
-    `begins` is called whenever the disk turns out to be empty, before anything is written: it raises
-    ValueError where this member had a log, whose promises and votes are forgotten then.
+    A new cluster starts with `bootstrap_members`, which must be the same on all of them (usually it is just
+    this member). A joining member starts without it, on an empty disk, and waits as a learner until a leader
+    adds it. Once the disk has a log, the argument is ignored.
+
+    A `disk` that works in threads must not be shared. `snapshot_disk` is an optional second handle on the
+    same folder, for slow snapshot I/O. `on_empty_disk` is called before anything is written to an empty disk.
+    It must raise `ValueError` if this member once had a log, because its votes and acknowledgements are then
+    lost.
     """
 
-    def __init__(  # noqa: PLR0913 - one for each port and the identity
+    def __init__(  # noqa: PLR0913 - one argument per port, plus the identity
         self,
         self_id: str,
         address: str,
@@ -75,7 +73,7 @@ class RaftLog:
     ) -> None:
         self.self_id, self.address = self_id, address
         self.failed = asyncio.Event()
-        """Set when the log stopped by itself; `failure` says why. It may be started again."""
+        """Set when the log stops on an error, which is in `failure`. The log may be started again."""
         self.failure: str | None = None
         self.outdated = False
         self._disks = (disk, snapshot_disk or disk)
@@ -90,16 +88,18 @@ class RaftLog:
         self._membership_lock = asyncio.Lock()
         """Serializes membership changes, so that each builds on the result of the previous one."""
         self._waiters: dict[asyncio.Future[Any], RaftError] = {}
-        """Who waits for the core, and what they hear if the log ends before it answers."""
+        """Futures waiting for the core, each with the error it gets if the log stops first."""
         self._stopped = asyncio.Event()
 
-    # -------------------------------------------------- life
+    # -------------------------------------------------- lifecycle
 
     async def start(self) -> None:
-        """Recover from disk and take part. Raises DiskError or CorruptError with a sentence, which
-        `failure` then says too."""
+        """Recover from disk and start the member.
+
+        Raise `DiskError` or `CorruptError`, whose message is also stored in `failure`.
+        """
         if self._driver is not None:
-            raise RuntimeError("the log is running")
+            raise RuntimeError("the Raft log is already running")
         try:
             await self._start()
         except (OSError, ValueError) as error:
@@ -108,7 +108,7 @@ class RaftLog:
             raise reported from error
 
     async def _start(self) -> None:
-        await self._disks[1].run_blocking(_noop)  # where the machine has no thread left, that shows now
+        await self._disks[1].run_blocking(_noop)  # fail now if no thread can be started
         store = self._new_store()
         recovered = await self._disks[0].run_blocking(store.open)
         image = recovered.image
@@ -138,27 +138,29 @@ class RaftLog:
         return LogStore(self._disks[0], self._directory, self._encryptor, self.self_id, self._disks[1])
 
     async def _restore_state_machine(self, snapshot: Snapshot | None) -> None:
-        """The machine starts from the snapshot, or as it was before the first start."""
+        """Restore the state machine from the snapshot, or to its state before the first start."""
         if self._initial_state is None:
             self._initial_state = self._state_machine.save()()
         image = self._initial_state if snapshot is None else snapshot.data
         (await self._disks[0].run_blocking(lambda: self._state_machine.load(image)))()
 
     async def stop(self) -> None:
-        """Stop taking part; nothing acknowledged is lost. Stopping twice is fine, and so is stopping a start
-        that was cancelled. Nothing is written any more on return."""
+        """Stop the member. No acknowledged write is lost, and nothing is written after this returns.
+
+        It is idempotent, and safe after a cancelled `start`.
+        """
         driver, self._driver = self._driver, None
         if driver is not None:
             await driver.stop()
         self._fail_waiters()
-        # What a worker thread has begun goes on when its caller is cancelled: a file of this life must not
-        # appear on the disk of the next one, or in a folder that was wiped.
+        # A worker thread keeps running when its caller is cancelled. Wait for it, so that none of its files
+        # appears during the next run or in a wiped folder.
         for disk in self._disks:
-            with suppress(OSError):  # it has no thread, and so nothing that goes on
+            with suppress(OSError):  # no thread could be started, so nothing is running
                 await disk.run_blocking(disk.close_files)
 
     def _on_failed(self, reason: str, *, outdated: bool = False) -> None:
-        """The log applies nothing more; unless it is `outdated`, it does not store and vote either."""
+        """Record that the log has stopped applying. If `outdated`, it still stores entries and votes."""
         self.failure, self.outdated = reason, outdated
         self.failed.set()
         self._fail_waiters()
@@ -170,21 +172,25 @@ class RaftLog:
                 future.set_exception(error)
 
     async def force_new_cluster(self) -> None:
-        """With the log stopped: keep all that is on disk and make this member the only one; the ids of all
-        others are spent. Call `start` afterwards."""
+        """Make this member the only one, keeping its data and retiring all other member IDs.
+
+        The log must be stopped. Call `start` afterwards.
+        """
         if self._driver is not None:
-            raise RuntimeError("stop the log before recovering it alone")
+            raise RuntimeError("stop the Raft log before forcing a new cluster")
         store = self._new_store()
         recovered = await self._disks[0].run_blocking(store.open)
         if recovered.fresh:
-            raise MembershipError("there is nothing to recover: this manager has no log; start a new cluster")
+            raise MembershipError(
+                "nothing to recover: this manager has no Raft log; initialize a new cluster"
+            )
         image = recovered.with_only(RaftMember(self.self_id, self.address), self._entropy)
         await self._disks[0].run_blocking(lambda: store.create(image))
 
     # -------------------------------------------------- status
 
     def status(self) -> RaftStatus:
-        """The present view."""
+        """Return this member's current status."""
         if self._driver is None or self.failure is not None:
             return RaftStatus(RaftRole.STOPPED, 0, None, 0, 0, ())
         core = self._driver.core
@@ -201,26 +207,28 @@ class RaftLog:
 
     @property
     def catch_up_error(self) -> str | None:
-        """See ports.Log."""
-        return None if self._driver is None else self._driver.hindrance
+        """Why this member cannot catch up, if it cannot; see `ReplicatedLog`."""
+        return None if self._driver is None else self._driver.catch_up_error
 
     @property
     def epoch(self) -> int | None:
-        """See ports.Log."""
+        """The log epoch; see `ReplicatedLog`."""
         return None if self._driver is None or self.failure is not None else self._driver.core.epoch
 
     async def wait_status(self, previous: RaftStatus | None) -> RaftStatus:
-        """Return as soon as role, term, leader or members differ from `seen`."""
+        """Return the status as soon as the role, term, leader or members differ from `previous`."""
         known = previous and (previous.role, previous.term, previous.leader, previous.members)
         while known is not None and self._status_key() == known:
             driver = self._driver
             if driver is None or self.failure is not None:
-                raise NoQuorumError(self.failure or "the log is stopped")
+                raise NoQuorumError(self.failure or "the Raft log is stopped")
             await self.unless_stopped(driver.wait_until(lambda: self._status_key() != known))
         return self.status()
 
     def _status_key(self) -> tuple[object, ...]:
-        """What `wait_status` looks at. It is asked after every turn: as little of `status` as will do."""
+        """Return the fields that `wait_status` compares. It runs after every iteration, so it avoids
+        `status`.
+        """
         if self._driver is None or self.failure is not None:
             return (RaftRole.STOPPED, 0, None, ())
         core = self._driver.core
@@ -229,19 +237,19 @@ class RaftLog:
     # -------------------------------------------------- entries
 
     async def propose(self, entry: bytes, *, timeout: float = 10.0) -> tuple[int, Any]:
-        """Append, replicate, commit, apply; returns (index, what Machine.apply returned).
+        """Commit and apply `entry`, and return its index and the result of `StateMachine.apply`.
 
-        Raises ValueError for an entry that is too large, NotLeaderError (definitely not appended),
-        AmbiguousError, or ApplyError.
+        Raise `ValueError` if the entry is too large, `NotLeaderError` (definitely not appended),
+        `AmbiguousError` or `ApplyError`.
         """
         if len(entry) > self._settings.max_entry:
             raise ValueError(
-                f"the change has {len(entry)} bytes, more than the {self._settings.max_entry} that fit "
-                "one log entry; make it smaller or split it"
+                f"the change is {len(entry)} bytes, above the limit of {self._settings.max_entry} for "
+                "a Raft log entry; make it smaller or split it"
             )
         driver = self._require_leader()
         future: asyncio.Future[tuple[int, Any]] = asyncio.get_running_loop().create_future()
-        self._waiters[future] = AmbiguousError("the log of this manager stopped")
+        self._waiters[future] = AmbiguousError("this manager's Raft log stopped")
         try:
             async with asyncio.timeout(timeout):
                 if driver.backlog() >= self._settings.max_proposals:
@@ -259,7 +267,7 @@ class RaftLog:
             del self._waiters[future]
 
     def resolver_for(self, future: asyncio.Future[tuple[int, Any]]) -> Callable[[int, Any, int], None]:
-        """A callback for the core that resolves the future."""
+        """Return a proposal callback that resolves `future`."""
 
         def done(index: int, result: Any, reason: int) -> None:
             if future.done():
@@ -269,34 +277,33 @@ class RaftLog:
             elif reason != FAIL_REASON.SUCCESS:
                 future.set_exception(
                     AmbiguousError(
-                        "the leadership was lost before the change was confirmed; it may or may not "
-                        "take effect"
+                        "leadership was lost before the change was confirmed; it may or may not take effect"
                     )
                 )
             elif isinstance(result, ApplyFailed):
-                future.set_exception(ApplyError(f"entry {index} failed: {result.reason}"))
+                future.set_exception(ApplyError(f"cannot apply entry {index}: {result.reason}"))
             else:
                 future.set_result((index, result))
 
         return done
 
     async def read_index(self, *, timeout: float = 5.0) -> int:
-        """Prove leadership to a majority; see ports.Log. Raises NotLeaderError or NoQuorumError."""
+        """Confirm leadership and return the read index. Raise `NotLeaderError` or `NoQuorumError`."""
         return await self._await_read(self._require_leader().core.read, timeout)
 
     async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
-        """Ask whoever leads; see ports.Log. Raises NotLeaderError or NoQuorumError."""
+        """Get a read index from the current leader. Raise `NotLeaderError` or `NoQuorumError`."""
         return await self._await_read(self._require_running().core.request_read_index, timeout)
 
     async def _await_read(self, request: Callable[[Callable[[T | None], None]], None], timeout: float) -> T:
-        """What the core answers to a reader; its None is a NotLeaderError."""
+        """Run a read request in the core and return its result. Raise `NotLeaderError` if that is None."""
         future: asyncio.Future[T | None] = asyncio.get_running_loop().create_future()
 
         def done(answer: T | None) -> None:
             if not future.done():
                 future.set_result(answer)
 
-        self._waiters[future] = NoQuorumError("the log of this manager stopped")
+        self._waiters[future] = NoQuorumError("this manager's Raft log stopped")
         self._require_running().post(lambda: request(done))
         try:
             answer = await self._with_timeout(
@@ -309,48 +316,49 @@ class RaftLog:
         return answer
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
-        """Return once this member applied `index`. Raises NoQuorumError after `timeout`."""
+        """Wait until this member has applied `index`. Raise `NoQuorumError` after `timeout`."""
         driver = self._require_running()
         core = driver.core
         if core.applied_index < index:
             applied = driver.wait_until(lambda: core.applied_index >= index)
             await self._with_timeout(
-                self.unless_stopped(applied), timeout, f"entry {index} did not reach this manager"
+                self.unless_stopped(applied), timeout, f"entry {index} was not applied on this manager"
             )
 
     # -------------------------------------------------- membership
 
     async def add_member(self, member: RaftMember, *, timeout: float = 30.0) -> None:
-        """Add as learner, promote to voter when caught up. One change at a time.
+        """Add `member` as a learner and promote it to voter once it has caught up, one change at a time.
 
-        When it times out half-way the member stays a learner (harmless to the quorum); calling again
-        goes on. Raises MembershipError, NotLeaderError, NoQuorumError or AmbiguousError.
+        After a timeout the member stays a learner, which does not affect the quorum; calling again resumes.
+        Raise `MembershipError`, `NotLeaderError`, `NoQuorumError` or `AmbiguousError`.
         """
         adding = self._add_member(self._require_leader(), member)
         await self._with_timeout(adding, timeout, f"manager {member.id} did not catch up (still a learner)")
 
     async def remove_member(self, member_id: str, *, timeout: float = 10.0) -> None:
-        """Remove. Raises MembershipError for the leader itself and when the rest had no quorum."""
+        """Remove a member. Raise `MembershipError` if it is the leader or the rest would have no quorum."""
         removing = self._remove_member(self._require_leader(), member_id)
         await self._with_timeout(removing, timeout, "a majority of managers did not confirm the removal")
 
     async def transfer_leadership(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
-        """Hand leadership over; proposals wait meanwhile. Raises MembershipError or NoQuorumError."""
+        """Transfer leadership, holding proposals meanwhile. Raise `MembershipError` or `NoQuorumError`."""
         driver = self._require_leader()
         core = driver.core
         target = member_id or core.best_transfer_target()
         if target is None or raft_node(target) not in core.voters:
             raise MembershipError(
-                f"{target or 'no other manager'} cannot take over: a reachable voting manager is needed"
+                f"cannot transfer leadership to {target or 'another manager'}: a reachable voting "
+                "manager is required"
             )
         if core.transfer_to is not None:
-            raise MembershipError(f"leadership is being handed to {core.transfer_to} already")
+            raise MembershipError(f"a leadership transfer to {core.transfer_to} is already in progress")
         try:
             core.transfer_to = target
             await self._with_timeout(
                 self.unless_stopped(driver.wait_until(lambda: core.leader not in {None, core.me})),
                 timeout,
-                f"manager {target} did not take over",
+                f"manager {target} did not take over leadership",
             )
         except NoQuorumError:
             core.transfer_failed_at[target] = core.now
@@ -359,8 +367,11 @@ class RaftLog:
             core.transfer_to = None
 
     async def _add_member(self, driver: Driver, member: RaftMember) -> None:
-        """Add as learner, then, once it has the log, as voter. Others may change meanwhile, and so may this
-        one: it is refused when it was removed. Raises MembershipError."""
+        """Add `member` as a learner, wait for it to catch up, then promote it.
+
+        Other changes may happen during the wait. Raise `MembershipError` if they removed or moved this
+        member.
+        """
         core = driver.core
         async with self._membership_lock:
             reason = core.membership.rejection_reason(member)
@@ -369,7 +380,7 @@ class RaftLog:
             if reason:
                 raise MembershipError(reason)
             existing = core.membership.find(member.id)
-            if existing is None or existing.address != member.address:  # or it would be dialled where it was
+            if existing is None or existing.address != member.address:  # or the old address would be dialed
                 updated = RaftMember(member.id, member.address, voter=existing is not None and existing.voter)
                 await self._change_membership(driver, lambda m: m.with_member(updated))
         if not member.voter or core.membership.find(member.id) == member:
@@ -378,19 +389,18 @@ class RaftLog:
         async with self._membership_lock:
             existing = core.membership.find(member.id)
             if existing is None:
-                raise MembershipError(f"manager {member.id} was removed while it was to become one")
-            if existing.address != member.address:  # that was asked for since, and this is what it was before
-                raise MembershipError(f"manager {member.id} is at {existing.address} by now")
+                raise MembershipError(f"manager {member.id} was removed while it was joining")
+            if existing.address != member.address:  # a later request changed the address
+                raise MembershipError(f"manager {member.id} has since moved to {existing.address}")
             if not existing.voter:
                 await self._change_membership(driver, lambda m: m.with_member(member))
 
     async def _remove_member(self, driver: Driver, member_id: str) -> None:
-        """Remove. Raises MembershipError for the leader itself and when the rest had no quorum."""
         core = driver.core
         async with self._membership_lock:
             if member_id == self.self_id:
                 raise MembershipError(
-                    "the leader cannot remove itself; hand leadership to another manager first"
+                    "the leader cannot remove itself; transfer leadership to another manager first"
                 )
             if core.membership.find(member_id) is None:
                 raise MembershipError(f"{member_id} is not a manager of this cluster")
@@ -398,8 +408,8 @@ class RaftLog:
             reachable = core.reachable().intersection(rest)
             if len(reachable) * 2 <= len(rest):
                 raise MembershipError(
-                    f"removing {member_id} would leave {len(reachable)} reachable of {len(rest)} managers, "
-                    "which is no majority; bring another manager back first"
+                    f"removing {member_id} would lose the quorum: only {len(reachable)} of the "
+                    f"{len(rest)} remaining managers are reachable; bring another manager back first"
                 )
             await self._change_membership(driver, lambda m: m.without([member_id]))
 
@@ -408,7 +418,7 @@ class RaftLog:
         driver.change_membership((build, self.resolver_for(future)))
         await self.unless_stopped(future)
 
-    # -------------------------------------------------- inside
+    # -------------------------------------------------- internals
 
     def _require_running(self) -> Driver:
         if self._driver is None or self.failure is not None:
@@ -429,21 +439,21 @@ class RaftLog:
             raise NoQuorumError(f"{failure} within {timeout:g} s") from None
 
     async def unless_stopped(self, work: Awaitable[T]) -> T:
-        """Wait for the work, or for the log to end."""
+        """Await `work`. Raise `NoQuorumError` if the log stops first."""
         task = asyncio.ensure_future(work)
         stopped = asyncio.ensure_future(self._stopped.wait())
         try:
             await asyncio.wait({task, stopped}, return_when=asyncio.FIRST_COMPLETED)
-            if task.done() and not task.cancelled():  # stopping the log cancels what waits for it
+            if task.done() and not task.cancelled():  # stopping the log cancels its waiters
                 return task.result()
-            raise NoQuorumError(self.failure or "the log of this manager stopped")
+            raise NoQuorumError(self.failure or "this manager's Raft log stopped")
         finally:
             stopped.cancel()
             task.cancel()
 
 
 def _is_promotion_decided(driver: Driver, member_id: str) -> bool:
-    """Whether there is nothing to wait for any more: it has the log, or is no member, or we do not lead."""
+    """Return whether the member has caught up, it was removed, or leadership was lost."""
     core = driver.core
     if core.raft_state != LEADER or core.membership.find(member_id) is None:
         return True
@@ -451,4 +461,4 @@ def _is_promotion_decided(driver: Driver, member_id: str) -> bool:
 
 
 def _noop() -> None:
-    """A job that only waits for the jobs before it."""
+    """Do nothing; used to wait for earlier disk jobs."""

@@ -1,7 +1,7 @@
-"""pysyncobj, imported so that it leaves the process as it was.
+"""Import pysyncobj without its global side effect.
 
-On import it replaces `socket.inet_ntop` for everybody, by a function that only works on Windows. Whoever in
-this package needs the library comes after this module (the package's first import).
+On import it replaces `socket.inet_ntop` process-wide with a function that works only on Windows. The package
+imports this module first, to restore the original.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import socket
 
 _inet_ntop = socket.inet_ntop
 
-import pysyncobj  # noqa: E402  between taking the function and putting it back
+import pysyncobj  # noqa: E402  between saving and restoring the function
 import pysyncobj.pickle  # noqa: E402  likewise
 
 socket.inet_ntop = _inet_ntop

@@ -1,7 +1,4 @@
-"""Settings of the replicated log: every time, size and window in one place.
-
-What belongs here: numbers and the reason for them. What does not: anything that uses them.
-"""
+"""Timeouts, sizes and windows of the Raft log."""
 
 from __future__ import annotations
 
@@ -10,74 +7,77 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RaftSettings:
-    """Timings in seconds, sizes in bytes, lengths in log entries.
+    """Times in seconds, sizes in bytes and lengths in log entries.
 
-    The defaults let writes succeed again within about two seconds of the loss of the leader.
+    With the defaults, writes resume within about two seconds of losing the leader.
     """
 
     heartbeat: float = 0.2
-    """How often the leader speaks to each member when there is nothing else to say."""
+    """Interval between the leader's heartbeats to an idle member."""
     election_min: float = 1.0
-    """Least silence of the leader before an election; also the window of leader stickiness."""
+    """Minimum election timeout; also the leader stickiness window."""
     election_max: float = 2.0
-    """Greatest silence: the wait is drawn between the two, so that members do not collide. A leader that
-    hears no majority for so long gives up: no sooner, for members are silent while their disks write."""
+    """Maximum election timeout; the actual one is random, to avoid split votes. Also the check-quorum
+    timeout, which is no shorter because members do not reply during disk writes.
+    """
     fast_election_min: float = 0.15
-    """When the connection to the leader breaks, the wait is drawn anew between `hint_min` and
-    `hint_max`: a dead process is noticed faster than silence. Pre-votes keep this safe."""
+    """When the connection to the leader breaks, the election timeout is redrawn between this and
+    `fast_election_max`, to detect a dead process sooner. Pre-vote keeps this safe.
+    """
     fast_election_max: float = 0.5
     stall_step_down: float = 5.0
-    """A leader whose disk has not taken a write for so long falls silent, so that another one can lead: until
-    then nobody reads or writes anything."""
+    """A leader stops its heartbeats when a disk write takes this long, so that another member can take over.
+    Reads and writes are blocked until then.
+    """
     stall_timeout: float = 15.0
-    """A disk that has not taken a write for so long counts as failed until it has."""
+    """A disk counts as failed once a write takes this long, until the write completes."""
     tick_interval: float = 0.1
-    """The slow timer: the longest time between two turns."""
+    """Maximum time between two driver iterations."""
     commit_announce_delay: float = 0.0005
-    """How soon the others are told that an entry is committed, where no entry that follows says it before.
-    The proposer is answered meanwhile."""
+    """Delay before a commit is announced, unless a later entry carries it first. The proposer gets its reply
+    meanwhile.
+    """
     read_hedge_delay: float = 0.01
-    """Readers' questions go to the members that answer soonest, as many as a majority takes; what these did
-    not answer in this time is asked of everyone."""
+    """Read confirmations go to the fastest quorum first, and to all members after this delay."""
     resend_timeout: float = 1.0
-    """Entries in flight that were not answered for so long are sent again."""
+    """Entries that are unacknowledged for this long are resent."""
     max_entry: int = 1_500_000
-    """Largest proposal; below `batch`, so an entry never has to be cut in pieces."""
+    """Maximum proposal size. It is below `batch_bytes`, so an entry is never split."""
     batch_bytes: int = 2 * 1024 * 1024
-    """Entries of one message stop growing here."""
+    """Size at which no more entries are added to a message."""
     window_bytes: int = 4 * 1024 * 1024
-    """Unanswered bytes of entries in flight to one member."""
+    """Maximum unacknowledged bytes of entries per member."""
     window_messages: int = 64
-    """Unanswered messages with entries in flight to one member."""
+    """Maximum unacknowledged messages with entries per member."""
     chunk_bytes: int = 128 * 1024
-    """One piece of a snapshot."""
+    """Size of a snapshot chunk."""
     chunks_in_flight: int = 4
-    """Unanswered pieces of a snapshot: heartbeats never wait behind more than these."""
+    """Maximum unacknowledged snapshot chunks, which bounds what a heartbeat can queue behind."""
     max_proposals: int = 4096
-    """Proposals that may wait for a turn; more callers wait outside."""
+    """Maximum queued proposals; further callers block."""
     step_bytes: int = 4 * 1024 * 1024
-    """Proposals appended in one turn (one disk write)."""
+    """Bytes of proposals appended per iteration (one disk write)."""
     apply_entries: int = 1000
-    """Entries applied in one turn at most."""
+    """Maximum entries applied per iteration."""
     apply_seconds: float = 0.02
-    """No further entry is applied in a turn that did so for this long."""
+    """Time budget for applying entries in one iteration."""
     snapshot_entries: int = 10_000
-    """Applied entries after which the state is saved and the log trimmed."""
+    """Number of applied entries that triggers a snapshot and compaction."""
     snapshot_bytes: int = 64 * 1024 * 1024
-    """Bytes of log after which the same happens."""
+    """Log growth that triggers a snapshot and compaction."""
     snapshot_retry: float = 10.0
-    """Pause after a snapshot that could not be stored."""
+    """Delay before retrying a snapshot that could not be stored."""
     keep_entries: int = 500
-    """Entries kept before the snapshot, so that a slow follower needs no snapshot."""
+    """Entries retained before the snapshot, so that a slow follower can catch up from the log."""
     promote_lag: int = 64
-    """A learner this close to the end of the log becomes a voter."""
+    """A learner within this many entries of the leader is promoted to voter."""
     keep_bytes: int = 16 * 1024 * 1024
-    """And no more bytes of them than this."""
+    """Size limit for the entries retained by `keep_entries`."""
     max_snapshot: int = 2 * 1024 * 1024 * 1024
-    """Larger snapshots are refused on arrival."""
+    """Maximum size of a received snapshot."""
     max_inbox: int = 1024
-    """Messages that may wait for a turn before the channels are read no further."""
+    """Maximum queued messages before reading from the channels pauses."""
     dial_min: float = 0.05
-    """First pause before a broken channel is dialled again; doubles, with jitter, up to `dial_max`."""
+    """Initial reconnect backoff; doubles, with jitter, up to `dial_max`."""
     dial_max: float = 1.0
     dial_timeout: float = 2.0

@@ -1,7 +1,4 @@
-"""One alarm for many turns: most of them are over long before it would ring.
-
-What belongs here: ringing in time. What does not: when that is (consensus/core.py), and what then happens (driver.py).
-"""
+"""A deadline timer that is cheap to postpone, as the driver does on most iterations."""
 
 from __future__ import annotations
 
@@ -9,28 +6,29 @@ import asyncio
 from collections.abc import Callable
 
 _TIMER_RESOLUTION = 0.001
-"""Seconds by which it may ring too early: timers of uvloop are no more exact."""
+"""How early the timer may fire, in seconds: the resolution of uvloop's timers."""
 
 
 class DeadlineTimer:
-    """Calls `ring` when it is due. A timer for each time that it is set would cost more than one that goes
-    off too early now and then, and is set anew."""
+    """Calls `callback` at the deadline.
+
+    Postponing the deadline keeps the existing loop timer, which reschedules itself if it fires early. That is
+    cheaper than a new timer for every `set`.
+    """
 
     def __init__(self, callback: Callable[[], None]) -> None:
         self._callback = callback
         self._timer: asyncio.TimerHandle | None = None
-        self._scheduled_at = self._deadline = (
-            0.0  # the timer knows it, but for uvloop's below half a millisecond
-        )
+        self._scheduled_at = self._deadline = 0.0  # uvloop's handle lacks this for delays under 0.5 ms
 
     def set(self, delay: float) -> None:
-        """It is due in so many seconds, whatever was said before."""
+        """Set the deadline to `delay` seconds from now, replacing the previous one."""
         self._deadline = asyncio.get_running_loop().time() + delay
         if self._timer is None or self._scheduled_at > self._deadline:
             self._schedule()
 
     def cancel(self) -> None:
-        """It does not ring."""
+        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,14 +1,12 @@
-"""Connections between members: one outgoing channel to each, and whatever the others opened to us.
+"""Connections between Raft members: an outbound channel to each peer, plus the inbound ones.
 
-What belongs here: dialling with backoff, reading, sending in order, identity. What does not: what the
-messages mean (consensus/core.py) and when they may leave (driver.py).
+The hello carries the caller's member ID, which must belong to the node in its certificate
+(`channel.peer.node_id`); message bodies carry no identity. It also carries the log epoch, so that diverged
+histories never mix.
 
-A peer is a seat (model.ids): the hello names the caller's seat, whose node must be the one that the
-certificate names (`channel.peer.node_id`); bodies carry no name. It names the log's lineage, too: two
-histories that contradict each other are never mixed.
-
-We send on our own channel, or on the peer's while ours is not open (a joining member learns addresses only
-from the log). A connection is up while any channel is; when one breaks, what waited to be sent is dropped.
+Messages go out on the outbound channel, or on the inbound one while that is not open (a joining member learns
+addresses only from the log). A peer is connected while either channel is open. Queued messages are dropped
+when their channel breaks.
 """
 
 from __future__ import annotations
@@ -32,34 +30,34 @@ _MAX_QUEUE = 512
 
 
 class PeerEvents(Protocol):
-    """Who is told. `message` may wait: the channel is read no further until it returns."""
+    """Callbacks from the transport. A channel is not read while `on_message` is waiting."""
 
     async def on_message(self, peer: str, body: dict[str, Any]) -> None:
-        """A well-formed message arrived."""
+        """Handle a well-formed message."""
 
     def epoch(self) -> int | None:
-        """That of the log, for the hello."""
+        """Return the local log epoch, for the hello."""
 
     def accepts_peer(self, peer: str, epoch: object) -> bool:
-        """Whether to hear a peer whose log is of that lineage (None: it has none yet)."""
+        """Return whether to accept a peer with this log epoch (None if it has none yet)."""
 
     def on_connected(self, peer: str) -> None:
-        """The first channel to or from the peer opened."""
+        """Handle the opening of the first channel to or from `peer`."""
 
     def on_disconnected(self, peer: str) -> None:
-        """The last one closed."""
+        """Handle the closing of the last channel to or from `peer`."""
 
     def on_refused(self, peer: str) -> None:
-        """The peer refused a channel: its log does not run, and its machine does."""
+        """Handle a rejected channel: the peer's host is up, but its log is not running."""
 
 
 @dataclass(slots=True)
 class _PeerLink:
-    """Everything about one peer."""
+    """Connection state for one peer."""
 
     address: str = ""
     epoch: object = None
-    """What the peer said of its log when it opened its channel."""
+    """The log epoch in the peer's hello."""
     outbound: Channel | None = None
     inbound: Channel | None = None
     dialer: asyncio.Task[None] | None = None
@@ -67,15 +65,15 @@ class _PeerLink:
     queue: deque[Mapping[str, Any]] = field(default_factory=deque)
     has_queued: asyncio.Event = field(default_factory=asyncio.Event)
     sending: bool = False
-    """Whether the sender waits with one that is not in the queue any more."""
+    """Whether the sender task is still sending a message that it has dequeued."""
 
     def channel(self) -> Channel | None:
-        """The channel to send on."""
+        """Return the channel to send on."""
         return self.outbound or self.inbound
 
 
 class PeerTransport:
-    """The members' connections over a Wire."""
+    """Raft peer connections over an `RpcTransport`."""
 
     def __init__(
         self, self_id: str, rpc: RpcTransport, entropy: Entropy, settings: RaftSettings, events: PeerEvents
@@ -90,12 +88,12 @@ class PeerTransport:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def start(self) -> None:
-        """Accept channels from now on."""
+        """Start accepting channels."""
         self._running = True
         self._rpc.on_channel(RPC_METHOD, self._serve)
 
     async def stop(self) -> None:
-        """Close everything."""
+        """Close all channels and cancel all tasks."""
         self._running = False
         tasks = list(self._tasks)
         for peer in sorted(self._links):
@@ -110,8 +108,11 @@ class PeerTransport:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def set_members(self, addresses: Mapping[str, str]) -> None:
-        """Dial these members and no others; channels that others opened stay. Who is no member and has none
-        is forgotten: each seat is another peer, and years have many."""
+        """Dial exactly these members; inbound channels stay open.
+
+        State for a non-member without a channel is dropped. Member IDs are never reused, so it would
+        accumulate.
+        """
         for peer in sorted(addresses):
             link = self._get_link(peer)
             if link.address != addresses[peer]:
@@ -123,12 +124,12 @@ class PeerTransport:
             if peer not in addresses and link.dialer is not None:
                 self._stop_dialing(link)
             if link.inbound is not None and not self._events.accepts_peer(peer, link.epoch):
-                self.disconnect(peer)  # this log knows its lineage only since now
+                self.disconnect(peer)  # the local epoch was unknown when it connected
             if peer not in addresses and link.channel() is None:
                 self._remove_link(peer)
 
     def send(self, peer: str, body: Mapping[str, Any]) -> None:
-        """Send a message, or queue it behind others; it is dropped when there is no connection."""
+        """Send or queue a message, in order. Drop it if there is no connection."""
         link = self._links.get(peer)
         channel = link.channel() if link is not None else None
         if link is None or channel is None:
@@ -136,21 +137,21 @@ class PeerTransport:
         if not link.queue and not link.sending and channel.try_send(body):
             return
         if len(link.queue) >= _MAX_QUEUE:
-            logger.warning("%s takes nothing any more; breaking the connection", peer)
+            logger.warning("raft send queue full, disconnecting: member=%s", peer)
             self.disconnect(peer)
             return
         link.queue.append(body)
         link.has_queued.set()
 
     def disconnect(self, peer: str) -> None:
-        """Break the connection to this peer (it will be dialled again when it is a member)."""
+        """Close the channels to `peer`. A member is dialed again."""
         link = self._links.get(peer)
         if link is not None:
             for channel in (link.outbound, link.inbound):
                 if channel is not None:
                     self._spawn(_close(channel))
 
-    # -------------------------------------------------- inside
+    # -------------------------------------------------- internals
 
     def _get_link(self, peer: str) -> _PeerLink:
         link = self._links.get(peer)
@@ -175,7 +176,7 @@ class PeerTransport:
         task.add_done_callback(self._tasks.discard)
 
     async def _dial_loop(self, peer: str, link: _PeerLink) -> None:
-        """Keep our channel to the peer open. Backoff doubles, with jitter, and starts anew on success."""
+        """Keep the outbound channel open, reconnecting with exponential backoff and jitter."""
         backoff = self._settings.dial_min
         while True:
             try:
@@ -188,28 +189,38 @@ class PeerTransport:
             except (TransportError, RemoteError) as error:
                 if isinstance(error, RemoteError):
                     self._events.on_refused(peer)
-                logger.debug("%s at %s cannot be reached: %s", peer, link.address, error)
+                logger.debug(
+                    "cannot connect to raft member: member=%s address=%s error=%s", peer, link.address, error
+                )
             else:
                 if channel.peer.node_id == node_id_of(peer):
                     backoff = self._settings.dial_min
                     await self._read_loop(peer, link, channel, outbound=True)
                 else:
-                    logger.warning("%s answers where %s should", channel.peer.node_id, peer)
+                    logger.warning(
+                        "wrong node at raft member's address: node=%s member=%s", channel.peer.node_id, peer
+                    )
                     await _close(channel)
             await asyncio.sleep(backoff * self._entropy.uniform(0.5, 1.5))
             backoff = min(2 * backoff, self._settings.dial_max)
 
     async def _serve(self, channel: Channel, hello: Body) -> None:
-        """A channel that another manager opened. It speaks for its own node, and means this seat. Who is not
-        served is refused: where the channel just ended, it would be dialled again at once, for ever."""
+        """Serve an inbound channel after checking both member IDs and the log epoch.
+
+        A failed check rejects the channel explicitly. If it were just closed, the peer would keep
+        reconnecting without backoff.
+        """
         peer = str(hello.get("from", ""))
         ids_match = hello.get("to") == self._self_id and node_id_of(peer) == channel.peer.node_id
         if not self._running:
-            raise RemoteError("Unavailable", "the log does not run here")
+            raise RemoteError("Unavailable", "the Raft log is not running on this node")
         if not peer or peer == self._self_id or not ids_match:
-            raise RemoteError("Unavailable", "another seat was meant than the one that is here")
+            raise RemoteError("Unavailable", "Raft member ID mismatch")
         if not self._events.accepts_peer(peer, hello.get("lineage")):
-            raise RemoteError("Unavailable", "one of the two clusters was begun anew")
+            raise RemoteError(
+                "Unavailable",
+                "log epoch mismatch: one of the two clusters was restarted with --force-new-cluster",
+            )
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
@@ -239,11 +250,11 @@ class PeerTransport:
                 if message is None and is_unknown_type(body):
                     continue
                 if message is None:
-                    logger.warning("%s sent a malformed message; breaking the connection", peer)
+                    logger.warning("malformed raft message, disconnecting: member=%s", peer)
                     return
                 await self._events.on_message(peer, message)
         except TransportError as error:
-            logger.debug("the connection to %s broke: %s", peer, error)
+            logger.debug("raft connection lost: member=%s error=%s", peer, error)
         finally:
             self._detach(peer, link, channel)
             await _close(channel)
@@ -261,7 +272,7 @@ class PeerTransport:
             self._events.on_disconnected(peer)
 
     async def _send_loop(self, link: _PeerLink) -> None:
-        """Send what is queued, in order. A channel that does not take it is closed; its reader cleans."""
+        """Send queued messages in order. On an error, close the channel; its read loop cleans up."""
         while True:
             await link.has_queued.wait()
             link.has_queued.clear()
@@ -280,8 +291,8 @@ class PeerTransport:
 
 
 async def _close(channel: Channel) -> None:
-    """Close; a channel that cannot even be closed is broken, which is what was wanted."""
+    """Close the channel, ignoring errors from one that is already broken."""
     try:
         await channel.close()
     except TransportError as error:
-        logger.debug("closing a broken channel: %s", error)
+        logger.debug("cannot close raft channel: error=%s", error)

@@ -1,7 +1,7 @@
-"""The wire between nodes: calls and channels over mutual TLS, with aiohttp.
+"""The RPC transport between nodes: calls and channels over mutual TLS, using aiohttp.
 
-What belongs here: one implementation of ports.Wire and the bootstrap client that joins use. What does not:
-who may call what (pki.rpc) and what methods do (manager/, agent/, adapters/raft).
+Implements `RpcTransport` and the bootstrap client for joins. `pki.authorization` decides which role may call
+which method.
 """
 
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle

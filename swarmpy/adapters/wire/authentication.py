@@ -1,8 +1,4 @@
-"""Who is on the other end of a connection, and whether it is still trusted.
-
-What belongs here: from a TLS connection to a Peer, past cluster, expiry and revocation; the bound on callers
-without a certificate. What does not: what a trusted peer may call (pki.rpc).
-"""
+"""Peer authentication: cluster, expiry and revocation checks, and rate limits for unauthenticated clients."""
 
 from __future__ import annotations
 
@@ -19,20 +15,20 @@ from swarmpy.ports import Clock, Peer, RemoteError
 
 
 def peer_certificate(transport: asyncio.BaseTransport) -> bytes | None:
-    """The certificate that the other side of a connection showed. Raises RefusedError where TLS does not know
-    any more: a connection on which it failed is still there for a moment."""
+    """Return the peer's DER certificate, if it presented one.
+
+    Raise `RemoteError` if TLS has failed; such a connection lingers briefly.
+    """
     tls = transport.get_extra_info("ssl_object")
     try:
         der: bytes | None = tls.getpeercert(binary_form=True) if tls is not None else None
     except ValueError as error:
-        raise codec.rpc_error(
-            authorization.BAD_REQUEST, f"TLS on this connection has failed: {error}"
-        ) from None
+        raise codec.rpc_error(authorization.BAD_REQUEST, f"TLS failed on this connection: {error}") from None
     return der
 
 
 class Authenticator:
-    """The check of both halves of the wire, made at every call and opened channel."""
+    """Authenticates peers, inbound and outbound, on every call served and every channel opened."""
 
     def __init__(
         self,
@@ -47,13 +43,13 @@ class Authenticator:
         self._revoked = revoked
 
     def authenticate(self, transport: asyncio.BaseTransport | None) -> tuple[Peer, int]:
-        """The peer and when its certificate expires (ns; 0 without one). Raises RefusedError.
+        """Return the peer and its certificate's expiry (ns; 0 without one). Raise `RemoteError` if untrusted.
 
-        The handshake has already proved the chain to our CA. Expiry is checked again because connections
-        outlive it, and the cluster because a CA could be carried from one cluster to another.
+        The handshake has already verified the chain. Expiry is rechecked because connections can outlive a
+        certificate, and the cluster ID because two clusters could share a CA.
         """
         if transport is None:
-            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone")
+            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is closed")
         address = _peer_ip(transport)
         der = peer_certificate(transport)
         if not der:
@@ -77,7 +73,10 @@ class Authenticator:
         return peer, certificate.not_after
 
     def check_rate_limit(self, peer: Peer) -> None:
-        """Count a call; nodes call as they like. Raises RefusedError, which says when to try again."""
+        """Count an unauthenticated call. Over the limit, raise `RemoteError` with `retry_after`.
+
+        Nodes are not rate-limited.
+        """
         if peer.role != authorization.NO_ROLE:
             return
         host = peer.address
@@ -92,7 +91,7 @@ class Authenticator:
             raise error
 
     def is_trusted(self, transport: asyncio.BaseTransport | None) -> bool:
-        """Whether `look` would let it pass."""
+        """Return whether `authenticate` would accept the connection."""
         try:
             self.authenticate(transport)
         except RemoteError:
@@ -100,17 +99,17 @@ class Authenticator:
         return True
 
     def is_expired(self, not_after: int) -> bool:
-        """Whether a certificate that was good until `not_after` has expired."""
+        """Return whether a certificate valid until `not_after` has expired."""
         return self._clock.now() > not_after
 
     def revocation_error(self, peer: Peer) -> RemoteError | None:
-        """Why a peer that was let in is no longer trusted; None when it is."""
+        """Return the error for a peer that has been revoked, or None."""
         denial = self._revoked.check(peer.node_id, peer.serial)
         return codec.error_from_denial(denial) if denial is not None else None
 
     @staticmethod
     def node_id(transport: asyncio.BaseTransport) -> str:
-        """Whose connection this is; "" for a stranger's."""
+        """Return the peer's node ID, or "" for an unauthenticated client."""
         try:
             der = peer_certificate(transport)
             return load_der(der).node_id if der else ""
@@ -119,8 +118,7 @@ class Authenticator:
 
 
 def _peer_ip(transport: asyncio.BaseTransport) -> str:
-    """The peer's IP without its port, which says nothing of where the peer listens. An IPv4 peer of an IPv6
-    socket is told by its IPv4 address."""
+    """Return the peer's IP address without the ephemeral port, converting IPv4-mapped addresses to IPv4."""
     name = transport.get_extra_info("peername")
     host = str(name[0]).partition("%")[0] if name else ""
     return host.removeprefix("::ffff:") if "." in host else host

@@ -1,8 +1,4 @@
-"""Calls of a machine that is not yet a node: no certificate, only a join token.
-
-What belongs here: fetching the CA bundle that a token pins, and a call under that bundle. What does not: the
-steps of joining (the daemon's).
-"""
+"""The bootstrap client, for a host that has a join token but no certificate yet."""
 
 from __future__ import annotations
 
@@ -17,9 +13,9 @@ from swarmpy.ports import Body, TransportError
 
 
 async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> bytes:
-    """The cluster's CA bundle (PEM), fetched from anybody and believed only if the token pins it.
+    """Fetch the cluster's CA bundle (PEM) over unverified TLS and check it against the token's digest.
 
-    Raises TokenError, WrongClusterError, WireError, RefusedError.
+    Raise `TokenError`, `WrongClusterError`, `TransportError` or `RemoteError`.
     """
     pinned = parse_token(token)
     async with dialer.new_session(TransportSettings()) as session:
@@ -34,9 +30,9 @@ async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> byt
 async def bootstrap_call(
     address: str, bundle_pem: bytes, method: str, body: Body, *, timeout: float = 10.0
 ) -> dict[str, Any]:
-    """A call without a certificate to a manager that this bundle vouches for (for `join`).
+    """Call a manager without a client certificate, verifying it against `bundle_pem`. Used for `join`.
 
-    Raises WireError, RefusedError, CertificateError (the bundle is none).
+    Raise `TransportError`, `RemoteError`, or `CertificateError` for an invalid bundle.
     """
     context = bootstrap_context(bundle_pem)
     async with dialer.new_session(TransportSettings()) as session:

@@ -1,10 +1,7 @@
-"""A channel: ordered bodies both ways over one websocket, with credit.
+"""An ordered, bidirectional message channel over a WebSocket, with credit-based flow control.
 
-What belongs here: what frames mean, flow control and the end of one channel. What does not: TLS, HTTP, bytes
-of frames (frames.py), and who may open channels.
-
-Flow control is by credit and not by TCP alone: what arrives is always read, so that pings are answered and
-a slow reader is never taken for a dead node, while unread bodies stay bounded by the window and one message.
+TCP backpressure alone would not do. The socket is always read, so that pings get replies and a slow reader is
+not mistaken for a dead node. Credit limits unread data to the window plus one message.
 """
 
 from __future__ import annotations
@@ -21,15 +18,17 @@ from swarmpy.ports import Body, Peer, RemoteError, TransportError
 
 
 class ChannelRejectedError(TransportError, RemoteError):
-    """The channel ended with a refusal: a WireError for who only knows ports, with code and message."""
+    """The channel was rejected. A `TransportError` that also has a `RemoteError`'s code and message."""
 
     def __init__(self, error: RemoteError) -> None:
         RemoteError.__init__(self, error.code, error.message, error.data)
 
 
 class WebSocketChannel:
-    """One end of a channel; see ports.Channel. Made by the wire, which calls `begin` once it is open.
-    `limit`: the largest message that it sends, bytes."""
+    """One end of a `Channel`. The transport creates it and calls `start` once it is open.
+
+    `limit` is the maximum size of an outgoing message, in bytes.
+    """
 
     def __init__(
         self, frames: WebSocketProtocol, peer: Peer, limit: int, settings: TransportSettings, not_after: int
@@ -53,10 +52,10 @@ class WebSocketChannel:
     def start(
         self, credit: int, on_close: Callable[[WebSocketChannel], None], *, accepted: bool = True
     ) -> None:
-        """Take what arrives, allowed to send `credit` bytes.
+        """Start receiving, with an initial send credit of `credit` bytes.
 
-        With `accepted` false (the serving side), the first send or recv accepts the channel. `on_end` is
-        called once the connection is gone.
+        If `accepted` is False (the server side), the first `send` or `recv` accepts the channel. `on_close`
+        is called once the connection is gone.
         """
         self._accepted = accepted
         self._credit += credit
@@ -73,13 +72,14 @@ class WebSocketChannel:
 
     @property
     def has_partial_message(self) -> bool:
-        """See ports.Channel."""
+        """Whether a message has been partly received."""
         return self._frames.arriving
 
     async def send(self, body: Body) -> None:
-        """Send one body, waiting while the other side is slow.
+        """Send one body, waiting for credit and buffer space.
 
-        Raises WireError when the channel has ended, ValueError for a body above the method's limit.
+        Raise `TransportError` if the channel is closed, or `ValueError` if the body exceeds the method's
+        limit.
         """
         data = self._encode(body)
         async with self._send_lock:
@@ -93,7 +93,9 @@ class WebSocketChannel:
             await self._frames.drain()
 
     def try_send(self, body: Body) -> bool:
-        """See ports.Channel. Raises ValueError for a body above the method's limit."""
+        """Send `body` if that needs no waiting, and return whether it was sent. Raise `ValueError` if too
+        large.
+        """
         if (
             self._credit <= 0
             or self._close_error is not None
@@ -107,10 +109,10 @@ class WebSocketChannel:
         return True
 
     async def recv(self) -> Body:
-        """The next body; what arrived before the end is still given. Raises WireError after it."""
+        """Return the next body. Raise `TransportError` once the channel is closed and drained."""
         self.accept()
-        # Credit is granted when more is asked for, not when something was taken: by then the taker has shown
-        # that it goes on.
+        # Credit is granted on the next call, not when a body is returned: only then is the reader known to be
+        # making progress.
         if self._consumed * 2 >= self._settings.window and self._close_error is None:
             granted, self._consumed = self._consumed, 0
             self._frames.send(codec.pack([codec.CREDIT, granted]))
@@ -126,23 +128,23 @@ class WebSocketChannel:
         return body
 
     async def close(self) -> None:
-        """Say goodbye, within the close time, and release everything; idempotent."""
-        self._mark_closed("the channel was closed on this side")
+        """Close gracefully, waiting at most `close_seconds`. Idempotent."""
+        self._mark_closed("the channel was closed locally")
         await self._frames.close(self._settings.close_seconds)
 
     def abort(self, reason: str | RemoteError) -> None:
-        """End at once, without goodbye."""
+        """Close immediately, without the closing handshake."""
         self._mark_closed(reason)
         abort_transport(self._frames.transport)
 
     async def reject(self, error: RemoteError) -> None:
-        """Tell the other side why, then close."""
+        """Send `error` to the peer, then close."""
         if self._close_error is None:
             self._frames.send(codec.pack([codec.REJECT, codec.unpack(codec.pack_error(error))]))
         await self.close()
 
     def accept(self) -> None:
-        """Tell the dialling side, once, that its channel is open and how much it may send."""
+        """Send the ACCEPT frame with the initial window, unless it was already sent."""
         if not self._accepted and self._close_error is None:
             self._accepted = True
             self._frames.send(codec.pack([codec.ACCEPT, self._settings.window]))
@@ -150,12 +152,12 @@ class WebSocketChannel:
     def _encode(self, body: Body) -> bytes:
         data = codec.pack([codec.DATA, codec.as_dict(body)])
         if len(data) > self._limit:
-            raise ValueError(f"a message of {len(data)} bytes is above the limit of {self._limit}")
+            raise ValueError(f"message of {len(data)} bytes exceeds the limit of {self._limit}")
         self.accept()
         return data
 
     def _copy_close_error(self) -> TransportError:
-        """A fresh exception each time: one object raised twice would gather both tracebacks."""
+        """Return a new copy of the close error; raising one object twice would accumulate tracebacks."""
         end = self._close_error
         assert end is not None
         if isinstance(end, ChannelRejectedError):
@@ -167,7 +169,7 @@ class WebSocketChannel:
         if kind == codec.DATA and len(rest) == 1:
             body = codec.as_body(rest[0])
             if self._inbox_bytes > self._settings.window:
-                raise codec.FrameError("more was sent than allowed")
+                raise codec.FrameError("flow control window exceeded")
             self._inbox_bytes += len(data)
             self._inbox.append((body, len(data)))
             self._readable.set()
@@ -177,7 +179,7 @@ class WebSocketChannel:
         elif kind == codec.REJECT and len(rest) == 1:
             self._mark_closed(codec.error_from_body(codec.as_body(rest[0])))
         else:
-            raise codec.FrameError("a frame that has no place here")
+            raise codec.FrameError("unexpected frame")
 
     def _mark_closed(self, reason: str | RemoteError) -> None:
         if self._close_error is not None:
@@ -193,7 +195,7 @@ class WebSocketChannel:
 
 
 def parse_credit(value: Any) -> int:
-    """A window or credit. Raises FrameError for what is none."""
+    """Validate a window or credit value. Raise `FrameError` if it is out of range."""
     if type(value) is not int or not 0 < value <= 1 << 30:
-        raise codec.FrameError("a credit out of range")
+        raise codec.FrameError("credit out of range")
     return value

@@ -1,8 +1,4 @@
-"""Bytes of the wire: msgpack bodies, refusals and channel frames.
-
-What belongs here: packing and strict unpacking. What does not: meaning of bodies (their handlers), limits per
-method (pki.rpc).
-"""
+"""msgpack encoding and strict decoding of RPC bodies, errors and channel frames."""
 
 from __future__ import annotations
 
@@ -24,58 +20,59 @@ from swarmpy.ports import (
 
 CONTENT_TYPE = "application/msgpack"
 FRAME_OVERHEAD = 4096
-"""What frames and refusals may need beyond a body's own limit."""
+"""Bytes allowed for framing and errors on top of a body's own limit."""
 
 HELLO = 0
 ACCEPT = 1
 REJECT = 2
 DATA = 3
 CREDIT = 4
-"""Kinds of channel frames: [HELLO, body, window], [ACCEPT, window], [REFUSE, refusal], [DATA, body],
-[CREDIT, bytes]. A window or credit is how many more bytes of DATA frames the sender will take."""
+"""Channel frame kinds: [HELLO, body, window], [ACCEPT, window], [REJECT, error], [DATA, body], [CREDIT,
+bytes]. A window or credit is the number of further DATA bytes that its sender will accept.
+"""
 
 
 _KEY_TYPES = frozenset({str})
 _TIMESTAMP_EXT = b"\xff"
-"""The type of a timestamp. It is in no text, but may be in numbers and bytes."""
+"""msgpack's timestamp extension type. This byte never occurs in UTF-8, but can in numbers and bytes."""
 
 
 class FrameError(ValueError):
-    """Bytes that are not what the wire carries."""
+    """The data violates the RPC protocol."""
 
 
 def pack(value: Any) -> bytes:
-    """Msgpack. Raises TypeError, ValueError or OverflowError for what bodies cannot carry."""
+    """Encode `value` as msgpack. Raise `TypeError`, `ValueError` or `OverflowError` if it is unsupported."""
     return msgspec.msgpack.encode(value)
 
 
 def unpack(data: bytes) -> Any:
-    """One msgpack value filling `data`. Raises FrameError."""
+    """Decode exactly one msgpack value. Raise `FrameError` if `data` is invalid."""
     try:
         value = _DECODER.decode(data)
-        # The library decodes timestamps by itself. The other one refuses to pack them, and finds them in C: a
-        # walk of our own would let anybody who sends many small items hold up the event loop.
+        # msgspec decodes timestamps without calling the hook. msgpack refuses to pack them, and scans in C. A
+        # scan in Python would let a client block the event loop with many small items.
         if _TIMESTAMP_EXT in data:
             msgpack.packb(value)
         return value
     except (ValueError, TypeError, RecursionError) as error:
-        raise FrameError("the bytes are not a msgpack body") from error
+        raise FrameError("invalid msgpack body") from error
 
 
 def unpack_body(data: bytes) -> dict[str, Any]:
-    """A body: a mapping of str. Raises FrameError."""
+    """Decode a body, a map with string keys. Raise `FrameError` if `data` is invalid."""
     return as_body(unpack(data))
 
 
 def as_body(value: Any) -> dict[str, Any]:
-    """The value, if it is a body. Raises FrameError."""
+    """Return `value` if it is a map with string keys; otherwise raise `FrameError`."""
     if not isinstance(value, dict) or not _KEY_TYPES.issuperset(map(type, value)):
-        raise FrameError("the body is not a mapping of names to values")
+        raise FrameError("the body is not a map with string keys")
     return value
 
 
 def unpack_frame(data: bytes) -> tuple[int, list[Any]]:
-    """A channel frame: its kind and the rest. Raises FrameError."""
+    """Decode a channel frame into its kind and fields. Raise `FrameError` if it is invalid."""
     frame = unpack(data)
     if not isinstance(frame, list) or not frame or type(frame[0]) is not int:
         raise FrameError("the message is not a channel frame")
@@ -83,17 +80,17 @@ def unpack_frame(data: bytes) -> tuple[int, list[Any]]:
 
 
 def error_from_denial(denial: authorization.Denial) -> RemoteError:
-    """A refusal of the table as the exception of the port; its reason is in `data`."""
+    """Convert an authorization denial to a `RemoteError`, with its reason in `data`."""
     return RemoteError(denial.code, denial.message, {"reason": denial.reason})
 
 
 def rpc_error(reason: str, message: str) -> RemoteError:
-    """A refusal of the wire itself."""
+    """Return an error that originates in the transport rather than in a handler."""
     return error_from_denial(authorization.Denial(reason, message))
 
 
 def to_remote_error(error: BaseException) -> RemoteError | None:
-    """What a handler's exception says to the other side; None for what it did not mean to say."""
+    """Convert a handler's exception to the error for the caller, or return None if it is unexpected."""
     if isinstance(error, RemoteError):
         return error
     if isinstance(error, ClusterError):
@@ -109,20 +106,20 @@ def to_remote_error(error: BaseException) -> RemoteError | None:
 
 
 def error_to_body(error: RemoteError) -> dict[str, Any]:
-    """A refusal as it travels."""
+    """Return the body that represents `error`."""
     return {"code": error.code, "message": error.message, "data": error.data}
 
 
 def error_from_body(value: Mapping[str, Any]) -> RemoteError:
-    """A refusal as it arrived; the other side's nonsense becomes an Internal one."""
+    """Decode an error body. A malformed one becomes an `Internal` error."""
     code, message, data = value.get("code"), value.get("message"), value.get("data")
     if not isinstance(code, str) or not isinstance(message, str):
-        return RemoteError("Internal", "the other node refused without saying why")
+        return RemoteError("Internal", "the remote node returned a malformed error")
     return RemoteError(code, message, data if isinstance(data, dict) else None)
 
 
 def pack_error(error: RemoteError) -> bytes:
-    """A refusal's bytes; a refusal with unpackable data travels without it."""
+    """Encode `error`, omitting its `data` if that cannot be encoded."""
     try:
         return pack(error_to_body(error))
     except (TypeError, ValueError, OverflowError):
@@ -130,12 +127,12 @@ def pack_error(error: RemoteError) -> bytes:
 
 
 def as_dict(body: Body) -> dict[str, Any]:
-    """Any mapping as the dict that msgpack wants."""
+    """Return `body` as a dict, which the encoder requires."""
     return body if isinstance(body, dict) else dict(body)
 
 
 def _reject_extension(code: int, data: memoryview) -> Any:
-    raise ValueError("extension types are not part of the wire")
+    raise ValueError("msgpack extension types are not allowed")
 
 
 _DECODER = msgspec.msgpack.Decoder(ext_hook=_reject_extension)

@@ -1,7 +1,6 @@
-"""The dialling half of the wire: calls over pooled connections, and opening channels.
+"""The RPC client: calls over pooled connections, and opening channels.
 
-What belongs here: requests, their limits and their outcome. What does not: who the server must be (that is in
-the TLS context, checked inside the handshake) and what to do about a failure.
+The TLS context verifies the server's identity during the handshake.
 """
 
 from __future__ import annotations
@@ -37,12 +36,14 @@ _UPGRADE_HEADERS = {
 }
 
 _STREAM_THRESHOLD = 1 << 20
-"""From here on aiohttp wants bodies as streams, which it sends in pieces."""
+"""Body size, in bytes, from which aiohttp expects a stream that it can send in chunks."""
 
 
 def new_session(settings: TransportSettings, *, pool: bool = True) -> aiohttp.ClientSession:
-    """A client session that keeps no state of HTTP's. It pools connections per address and TLS context, or
-    dials each time."""
+    """Return a client session without cookies or proxy settings.
+
+    With `pool`, connections are pooled per address and TLS context. Otherwise each request opens its own.
+    """
     idle = {"keepalive_timeout": settings.idle_seconds} if pool else {"force_close": True}
     connector = aiohttp.TCPConnector(limit=0, **idle)
     return aiohttp.ClientSession(
@@ -54,28 +55,30 @@ def new_session(settings: TransportSettings, *, pool: bool = True) -> aiohttp.Cl
 
 
 def build_url(address: str, kind: str, method: str) -> URL:
-    """The request's address. Raises WireError for a malformed one."""
+    """Return the request URL. Raise `TransportError` for a malformed address."""
     host, port = parse_address(address)
     if not host or port == 0:
-        raise TransportError(f"{address!r} is not an address to dial: write HOST:PORT, as in 10.0.0.1:2377")
+        raise TransportError(
+            f"cannot connect to invalid address {address!r}: use HOST:PORT, such as 10.0.0.1:2377"
+        )
     try:
         return URL.build(scheme="https", host=host, port=port, path=f"/{kind}/{method}")
     except ValueError as error:
-        raise TransportError(f"{address!r} is not an address to dial: {error}") from error
+        raise TransportError(f"cannot connect to invalid address {address!r}: {error}") from error
 
 
 def require_rule(method: str, kind: authorization.MethodKind) -> authorization.Rule:
-    """The method's row. Raises ValueError: dialling an unlisted method is a defect, not a refusal."""
+    """Return the method's authorization rule. Raise `ValueError` for an unlisted method, which is a bug."""
     rule = authorization.find_rule(method, kind)
     if rule is None:
-        raise ValueError(f"{method} is not a {kind} of pki.rpc's table")
+        raise ValueError(f"{method} is not listed as a {kind} in the RPC authorization table")
     return rule
 
 
 async def tcp_probe(host: str, port: int, timeout: float) -> bool:
-    """See ports.Wire.knock."""
+    """Return whether `host` accepts or refuses a TCP connection within `timeout`."""
     try:
-        address = ip_address(host)  # no name is looked up, and "" is not this machine
+        address = ip_address(host)  # no DNS lookup, and "" must not mean localhost
         async with asyncio.timeout(timeout):
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_connection(asyncio.Protocol, str(address), port)
@@ -93,14 +96,14 @@ async def post(
     body: Body,
     timeout: float,
 ) -> dict[str, Any]:
-    """One call. Raises WireError, RefusedError, ValueError (unlisted method)."""
+    """Make one call. Raise `TransportError`, `RemoteError`, or `ValueError` for an unlisted method."""
     rule = require_rule(method, "call")
     url = build_url(address, "rpc", method)
     data = codec.pack(codec.as_dict(body))
     if len(data) > rule.max_body:
         raise codec.rpc_error(
             authorization.TOO_LARGE,
-            f"the body of {method} has {len(data)} bytes, at most {rule.max_body} are allowed",
+            f"the body of {method} is {len(data)} bytes; at most {rule.max_body} are allowed",
         )
     try:
         async with asyncio.timeout(timeout):
@@ -118,7 +121,7 @@ async def post(
     try:
         value = codec.unpack_body(reply)
     except codec.FrameError as error:
-        raise TransportError(f"{address} does not speak swarmpy's wire: {error}") from error
+        raise TransportError(f"{address} does not speak the swarmpy RPC protocol: {error}") from error
     if response.status != 200:
         raise codec.error_from_body(value)
     return value
@@ -130,7 +133,7 @@ async def _read_body(response: aiohttp.ClientResponse, limit: int) -> bytes:
     while part := await response.content.readany():
         size += len(part)
         if size > limit:
-            raise aiohttp.ClientPayloadError("the answer is larger than allowed")
+            raise aiohttp.ClientPayloadError("the response exceeds the size limit")
         parts.append(part)
     return b"".join(parts)
 
@@ -142,10 +145,12 @@ async def connect(
     method: str,
     settings: TransportSettings,
 ) -> tuple[WebSocketProtocol, Callable[[], None]]:
-    """A websocket to a channel method, before its hello, and what lets go of it when it is over. Raises the
-    errors of aiohttp and of sockets."""
+    """Open a WebSocket to a channel method, and return it with a function that releases it.
+
+    The hello is not sent yet. aiohttp and socket errors propagate.
+    """
     rule, url = require_rule(method, "channel"), build_url(address, "channel", method)
-    key = base64.b64encode(os.urandom(16)).decode()  # the server wants one; it is TLS that says who answers
+    key = base64.b64encode(os.urandom(16)).decode()  # required by the server; TLS authenticates it
     response = await session.get(
         url,
         ssl=context,
@@ -160,15 +165,15 @@ async def connect(
     frames = WebSocketProtocol(
         connection.transport, rule.max_reply + codec.FRAME_OVERHEAD, settings.heartbeat, client=True
     )
-    assert connection.protocol is not None  # it has a transport
-    connection.protocol.set_parser(frames, None)  # a refusal may have come with the answer
+    assert connection.protocol is not None  # implied by having a transport
+    connection.protocol.set_parser(frames, None)  # a REJECT may have arrived with the response
     return frames, response.close
 
 
 async def send_hello(frames: WebSocketProtocol, hello: Body, window: int) -> int:
-    """Say hello and wait to be accepted; returns how much we may send.
+    """Send the hello, wait for acceptance and return the initial send credit.
 
-    Raises RefusedError, FrameError, or ServerDisconnectedError.
+    Raise `RemoteError`, `FrameError` or `ServerDisconnectedError`.
     """
     frames.send(codec.pack([codec.HELLO, codec.as_dict(hello), window]))
     message = await frames.next_message()
@@ -179,4 +184,4 @@ async def send_hello(frames: WebSocketProtocol, hello: Body, window: int) -> int
         return parse_credit(rest[0])
     if kind == codec.REJECT and len(rest) == 1:
         raise codec.error_from_body(codec.as_body(rest[0]))
-    raise codec.FrameError("neither accepted nor refused")
+    raise codec.FrameError("expected an ACCEPT or REJECT frame")

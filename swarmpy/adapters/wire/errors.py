@@ -1,8 +1,4 @@
-"""What can go wrong when dialling, as one sentence each.
-
-What belongs here: turning errors of sockets, TLS and HTTP into WireError sentences. What does not: refusals,
-which the other side words itself.
-"""
+"""Translation of socket, TLS and HTTP errors into `TransportError` messages for the operator."""
 
 from __future__ import annotations
 
@@ -19,10 +15,10 @@ from swarmpy.ports import TransportError
 
 
 class HttpServerLogger(logging.LoggerAdapter[logging.Logger]):
-    """The HTTP server's log: what is no HTTP is the peer's fault, answered and not worth a traceback."""
+    """The HTTP server's logger. Malformed requests are the client's fault and get no traceback."""
 
     def exception(self, msg: object, *args: object, exc_info: Any = True, **kwargs: Any) -> None:
-        """Log an error of the server; for one of the peer's a line for those who look for it."""
+        """Log a server error with its traceback, or a malformed request at debug level."""
         if isinstance(exc_info, HttpProcessingError):
             self.debug("%s: %s", str(msg) % args, exc_info.message)
         else:
@@ -30,56 +26,58 @@ class HttpServerLogger(logging.LoggerAdapter[logging.Logger]):
 
 
 _TLS_ALERTS = (
-    ("CERTIFICATE_EXPIRED", "our certificate has expired: this node must join again"),
-    ("UNKNOWN_CA", "our certificate is not of its cluster's CA"),
-    ("BAD_CERTIFICATE", "it does not accept our certificate"),
-    ("CERTIFICATE_REVOKED", "our certificate was revoked"),
-    ("CERTIFICATE_UNKNOWN", "it does not accept our certificate"),
+    ("CERTIFICATE_EXPIRED", "this node's certificate has expired; rejoin the cluster"),
+    ("UNKNOWN_CA", "this node's certificate was not issued by the remote cluster's CA"),
+    ("BAD_CERTIFICATE", "this node's certificate was rejected"),
+    ("CERTIFICATE_REVOKED", "this node's certificate was revoked"),
+    ("CERTIFICATE_UNKNOWN", "this node's certificate was rejected"),
 )
 
 _NOT_TLS_MARKERS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNEXPECTED_MESSAGE")
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """HOST:PORT or [IPv6]:PORT. Raises WireError."""
+    """Parse HOST:PORT or [IPv6]:PORT. Raise `TransportError` if it is malformed."""
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
         colon = ""
     if not colon or not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise TransportError(f"{address!r} is not an address: write HOST:PORT, as in 10.0.0.1:2377")
+        raise TransportError(f"invalid address {address!r}: use HOST:PORT, such as 10.0.0.1:2377")
     return host, int(port)
 
 
 def dial_error(address: str, error: BaseException, timeout: float) -> TransportError:
-    """The sentence for an error met while dialling or talking to `address`."""
+    """Return the `TransportError` for a failure to connect to or communicate with `address`."""
     if isinstance(error, TimeoutError):
         return TransportError(
-            f"{address} did not answer within {timeout:g} s: check the address, that its daemon runs, "
-            "and that no firewall drops the port"
+            f"{address} did not respond within {timeout:g} s: check the address, that the daemon is "
+            "running, and that no firewall blocks the port"
         )
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return TransportError(f"{address}: no such host name; check the spelling or use an IP address")
+        return TransportError(
+            f"cannot resolve {address}: no such host; check the spelling or use an IP address"
+        )
     for cause in _cause_chain(error):
         message = _describe(address, cause)
         if message:
             return TransportError(message)
     if isinstance(error, aiohttp.ServerDisconnectedError):
-        return TransportError(f"{address} closed the connection before it answered")
-    return TransportError(f"the connection to {address} broke: {error or type(error).__name__}")
+        return TransportError(f"{address} closed the connection before responding")
+    return TransportError(f"the connection to {address} failed: {error or type(error).__name__}")
 
 
 def listen_error(listen: str, error: OSError) -> TransportError:
-    """The sentence for an address that cannot be listened on."""
+    """Return the `TransportError` for a failure to listen on `listen`."""
     if error.errno == errno.EADDRINUSE:
         reason = "the port is in use; stop the program that uses it or choose another with --listen-addr"
     elif error.errno == errno.EADDRNOTAVAIL:
-        reason = "no interface of this machine has that address"
+        reason = "no interface on this host has that address"
     elif error.errno == errno.EACCES:
-        reason = "ports below 1024 need more rights"
+        reason = "ports below 1024 require privileges"
     elif isinstance(error, socket.gaierror):
-        reason = "no such host name"
+        reason = "no such host"
     else:
         reason = error.strerror or str(error)
     return TransportError(f"cannot listen on {listen}: {reason}")
@@ -87,7 +85,7 @@ def listen_error(listen: str, error: OSError) -> TransportError:
 
 def _describe(address: str, error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        # Our own check's sentence is the message; OpenSSL's stands in verify_message.
+        # OpenSSL puts its reason in verify_message; swarmpy's own check uses the exception's message.
         reason = getattr(error, "verify_message", "") or str(error.args[0] if error.args else error)
         return f"{address} is not a manager of this cluster: {reason}"
     if isinstance(error, ssl.SSLError):
@@ -100,11 +98,11 @@ def _describe(address: str, error: BaseException) -> str:
         return f"the TLS connection to {address} failed: {error.reason or error}"
     if isinstance(error, OSError):
         if error.errno == errno.ECONNREFUSED:
-            return f"nothing listens on {address}: check the address and that its daemon runs"
+            return f"connection refused by {address}: check the address and that the daemon is running"
         if error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH):
-            return f"{address} cannot be reached: no route to it from here"
+            return f"cannot connect to {address}: no route to host"
         if error.errno in (errno.ECONNRESET, errno.EPIPE):
-            return f"{address} broke off the connection; if it always does, it does not accept this node"
+            return f"{address} reset the connection; if this persists, it is rejecting this node"
     return ""
 
 
@@ -116,13 +114,13 @@ def _cause_chain(error: BaseException) -> list[BaseException]:
         one = queue.pop(0)
         if one is None or one in seen:
             continue
-        # aiohttp's TLS errors are ssl's by inheritance, but their text is only a heap of parameters.
+        # aiohttp's TLS errors inherit from ssl's, but their text is only a dump of parameters.
         if not isinstance(one, aiohttp.ClientSSLError):
             causes.append(one)
         seen.append(one)
         queue += [one.__cause__, one.__context__, getattr(one, "os_error", None)]
         queue.append(getattr(one, "certificate_error", None))
-    # The most particular word first: certificates, then TLS, then the socket.
+    # Most specific first: certificate, then TLS, then socket errors.
     return sorted(causes, key=_specificity_rank)
 
 

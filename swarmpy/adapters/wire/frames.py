@@ -1,11 +1,8 @@
-"""Websocket frames, read and written in the very turn of the event loop in which they are there.
+"""WebSocket framing, keepalive and closing, done directly in the event loop's protocol callbacks.
 
-What belongs here: frames of one connection, goodbyes, and noticing that nobody is there any more. What does
-not: what messages say (channel.py), and shaking hands: aiohttp does that, and hands the connection over
-before anybody has said anything.
-
-Aiohttp's own reader has a queue, a task and a timer between the connection and us, and its writer a chain of
-coroutines: of what a short message cost the two ends together, TLS and the kernel included, that was half.
+aiohttp performs the upgrade and hands over the connection before any message is sent. Its own reader adds a
+queue, a task and a timer, and its writer a chain of coroutines. Together they accounted for half the
+end-to-end cost of a short message, including TLS and the kernel.
 """
 
 from __future__ import annotations
@@ -18,25 +15,30 @@ from collections.abc import Callable
 from swarmpy.adapters.wire.codec import FrameError
 
 BINARY, CLOSE, PING, PONG = 0x82, 0x88, 0x89, 0x8A
-"""First bytes of frames: whole ones, as all that nodes send are."""
+"""First bytes of frames (FIN plus opcode). Nodes never send fragmented messages."""
 _MASKED = 0x80
 _NO_MASK = bytes(4)
-"""Clients have to mask what they say, for the sake of proxies. Within TLS are none: this changes nothing."""
+"""Clients must mask frames to protect proxies. There are none inside TLS, so a zero mask is used."""
 _MAX_SHORT_LENGTH, _LENGTH_16, _LENGTH_64 = 125, 126, 127
 _TIMER_RESOLUTION = 0.001
-"""Seconds: timers of uvloop are no more exact."""
+"""Resolution of uvloop's timers, in seconds."""
 
 
 def abort_transport(transport: asyncio.Transport) -> None:
-    """End a connection at once. Where it was closed twice, and so ends already, an older Python's abort
-    fails (that of 3.11.2, which Debian 12 has)."""
+    """Abort a connection, tolerating one that is already closing.
+
+    On older Pythons (3.11.2, as in Debian 12), `abort` fails on a transport that was closed twice.
+    """
     with contextlib.suppress(AttributeError):
         transport.abort()
 
 
 class WebSocketProtocol(asyncio.Protocol):
-    """Takes the connection over. Messages wait until somebody calls `listen`; above `limit` bytes is the end.
-    After `heartbeat` seconds of silence the other side is asked, after half of that again it is given up."""
+    """Takes over an upgraded connection. Messages are queued until `listen` is called.
+
+    A message over `limit` bytes aborts the connection. The peer is pinged after `heartbeat` seconds of
+    silence, and dropped after half as long again.
+    """
 
     def __init__(self, transport: asyncio.Transport, limit: int, heartbeat: float, *, client: bool) -> None:
         self.transport = transport
@@ -49,23 +51,25 @@ class WebSocketProtocol(asyncio.Protocol):
         self._on_lost: Callable[[], None] = lambda: None
         self._close_reason: str | None = None
         self._activity = asyncio.Event()
-        """Set when something came before `listen`, or the end."""
+        """Set when a message arrives or the connection closes."""
         self._writable, self._disconnected = asyncio.Event(), asyncio.Event()
         self._writable.set()
         self._loop = asyncio.get_running_loop()
         self._received_at = self._pong_sent_at = self._loop.time()
-        """When anything came last, and when the other side was told so in the middle of a message."""
+        """When data last arrived, and when an unsolicited pong was last sent during a partial message."""
         self._ping_sent = False
-        """Whether it was asked since. Who stood still himself asks first, and reads what came meanwhile."""
+        """Whether a ping was sent since data last arrived. After a local pause, this forces a ping and a read
+        before the peer is dropped.
+        """
         self._close_sent = self._closing = False
         self._timer = self._loop.call_later(heartbeat, self._check_keepalive)
         self._http_protocol = transport.get_protocol()
         transport.set_protocol(self)
 
-    # ------------------------------------------------------------ for the channel
+    # ------------------------------------------------------------ channel interface
 
     async def next_message(self) -> bytes | None:
-        """The next message, before `listen`; None where none comes any more."""
+        """Return the next message, or None once closed. Only for use before `listen`."""
         while not self._pending and self._close_reason is None:
             self._activity.clear()
             await self._activity.wait()
@@ -77,8 +81,12 @@ class WebSocketProtocol(asyncio.Protocol):
         on_close: Callable[[str], None],
         on_lost: Callable[[], None],
     ) -> None:
-        """From now on call `hear` with each message, `over` once, with what the other side did ("closed the
-        channel"), and at last `lost`. A FrameError that `hear` raises is the other side's fault."""
+        """Register the callbacks, and deliver any queued messages.
+
+        `on_message` gets each message; a `FrameError` from it aborts the connection as a protocol violation.
+        `on_close` is called once with what the peer did (such as "closed the channel"). `on_lost` is called
+        last.
+        """
         self._on_message, self._on_close, self._on_lost = on_message, on_close, on_lost
         while self._pending:
             self._abort_on_error(on_message, self._pending.popleft())
@@ -88,52 +96,54 @@ class WebSocketProtocol(asyncio.Protocol):
             on_lost()
 
     def send(self, message: bytes) -> None:
-        """Say it. Who says much waits for `drained` after it."""
+        """Write a message without waiting. Await `drain` afterwards for backpressure."""
         self._write_frame(BINARY, message)
 
     @property
     def write_paused(self) -> bool:
-        """Whether the connection takes nothing at the moment: what is said has to wait in memory."""
+        """Whether the write buffer is full, so that further messages would pile up in memory."""
         return not self._writable.is_set()
 
     @property
     def arriving(self) -> bool:
-        """Whether part of a message is here."""
+        """Whether a message has been partly received."""
         return bool(self._buffer)
 
     async def drain(self) -> None:
-        """Return once the connection takes more, or is gone."""
+        """Wait until the connection is writable or closed."""
         await self._writable.wait()
 
     async def close(self, seconds: float) -> None:
-        """Say goodbye, after all that was said before, and wait for the other side's, no longer than that.
-        What else it says is not heard any more."""
+        """Send a close frame after the pending data, and wait up to `seconds` for the peer's.
+
+        Further incoming messages are discarded.
+        """
         self._on_message = lambda _: None
         self._send_close()
         if not self._closing and not self._disconnected.is_set():
             self._closing = True
-            self._timer.cancel()  # from now on this one ends it, also where nobody waits for that any more
+            self._timer.cancel()  # the close timer takes over, even if the caller is cancelled
             self._timer = self._loop.call_later(seconds, abort_transport, self.transport)
         await self._disconnected.wait()
 
-    # ------------------------------------------------------------ for aiohttp, which may have read more
+    # ------------------------------------------------------------ aiohttp parser interface
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
-        """Take it, all of it, and go on."""
+        """Consume the data that aiohttp read beyond the upgrade response."""
         self.data_received(data)
         return False, b""
 
     def feed_eof(self) -> None:
-        """The end is told to `connection_lost`."""
+        """Do nothing: `connection_lost` handles the end of the stream."""
 
-    # ------------------------------------------------------------ for the event loop
+    # ------------------------------------------------------------ asyncio.Protocol
 
     def data_received(self, data: bytes) -> None:
-        """See asyncio.Protocol, as for the others here."""
+        """Buffer `data` and dispatch the complete frames."""
         self._received_at, self._ping_sent = self._loop.time(), False
         self._buffer += data
         self._abort_on_error(self._dispatch_frames)
-        # Whoever says something long cannot ask before it is through, so he is told that it arrives.
+        # The sender cannot ping in the middle of a long message, so send it unsolicited pongs.
         if (
             self.arriving
             and self._close_reason is None
@@ -143,15 +153,15 @@ class WebSocketProtocol(asyncio.Protocol):
             self._write_frame(PONG, b"")
 
     def pause_writing(self) -> None:
-        """Who says much waits."""
+        """Make `drain` block."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """It goes on."""
+        """Unblock `drain`."""
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell everybody, aiohttp too."""
+        """Wake all waiters, and notify the callbacks and aiohttp."""
         self._timer.cancel()
         self._disconnected.set()
         self._writable.set()
@@ -159,13 +169,13 @@ class WebSocketProtocol(asyncio.Protocol):
         self._on_lost()
         self._http_protocol.connection_lost(exc)
 
-    # ------------------------------------------------------------ inside
+    # ------------------------------------------------------------ internals
 
     def _abort_on_error(self, work: Callable[..., None], *arguments: bytes) -> None:
         try:
             work(*arguments)
         except FrameError as error:
-            self._mark_closed(f"broke the rules of the wire: {error}")
+            self._mark_closed(f"violated the RPC protocol: {error}")
             abort_transport(self.transport)
 
     def _dispatch_frames(self) -> None:
@@ -175,7 +185,7 @@ class WebSocketProtocol(asyncio.Protocol):
                 self._on_message(data)
                 self._activity.set()
             elif kind == PING:
-                if not self.write_paused:  # who takes no answers gets none
+                if not self.write_paused:  # do not buffer pongs for a peer that is not reading
                     self._write_frame(PONG, data)
             elif kind == CLOSE:
                 self._send_close()
@@ -183,7 +193,7 @@ class WebSocketProtocol(asyncio.Protocol):
                 self._mark_closed("closed the channel")
 
     def _parse_frame(self) -> tuple[int, bytes] | None:
-        """Kind and content of the next frame, once it is there in full. Raises FrameError."""
+        """Return the next frame's kind and payload, or None if incomplete. Raise `FrameError` if invalid."""
         buffer = self._buffer
         if len(buffer) < 2:
             return None
@@ -196,7 +206,7 @@ class WebSocketProtocol(asyncio.Protocol):
         if kind not in (BINARY, CLOSE, PING, PONG) or size > (
             self._limit if kind == BINARY else _MAX_SHORT_LENGTH
         ):
-            raise FrameError("a frame that no node sends")
+            raise FrameError("unsupported or oversized WebSocket frame")
         mask = b""
         if buffer[1] & _MASKED:
             mask, start = bytes(buffer[start : start + 4]), start + 4
@@ -215,7 +225,7 @@ class WebSocketProtocol(asyncio.Protocol):
             header = bytes((kind, masked | _LENGTH_16)) + size.to_bytes(2, "big")
         else:
             header = bytes((kind, masked | _LENGTH_64)) + size.to_bytes(8, "big")
-        self.transport.write(header + self._mask + data)  # in one piece, or TLS would make two records
+        self.transport.write(header + self._mask + data)  # one write, so that TLS makes one record
 
     def _send_close(self) -> None:
         if not self._close_sent and not self.transport.is_closing():
@@ -224,10 +234,8 @@ class WebSocketProtocol(asyncio.Protocol):
 
     def _check_keepalive(self) -> None:
         if self._ping_sent:
-            self._mark_closed("does not answer any more")
-            abort_transport(
-                self.transport
-            )  # an orderly goodbye of TLS would wait for a peer that is not there
+            self._mark_closed("stopped responding")
+            abort_transport(self.transport)  # a TLS shutdown would wait for the dead peer
             return
         remaining = self._received_at + self._heartbeat - self._loop.time()
         if remaining < _TIMER_RESOLUTION:
@@ -243,7 +251,7 @@ class WebSocketProtocol(asyncio.Protocol):
 
 
 def _unmask(data: bytes, mask: bytes) -> bytes:
-    """What aiohttp's clients said, as older nodes' are."""
+    """Unmask a payload. Older nodes use aiohttp's client, which sends nonzero masks."""
     size = len(data)
     masks = (mask * (size // 4 + 1))[:size]
     return (int.from_bytes(data, "big") ^ int.from_bytes(masks, "big")).to_bytes(size, "big")

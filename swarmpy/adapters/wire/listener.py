@@ -1,10 +1,7 @@
-"""Accepting TLS connections.
+"""The TLS listener: binding, the accept loop and handshake limits.
 
-What belongs here: binding, the accept loop, handshakes and their bounds. What does not: HTTP, and who may
-call.
-
-The accept loop is our own and not `loop.create_server`, because the TLS context is asked for at every
-connection (so a renewed certificate is used at once, without a gap in listening) and handshakes are bounded.
+`loop.create_server` is not used, for two reasons. The TLS context is fetched per connection, so that a
+renewed certificate takes effect without reopening the port, and concurrent handshakes are limited.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ _EXHAUSTED_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
 class TlsListener:
-    """A listening port; `factory` makes the protocol of a connection, `admit` sees it after its handshake."""
+    """A listening port. `factory` creates each connection's protocol; `admit` runs after its handshake."""
 
     def __init__(
         self,
@@ -43,20 +40,20 @@ class TlsListener:
         self._settings = settings
         self._sockets: list[socket.socket] = []
         self._accept_tasks: list[asyncio.Task[None]] = []
-        self._handshakes: dict[asyncio.Task[None], str] = {}  # and whence, in the order of their coming
+        self._handshakes: dict[asyncio.Task[None], str] = {}  # source of each, oldest first
 
     @property
     def port(self) -> int:
-        """The port that is listened on (asked from the kernel, for port 0)."""
+        """The bound port, as reported by the kernel."""
         return int(self._sockets[0].getsockname()[1])
 
     async def start(self, listen: str) -> None:
-        """Bind HOST:PORT and accept. Raises WireError with a sentence."""
+        """Bind HOST:PORT and start accepting. Raise `TransportError` on failure."""
         self._sockets = await bind(listen)
         self._accept_tasks = [asyncio.create_task(self._accept_loop(item)) for item in self._sockets]
 
     async def stop(self) -> None:
-        """Stop accepting and give up handshakes; accepted connections go on."""
+        """Stop accepting and cancel pending handshakes. Established connections stay open."""
         tasks = [*self._accept_tasks, *self._handshakes]
         for task in tasks:
             task.cancel()
@@ -73,8 +70,8 @@ class TlsListener:
                 accepted, address = await loop.sock_accept(listening)
             except OSError as error:
                 if error.errno in _EXHAUSTED_ERRNOS:
-                    log.warning("cannot accept connections: %s", error.strerror)
-                    # The kernel does not say when descriptors are free again.
+                    log.warning("cannot accept connections: error=%s", error.strerror)
+                    # The kernel gives no notification when descriptors become available.
                     await asyncio.sleep(0.2)
                 continue
             if len(self._handshakes) >= self._settings.max_handshakes:
@@ -84,10 +81,10 @@ class TlsListener:
             task.add_done_callback(self._untrack_handshake)
 
     def _evict_handshake(self) -> None:
-        """Make room: the oldest handshake of the source that has most of them.
+        """Cancel the oldest handshake of the source that has the most in progress.
 
-        An honest one takes milliseconds. Refusing the newcomer instead would let anybody who opens enough
-        connections and says nothing shut the port for everybody.
+        A legitimate handshake takes milliseconds. Rejecting new connections instead would let one client
+        block the port with idle ones.
         """
         busiest, _ = Counter(self._handshakes.values()).most_common(1)[0]
         oldest = next(task for task, source in self._handshakes.items() if source == busiest)
@@ -107,8 +104,8 @@ class TlsListener:
                 ssl_shutdown_timeout=self._settings.close_seconds,
             )
         except (OSError, ssl.SSLError) as error:
-            # Port scans and strangers' certificates are daily bread: not worth a warning each.
-            log.debug("a handshake failed: %s", error)
+            # Port scans and untrusted certificates are routine, so this is not a warning.
+            log.debug("TLS handshake failed: error=%s", error)
             return
         except asyncio.CancelledError:
             accepted.close()
@@ -117,7 +114,7 @@ class TlsListener:
 
 
 async def bind(listen: str) -> list[socket.socket]:
-    """Sockets that listen on HOST:PORT, one for each family. Raises WireError with a sentence."""
+    """Return sockets listening on HOST:PORT, one per address family. Raise `TransportError` on failure."""
     host, port = parse_address(listen)
     loop = asyncio.get_running_loop()
     sockets: list[socket.socket] = []
@@ -128,7 +125,7 @@ async def bind(listen: str) -> list[socket.socket]:
         for family, _, _, _, address in dict.fromkeys(addresses):
             sockets.append(socket.socket(family, socket.SOCK_STREAM))
             _bind(sockets[-1], family, (address[0], port, *address[2:]))
-            # A second family of the same name must share the port that the first was given.
+            # With port 0, further address families must reuse the port assigned to the first.
             port = int(sockets[0].getsockname()[1])
     except OSError as error:
         for item in sockets:

@@ -1,8 +1,4 @@
-"""The serving half of the wire: from an HTTP request to a handler, past every check.
-
-What belongs here: who calls, whether they may, bounded bodies, replies and refusals. What does not: the role
-table itself (pki.rpc), sockets (listener), channel frames (channel).
-"""
+"""The RPC server: authenticates, authorizes and size-limits each request, then runs its handler."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ from swarmpy.ports import CallHandler, ChannelHandler, Peer, RemoteError, Transp
 
 log = logging.getLogger(__name__)
 
-_INTERNAL_ERROR = "this manager met an internal error; its log has the details"
+_INTERNAL_ERROR = "internal error on the manager; see its log for details"
 _HTTP_STATUS = {
     "PermissionDenied": 403,
     "Unimplemented": 404,
@@ -32,7 +28,7 @@ _HTTP_STATUS = {
 
 
 class RpcServer:
-    """Serves calls and channels; `channels` is shared with the dialling half, so both are cut alike."""
+    """Serves calls and channels. `channels` is shared with the client side, so disconnects cover both."""
 
     def __init__(
         self,
@@ -47,23 +43,25 @@ class RpcServer:
         self._channels = channels
         self._handler_tasks: set[asyncio.Task[None]] = set()
         self.busy_connections: set[asyncio.BaseTransport] = set()
-        """Connections on which a call is being served; not those that still owe a part of it."""
+        """Connections with a call in progress whose request body has fully arrived."""
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """One request; never raises but for cancellation."""
+        """Handle one HTTP request. Only cancellation propagates."""
         _, _, rest = request.path.partition("/")
         kind, _, method = rest.partition("/")
         if request.method == "GET" and kind == "channel":
             return await self._open_channel(request, method)
         try:
             if request.method != "POST" or kind != "rpc":
-                raise codec.rpc_error(authorization.UNKNOWN_METHOD, "this port speaks swarmpy's wire only")
+                raise codec.rpc_error(
+                    authorization.UNKNOWN_METHOD, "this port serves only the swarmpy RPC protocol"
+                )
             return _reply(200, await self._serve_call(request, method))
         except RemoteError as error:
             return _reply(_HTTP_STATUS.get(error.code, 400), codec.pack_error(error))
 
     async def stop(self) -> None:
-        """Cancel what serves channels."""
+        """Cancel the channel handlers."""
         tasks = list(self._handler_tasks)
         for task in tasks:
             task.cancel()
@@ -73,7 +71,7 @@ class RpcServer:
     async def _serve_call(self, request: web.BaseRequest, method: str) -> bytes:
         transport = request.transport
         if transport is None:
-            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone")
+            raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is closed")
         try:
             return await self._call(request, transport, method)
         finally:
@@ -98,8 +96,8 @@ class RpcServer:
         except Exception as error:
             raise _handler_error(error, method, peer) from error
         if len(reply) > rule.max_reply:
-            log.error("the reply to %s has %d bytes, the limit is %d", method, len(reply), rule.max_reply)
-            raise codec.rpc_error(authorization.INTERNAL, f"the answer to {method} is too large to send")
+            log.error("RPC reply too large: method=%s bytes=%d limit=%d", method, len(reply), rule.max_reply)
+            raise codec.rpc_error(authorization.INTERNAL, f"the reply to {method} is too large to send")
         return reply
 
     def _authorize(self, method: str, kind: authorization.MethodKind, peer: Peer) -> authorization.Rule:
@@ -115,7 +113,7 @@ class RpcServer:
 
     async def _read_body(self, request: web.BaseRequest, rule: authorization.Rule) -> bytes:
         too_large = codec.rpc_error(
-            authorization.TOO_LARGE, f"the body of {rule.method} may have at most {rule.max_body} bytes"
+            authorization.TOO_LARGE, f"the body of {rule.method} must be at most {rule.max_body} bytes"
         )
         if (request.content_length or 0) > rule.max_body:
             raise too_large
@@ -129,20 +127,20 @@ class RpcServer:
                         raise too_large
                     parts.append(part)
         except (TimeoutError, aiohttp.ClientError, web.RequestPayloadError, OSError) as error:
-            raise codec.rpc_error(authorization.BAD_REQUEST, "the body did not arrive in full") from error
+            raise codec.rpc_error(authorization.BAD_REQUEST, "incomplete request body") from error
         return b"".join(parts)
 
     async def _open_channel(self, request: web.BaseRequest, method: str) -> web.StreamResponse:
         rule = authorization.find_rule(method, "channel")
         socket = web.WebSocketResponse(compress=False)
         if not socket.can_prepare(request):
-            error = codec.rpc_error(authorization.BAD_REQUEST, "channels are opened by websocket")
+            error = codec.rpc_error(authorization.BAD_REQUEST, "a channel requires a WebSocket upgrade")
             return _reply(400, codec.pack_error(error))
         try:
             await socket.prepare(request)
-        except ConnectionError:  # whoever dialled has hung up
+        except ConnectionError:  # the client disconnected
             return _reply(
-                400, codec.pack_error(codec.rpc_error(authorization.BAD_REQUEST, "the connection is gone"))
+                400, codec.pack_error(codec.rpc_error(authorization.BAD_REQUEST, "the connection is closed"))
             )
         if request.transport is None:
             return socket
@@ -179,10 +177,10 @@ class RpcServer:
                 message = await frames.next_message()
             kind, rest = codec.unpack_frame(message or b"")
             if kind != codec.HELLO or len(rest) != 2:
-                raise codec.FrameError("a channel begins with a hello")
+                raise codec.FrameError("a channel must begin with a HELLO frame")
             hello, credit = codec.as_body(rest[0]), parse_credit(rest[1])
         except (codec.FrameError, TimeoutError) as error:
-            raise codec.rpc_error(authorization.BAD_REQUEST, f"no hello: {error}") from error
+            raise codec.rpc_error(authorization.BAD_REQUEST, f"no valid hello received: {error}") from error
         self._authorize_body(method, peer, hello)
         return hello, credit
 
@@ -194,7 +192,7 @@ class RpcServer:
         hello: dict[str, object],
         credit: int,
     ) -> None:
-        """Run the handler; the channel counts as accepted once it is used or the accept time is over."""
+        """Run the handler. The channel is accepted on first use, or after `accept_seconds`."""
         self._channels.add(channel)
         channel.start(credit, self._channels.discard, accepted=False)
         task = asyncio.create_task(self._run_handler(channel, method, handler, hello))
@@ -219,11 +217,11 @@ class RpcServer:
             await handler(channel, hello)
             channel.accept()
         except asyncio.CancelledError:
-            channel.abort("this node stops")
+            channel.abort("this node is shutting down")
             raise
         except TransportError as error:
-            # The way in which handlers notice that their channel has ended.
-            log.debug("%s of %s ended: %s", method, channel.peer.node_id, error)
+            # This is how a handler normally finds out that its channel has closed.
+            log.debug("channel ended: method=%s node=%s reason=%s", method, channel.peer.node_id, error)
         except Exception as error:
             await channel.reject(_handler_error(error, method, channel.peer))
         finally:
@@ -234,7 +232,7 @@ def _handler_error(error: Exception, method: str, peer: Peer) -> RemoteError:
     remote_error = codec.to_remote_error(error)
     if remote_error is not None:
         return remote_error
-    log.error("the handler of %s failed for node %s", method, peer.node_id, exc_info=error)
+    log.error("RPC handler failed: method=%s node=%s", method, peer.node_id, exc_info=error)
     return codec.rpc_error(authorization.INTERNAL, _INTERNAL_ERROR)
 
 

@@ -1,7 +1,4 @@
-"""The wire's limits and times.
-
-What belongs here: every number that bounds the wire. What does not: sizes of single methods (pki.rpc).
-"""
+"""Limits and timeouts of the RPC transport. Per-method size limits are in `pki.authorization`."""
 
 from __future__ import annotations
 
@@ -15,11 +12,11 @@ _TOTAL_RATE = Rate(burst=1000, per_second=100)
 
 @dataclass(frozen=True, slots=True)
 class TransportSettings:
-    """Times are seconds, sizes bytes.
+    """Times in seconds and sizes in bytes.
 
-    A silent peer of a channel is pinged after `heartbeat` and given up after half of that again, so the
-    default notices a dead one within 3 s. `window` is how much a channel's receiver lets the other side send
-    ahead of what it has taken.
+    A channel's peer is pinged after `heartbeat` of silence and dropped after half as long again, so the
+    default detects a dead peer within 3 s. `window` is how far a sender may run ahead of the receiver's
+    reads.
     """
 
     heartbeat: float = 2.0
@@ -28,21 +25,24 @@ class TransportSettings:
     body_seconds: float = 10.0
     close_seconds: float = 1.0
     accept_seconds: float = 1.0
-    """A channel handler that neither refuses nor uses its channel for so long has accepted it."""
+    """A channel is accepted if its handler neither rejects nor uses it within this time."""
     max_connections: int = 4096
     max_node_connections: int = 512
-    """Those of one node. A worker has one, and one more for each call and each log that is followed here; a
-    manager may pass on hundreds of requests at a time."""
+    """Maximum connections per node. A worker has one, plus one per call and per followed log. A manager may
+    forward hundreds of requests at once.
+    """
     max_handshakes: int = 256
-    """Connections whose TLS handshake is under way."""
+    """Maximum concurrent TLS handshakes."""
     max_anonymous: int = 64
-    """Connections without a certificate (bootstrap) at one time."""
+    """Maximum concurrent unauthenticated (bootstrap) connections."""
     anonymous_seconds: float = 15.0
-    """How long a connection without a certificate may live."""
+    """Maximum lifetime of an unauthenticated connection."""
     anonymous_rate: Rate = _PER_SOURCE_RATE
-    """Calls without a certificate from one address. 50 machines may join at once, with two calls each."""
+    """Rate limit for unauthenticated calls per address. It lets 50 hosts join at once, with two calls
+    each.
+    """
     total_anonymous_rate: Rate = _TOTAL_RATE
     expiry_check_seconds: float = 30.0
-    """How often live channels are compared with the expiry of their certificates."""
+    """Interval between certificate expiry checks on open channels."""
     idle_seconds: float = 15.0
     """How long a pooled connection is kept for the next call."""

@@ -1,8 +1,4 @@
-"""TlsWire: ports.Wire over mutual TLS.
-
-What belongs here: the life of the wire (start, stop, cut) and joining its halves. What does not: each half's
-work (server, dialer, channel).
-"""
+"""`TlsTransport`: `RpcTransport` over mutual TLS, combining the listener, the server and the client."""
 
 from __future__ import annotations
 
@@ -41,7 +37,7 @@ log = logging.getLogger(__name__)
 
 
 class TlsIdentity(Protocol):
-    """What the wire wants of the node's identity (pki.identity.Identity)."""
+    """The part of the node's identity that the transport needs; see `pki.identity.IdentityHolder`."""
 
     @property
     def cluster_id(self) -> str:
@@ -49,17 +45,17 @@ class TlsIdentity(Protocol):
 
     @property
     def certificate(self) -> NodeCertificate:
-        """What the node's present certificate says."""
+        """The node's current certificate."""
 
     def server_context(self) -> ssl.SSLContext:
-        """For the next accepted connection; the same object until the certificate is renewed."""
+        """Return the context for inbound connections; the same object until the certificate is renewed."""
 
     def client_context(self) -> ssl.SSLContext:
-        """For the next dialled connection; the same object until the certificate is renewed."""
+        """Return the context for outbound connections; the same object until the certificate is renewed."""
 
 
 class TlsTransport:
-    """ports.Wire with aiohttp over TLS 1.3. Usable for dialling before `start` and without it."""
+    """`RpcTransport` with aiohttp over TLS 1.3. Outbound calls and channels work without `start`."""
 
     def __init__(
         self,
@@ -75,36 +71,36 @@ class TlsTransport:
         self._channels: set[WebSocketChannel] = set()
         self._authenticator = Authenticator(identity.cluster_id, clock, self._revoked, self._settings)
         self._server = RpcServer(self._authenticator, self._settings, self._channels)
-        self._anonymous: dict[asyncio.Transport, None] = {}  # in the order of their coming
+        self._anonymous: dict[asyncio.Transport, None] = {}  # oldest first
         self._node_connections: dict[asyncio.Transport, str] = {}
-        """Whose each connection with a certificate is."""
+        """The node ID of each authenticated inbound connection."""
         self._http: web.Server | None = None
         self._listener: TlsListener | None = None
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
-        """Dialling each time (True), or by connections that wait for the next call (False)."""
+        """Client sessions: a new connection per request (True), or pooled connections (False)."""
         self._sweeper: asyncio.Task[None] | None = None
         self._stopped = False
         self._unsubscribe = self._revoked.subscribe(self._disconnect_revoked)
 
     def on_call(self, method: str, handler: CallHandler) -> None:
-        """Serve a call of pki.rpc's table. Raises ValueError for an unlisted one."""
+        """Register a call handler. Raise `ValueError` if the method has no authorization rule."""
         self._server.call_handlers[dialer.require_rule(method, "call").method] = handler
 
     def on_channel(self, method: str, handler: ChannelHandler) -> None:
-        """Serve a channel of pki.rpc's table. Raises ValueError for an unlisted one."""
+        """Register a channel handler. Raise `ValueError` if the method has no authorization rule."""
         self._server.channel_handlers[dialer.require_rule(method, "channel").method] = handler
 
     @property
     def port(self) -> int:
-        """The port listened on. Raises WireError before `start`."""
+        """The listening port. Raises `TransportError` before `start`."""
         if self._listener is None:
-            raise TransportError("this node does not listen")
+            raise TransportError("this node is not listening")
         return self._listener.port
 
     async def start(self, listen: str) -> None:
-        """Listen on HOST:PORT. Raises WireError with a sentence (port in use, no such address)."""
+        """Listen on HOST:PORT. Raise `TransportError` if the port is in use or the address is unavailable."""
         if self._listener is not None:
-            raise TransportError("this node listens already")
+            raise TransportError("this node is already listening")
         http = web.Server(
             self._server.handle,
             access_log=None,
@@ -119,7 +115,7 @@ class TlsTransport:
         self._sweeper = asyncio.create_task(self._close_expired_loop())
 
     async def stop(self) -> None:
-        """Stop listening, break all channels and connections; idempotent."""
+        """Stop listening and close all channels and connections. Idempotent."""
         if self._stopped:
             return
         self._stopped = True
@@ -140,16 +136,16 @@ class TlsTransport:
             await session.close()
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
-        """Call a method of the manager at HOST:PORT. Raises WireError or RefusedError."""
+        """Call a method on the manager at HOST:PORT. Raise `TransportError` or `RemoteError`."""
         context = self._identity.client_context()
         session = self._get_session(fresh=dialer.require_rule(method, "call").new_connection)
         return await dialer.post(session, context, address, method, body, timeout)
 
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
-        """Open a channel to the manager at HOST:PORT. Raises WireError or RefusedError.
+        """Open a channel to the manager at HOST:PORT. Raise `TransportError` or `RemoteError`.
 
-        Over a connection of its own: one that waits for the next call may be dead, as all are whose address
-        this machine has lost, and a channel is often opened because another one just broke.
+        It always uses a new connection. A channel is often opened because another just broke, and pooled
+        connections may then be dead too, for example after this host lost its address.
         """
         session, rule = self._get_session(fresh=True), dialer.require_rule(method, "channel")
         context = self._identity.client_context()
@@ -167,7 +163,7 @@ class TlsTransport:
             if isinstance(error, RemoteError | TransportError):
                 raise
             if isinstance(error, codec.FrameError):
-                raise TransportError(f"{address} does not speak swarmpy's wire: {error}") from error
+                raise TransportError(f"{address} does not speak the swarmpy RPC protocol: {error}") from error
             if isinstance(error, aiohttp.ClientError | OSError | TimeoutError | RuntimeError):
                 raise dial_error(address, error, timeout) from error
             raise
@@ -184,32 +180,32 @@ class TlsTransport:
         return channel
 
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
-        """Whether a machine at that IP address takes or refuses a connection in time."""
+        """Return whether the host at this IP address accepts or refuses a connection within `timeout`."""
         return await dialer.tcp_probe(host, port, timeout)
 
     def disconnect(self, node_id: str) -> None:
-        """Break every live channel and connection with a node, at once; it may come back."""
+        """Abort all channels with a node and all connections from it. The node may reconnect."""
         for channel in tuple(self._channels):
             if channel.peer.node_id == node_id:
-                channel.abort(f"node {node_id} was cut off")
+                channel.abort(f"node {node_id} was disconnected")
         for transport in self._inbound_connections():
             if self._authenticator.node_id(transport) == node_id:
                 abort_transport(transport)
 
     def _get_session(self, *, fresh: bool) -> aiohttp.ClientSession:
         if self._stopped:
-            raise TransportError("this node's wire is stopped")
+            raise TransportError("this node's RPC transport is stopped")
         try:
-            # The other side only resets the connection, so the reason must come from here.
+            # The peer would only reset the connection, so check locally to report the reason.
             self._identity.certificate.check_time(self._clock.now())
         except CertificateError as error:
-            raise TransportError(f"this node cannot call others: {error}") from error
+            raise TransportError(f"this node cannot connect to other nodes: {error}") from error
         if fresh not in self._sessions:
             self._sessions[fresh] = dialer.new_session(self._settings, pool=not fresh)
         return self._sessions[fresh]
 
     def _disconnect_revoked(self) -> None:
-        """After a change of the revoked set: end what its nodes have open, both ways."""
+        """Abort the channels and inbound connections of revoked nodes."""
         for channel in tuple(self._channels):
             error = self._authenticator.revocation_error(channel.peer)
             if error is not None:
@@ -219,12 +215,12 @@ class TlsTransport:
                 abort_transport(transport)
 
     def _inbound_connections(self) -> list[asyncio.Transport]:
-        """Live connections that others dialled."""
+        """Return the open inbound connections."""
         handlers = self._http.connections if self._http is not None else []
         return [handler.transport for handler in handlers if handler.transport is not None]
 
     async def _close_expired_loop(self) -> None:
-        """End channels whose certificate has expired since they were opened."""
+        """Periodically abort channels whose peer certificate has expired."""
         while True:
             await asyncio.sleep(self._settings.expiry_check_seconds)
             for channel in tuple(self._channels):
@@ -232,9 +228,13 @@ class TlsTransport:
                     channel.abort(f"the certificate of node {channel.peer.node_id} has expired")
 
     def _admit(self, transport: asyncio.Transport) -> None:
-        """Bound connections, those of each node, and those without a certificate more tightly and in time."""
+        """Enforce the total and per-node connection limits, and the stricter ones for unauthenticated
+        clients.
+        """
         if len(self._inbound_connections()) > self._settings.max_connections:
-            log.warning("more than %d connections: one is refused", self._settings.max_connections)
+            log.warning(
+                "connection limit reached, rejecting connection: limit=%d", self._settings.max_connections
+            )
             abort_transport(transport)
             return
         try:
@@ -253,7 +253,7 @@ class TlsTransport:
         loop.call_later(self._settings.anonymous_seconds, abort_transport, transport)
 
     def _admit_node(self, transport: asyncio.Transport) -> None:
-        """No node may take the room of all others."""
+        """Enforce the per-node connection limit, so that one node cannot starve the others."""
         node_id, limit = self._authenticator.node_id(transport), self._settings.max_node_connections
         self._node_connections = {
             one: owner for one, owner in self._node_connections.items() if not one.is_closing()
@@ -263,11 +263,11 @@ class TlsTransport:
             abort_transport(transport)
             return
         self._node_connections[transport] = node_id
-        if count + 1 == limit:  # once, and not for each that is refused
-            log.warning("node %s has %d connections: it gets no more", node_id, limit)
+        if count + 1 == limit:  # log once, not for every rejected connection
+            log.warning("per-node connection limit reached: node=%s limit=%d", node_id, limit)
 
     def _evict_anonymous(self) -> bool:
-        """End the oldest stranger's connection that asks nothing: idle ones must not keep out a join."""
+        """Abort the oldest idle unauthenticated connection, so that idle ones cannot block a join."""
         for item in self._anonymous:
             if item not in self._server.busy_connections:
                 abort_transport(item)

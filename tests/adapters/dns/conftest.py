@@ -1,4 +1,4 @@
-"""A name server of ours with a table, on an address of its own."""
+"""Fixtures for a DNS server with a table of answers, on its own loopback address."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Servers for the tests of the name server: ours with a table of answers, others with a script, and clients.
+"""Helpers for the DNS tests: a table-driven resolver, scripted upstream servers, and clients.
 
-What belongs here: starting and asking. What does not: any test. Each test has a loopback address of its own, so
-that no two meet, and the sockets lie in the namespace of the test: no privilege is needed.
+Each test has its own loopback address in the current namespace, so tests do not collide and need no
+privileges.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ _numbers = itertools.count(1)
 
 
 def address() -> str:
-    """A loopback address that nobody else uses."""
+    """Return an unused loopback address."""
     number = next(_numbers)
     return f"127.{100 + os.getpid() % 100}.{os.getpid() // 100 % 250}.{number % 250 + 1}"
 
 
 class Table:
-    """What `resolve` knows, by name; an exception is raised. Remembers what it was asked."""
+    """A `resolve` function with answers by name, which records its queries. An exception entry is raised."""
 
     def __init__(self, **answers: DnsAnswer) -> None:
         self.answers: dict[str, DnsAnswer | Exception] = dict(answers)
@@ -46,11 +46,11 @@ class Table:
 
 
 Script = Callable[[dns.message.Message, bool], dns.message.Message | bytes | list[bytes] | None]
-"""(query, over TCP) to what is sent back; a message is sent as it is, lists as several packets."""
+"""Maps (query, over TCP) to the reply. A message is sent as is, and a list as several packets."""
 
 
 class Other(asyncio.DatagramProtocol):
-    """Another name server, that does what its script says."""
+    """A scripted upstream DNS server."""
 
     def __init__(self, script: Script) -> None:
         self.script = script
@@ -93,7 +93,7 @@ class Other(asyncio.DatagramProtocol):
 
 
 def answering(text: str) -> Script:
-    """Every question for A has that address."""
+    """Return a script that answers every A query with this address."""
 
     def script(query: dns.message.Message, tcp: bool) -> dns.message.Message:
         reply = dns.message.make_response(query)
@@ -107,7 +107,7 @@ def answering(text: str) -> Script:
 async def ask(
     server: str, name: str, kind: str = "A", *, tcp: bool = False, source: str | None = None, **query: object
 ) -> dns.message.Message:
-    """The reply."""
+    """Send a query and return the reply."""
     message = dns.message.make_query(name, kind, **query)
     if tcp:
         return await dns.asyncquery.tcp(message, server, 10, PORT, source=source)
@@ -115,12 +115,12 @@ async def ask(
 
 
 def texts(reply: dns.message.Message) -> list[str]:
-    """The answer's data, in order."""
+    """Return the data of the answer records, in order."""
     return [str(data) for rrset in reply.answer for data in rrset]
 
 
 async def exchange(server: str, packet: bytes, *, source: str | None = None) -> bytes | None:
-    """The reply to the packet by UDP; None when a proper question that follows is answered first."""
+    """Return the UDP reply to `packet`, or None if a valid query sent after it is answered first."""
     loop = asyncio.get_running_loop()
     got: asyncio.Queue[bytes] = asyncio.Queue()
 

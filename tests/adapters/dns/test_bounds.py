@@ -1,4 +1,4 @@
-"""What one client does never keeps others from their answers; TCP framing; memory."""
+"""Isolation between DNS clients, TCP framing and memory limits."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def ended(reader: asyncio.StreamReader) -> bool:
     return True
 
 
-async def test_several_questions_on_one_connection_however_they_are_cut(server) -> None:
+async def test_several_queries_on_one_connection_with_any_segmentation(server) -> None:
     reader, writer = await connect(server)
     framed = len(WEB).to_bytes(2) + WEB
     writer.write(framed * 3)
@@ -64,7 +64,7 @@ async def test_several_questions_on_one_connection_however_they_are_cut(server) 
 
 
 @pytest.mark.parametrize("junk", [b"\0\0", b"\0\3abc", b"\xff\xff" + bytes([255]) * 65535])
-async def test_junk_ends_that_connection_only(server, junk, caplog) -> None:
+async def test_garbage_closes_only_that_connection(server, junk, caplog) -> None:
     reader, writer = await connect(server)
     writer.write(junk)
     assert await ended(reader)
@@ -73,7 +73,7 @@ async def test_junk_ends_that_connection_only(server, junk, caplog) -> None:
     assert not caplog.records
 
 
-async def test_who_says_nothing_is_hung_up_on(names, server) -> None:
+async def test_idle_client_is_disconnected(names, server) -> None:
     names._served["net1"].zone._limits = DnsLimits(idle_timeout=0.2)
     for start in (b"", b"\0", len(WEB).to_bytes(2) + WEB[:9]):
         reader, writer = await connect(server)
@@ -82,7 +82,7 @@ async def test_who_says_nothing_is_hung_up_on(names, server) -> None:
         writer.close()
 
 
-async def test_who_does_not_read_is_hung_up_on(table) -> None:
+async def test_client_that_does_not_read_is_disconnected(table) -> None:
     table.answers["big"] = DnsAnswer(addresses=tuple(f"10.{n >> 8}.{n & 255}.7" for n in range(4000)))
     names = NetworkDnsServers(table, port=PORT, limits=DnsLimits(idle_timeout=0.4))
     where = address()
@@ -103,7 +103,7 @@ async def test_who_does_not_read_is_hung_up_on(table) -> None:
     await names.stop()
 
 
-async def test_who_comes_when_there_are_no_more_files_is_answered_later(server, caplog) -> None:
+async def test_client_is_served_after_descriptor_exhaustion(server, caplog) -> None:
     reader, writer = await connect(server)
     writer.write(len(WEB).to_bytes(2) + WEB)
     await reply_of(reader)
@@ -115,7 +115,7 @@ async def test_who_comes_when_there_are_no_more_files_is_answered_later(server, 
         await loop.sock_connect(waiting, (server, PORT))
         await loop.sock_sendall(waiting, len(WEB).to_bytes(2) + WEB)
         async with asyncio.timeout(5):
-            while "no connection is accepted" not in caplog.text:
+            while "cannot accept DNS connections" not in caplog.text:
                 await asyncio.sleep(0)
         writer.write(len(WEB).to_bytes(2) + WEB)
         assert (await reply_of(reader)).id == 7, "who is connected is answered"
@@ -127,7 +127,7 @@ async def test_who_comes_when_there_are_no_more_files_is_answered_later(server, 
     finally:
         waiting.close()
         writer.close()
-    assert caplog.text.count("no connection is accepted") <= 5, "and does not spin meanwhile"
+    assert caplog.text.count("cannot accept DNS connections") <= 5, "and does not spin meanwhile"
 
 
 async def test_connections_are_bounded_and_shared(strict) -> None:
@@ -142,7 +142,7 @@ async def test_connections_are_bounded_and_shared(strict) -> None:
     for reader, writer in others:
         writer.write(len(WEB).to_bytes(2) + WEB)
         await reply_of(reader)
-    # All six are taken: the greediest makes way.
+    # All six are in use, so the client with the most loses one.
     assert texts(await ask(strict, "web", tcp=True, source=three)) == ["10.0.1.2"]
     assert await ended(greedy[0][0])
     for _, writer in [*greedy, fifth, *others]:
@@ -186,7 +186,7 @@ async def test_a_flood_does_not_starve_others(strict, table, made_up) -> None:
     assert sent > 10 * answered
 
 
-def test_an_allowance_fills_again_and_is_each_clients_own() -> None:
+def test_rate_limit_refills_and_is_per_client() -> None:
     allowance = ClientRateLimiter(rate=10, burst=20)
     assert [allowance.allow("a", 10, 0.0) for _ in range(3)] == [True, True, False]
     assert allowance.allow("b", 20, 0.0)

@@ -1,4 +1,4 @@
-"""Whatever bytes arrive, decoding ends quickly, raises nothing and says what a server may say."""
+"""For any input, decoding is fast, raises nothing and yields a valid reply."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmpy.adapters.dns import packets as wire
-from swarmpy.adapters.dns import resolver
+from swarmpy.adapters.dns import packets, resolver
 from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 
 ANSWERS = {
@@ -44,7 +43,7 @@ def resolve(query: DnsQuery) -> DnsAnswer:
 
 @st.composite
 def mutated(draw: st.DrawFn) -> bytes:
-    """A query with some bytes changed, put in, taken out, or repeated."""
+    """Generate a query with some bytes changed, inserted, removed or repeated."""
     packet = bytearray(draw(st.sampled_from(SEEDS)))
     for _ in range(draw(st.integers(1, 6))):
         at = draw(st.integers(0, max(0, len(packet) - 1)))
@@ -86,22 +85,22 @@ def test_any_packet(packet: bytes, tcp: bool) -> None:
         assert len(body) + 2 <= (65535 if tcp else 1232)
         assert reply.rcode() in RCODES
         if reply.question:
-            query = wire.decode(packet).raw_question
+            query = packets.decode(packet).raw_question
             assert body[10 : 10 + len(query)] == query
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=100) | mutated(), st.binary(max_size=60))
-def test_any_reply_of_another_server(reply: bytes, tail: bytes) -> None:
+def test_any_upstream_reply(reply: bytes, tail: bytes) -> None:
     query = SEEDS[1][12:]
     for packet in (reply, b"\1\2\x81\x80\0\1" + reply, b"\1\2\x81\x80\0\1\0\0\0\0\0\0" + query + tail):
-        right = wire.is_reply_to(packet, b"\1\2", query)
+        right = packets.is_reply_to(packet, b"\1\2", query)
         assert not right or packet[12 : 12 + len(query)].lower() == query.lower()
 
 
 @pytest.mark.parametrize("size", [512, 2048, 65535])
-def test_no_packet_is_much_work(size: int) -> None:
-    """The worst that is known: names of pointers to pointers, as many records as fit, long options."""
+def test_worst_case_packets_are_cheap(size: int) -> None:
+    """The worst known cases: chained name pointers, as many records as fit, and long options."""
     chain = b"".join(bytes([1, 97, 0xC0 | at >> 8, at & 255]) for at in range(12, 255, 4))
     option = b"\0\0\x29\4\xd0\0\0\0\0" + (size - 40).to_bytes(2) + (b"\xfd\xe9\0\0" * size)[: size - 40]
     packets = [

@@ -1,4 +1,4 @@
-"""Serving inside networks' namespaces: real ones, with the client in another one behind a bridge."""
+"""Serving in real network namespaces, with the client in another namespace behind a bridge."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def run(*command: str) -> str:
 
 
 class Net:
-    """A network's namespace with a bridge, and a client's behind it."""
+    """A network's namespace with a bridge, and a client namespace attached to it."""
 
     def __init__(self, tag: str) -> None:
         self.name, self.client = f"swdns{tag}", f"swdnsc{tag}"
@@ -79,7 +79,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     one, two = nets
     own = namespace_id("/proc/thread-self/ns/net")
     names = NetworkDnsServers(table)
-    # The IPv6 address comes after the server: it may be bound before it is there.
+    # Add the IPv6 address after the server starts, to test binding before it exists.
     for net in nets:
         await names.serve(net.name, net.path, ["10.66.0.1", "fd66::1"])
         run("ip", "-n", net.name, "addr", "add", "fd66::1/64", "dev", "br0", "nodad")
@@ -91,7 +91,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
     await names.withdraw(one.name)
     await names.serve(one.name, one.path, ["10.66.0.1"])
     assert await one.ask("web", "10.66.0.1") == ["['10.0.1.2']"] * 2
-    # No thread of the process was left behind in a foreign namespace.
+    # No thread of this process remains in another namespace.
     tasks = [f"/proc/self/task/{thread.native_id}/ns/net" for thread in threading.enumerate()]
     assert {namespace_id(path) for path in tasks} == {own}
     assert not [thread for thread in threading.enumerate() if thread.name == "namespace"]
@@ -99,7 +99,7 @@ async def test_two_networks_with_the_same_addresses(nets, table) -> None:
 
 
 @pytest.mark.root
-async def test_a_namespace_that_was_made_again_is_served_again(nets, table) -> None:
+async def test_recreated_namespace_is_served_again(nets, table) -> None:
     one, two = nets
     names = NetworkDnsServers(table)
     path = Path(f"/run/netns/{one.name}x")
@@ -117,7 +117,7 @@ async def test_a_namespace_that_was_made_again_is_served_again(nets, table) -> N
         await names.stop()
 
 
-async def test_serving_again_at_the_same_place_changes_nothing(names, server, table) -> None:
+async def test_serve_at_same_location_is_a_noop(names, server, table) -> None:
     await ask(server, "web")
     zone = names._served["net1"].zone
     await names.serve("net1", OWN, [server])
@@ -129,36 +129,36 @@ async def test_serving_again_at_the_same_place_changes_nothing(names, server, ta
         await ask(server, "web", tcp=True)
 
 
-async def test_what_cannot_be_served_is_a_sentence(names, server, table) -> None:
+async def test_bind_failure_has_clear_error(names, server, table) -> None:
     second = NetworkDnsServers(table, port=PORT)
     with pytest.raises(
-        NetworkError, match=f"no name server at {server} port {PORT} .*another server listens"
+        NetworkError, match=f"cannot start a DNS server on {server} port {PORT} .*another server is listening"
     ):
         await second.serve("n", OWN, [address(), server])
     with pytest.raises(NetworkError, match="No such file"):
         await second.serve("n", "/run/netns/there-is-none", ["10.0.0.1"])
     with pytest.raises(NetworkError, match="does not appear to be an IPv4 or IPv6 address"):
         await second.serve("n", OWN, ["nonsense"])
-    with pytest.raises(NetworkError, match="cannot be entered"):
+    with pytest.raises(NetworkError, match="cannot enter network namespace"):
         await second.serve("n", "/etc/passwd", [address()])
     assert not second._served
-    # The failure left nothing bound, and the place can be had by who comes next.
+    # The failure left nothing bound, so the address is available again.
     await names.stop()
     await second.serve("n", OWN, [server])
     assert texts(await ask(server, "web")) == ["10.0.1.2"]
     await second.stop()
 
 
-async def test_a_namespace_that_went_is_no_longer_served(names, server, tmp_path) -> None:
+async def test_deleted_namespace_is_no_longer_served(names, server, tmp_path) -> None:
     with pytest.raises(NetworkError):
         await names.serve("net1", str(tmp_path / "gone"), [server])
     with pytest.raises(ConnectionRefusedError):
         await ask(server, "web", tcp=True)
 
 
-async def test_who_gives_up_binding_leaves_nothing_bound(table) -> None:
+async def test_cancelled_bind_leaves_nothing_bound(table) -> None:
     where = address()
-    for turns in range(4):  # before, while and after the thread works
+    for turns in range(4):  # cancel before, during and after the thread's work
         names = NetworkDnsServers(table, port=PORT)
         serving = asyncio.create_task(names.serve("n", OWN, [where]))
         for _ in range(turns):
@@ -172,15 +172,15 @@ async def test_who_gives_up_binding_leaves_nothing_bound(table) -> None:
             try:
                 await again.serve("n", OWN, [where])
             except NetworkError:
-                await asyncio.sleep(0.01)  # the thread that nobody waits for is about to end
+                await asyncio.sleep(0.01)  # let the abandoned thread finish
             else:
                 break
     assert texts(await ask(where, "web")) == ["10.0.1.2"]
     await again.stop()
 
 
-def test_who_gives_up_binding_and_ends_leaves_nothing_open(monkeypatch) -> None:
-    """The thread that binds outlives the loop that asked it to."""
+def test_cancelled_bind_closes_sockets_after_loop_exits(monkeypatch) -> None:
+    """The binding thread outlives its event loop."""
     begun, ended, made, bind = (
         threading.Event(),
         threading.Event(),
@@ -225,7 +225,7 @@ async def test_after_stop_nothing_is_open(table, resolv_conf) -> None:
         await names.serve(f"n{number}", OWN, [where])
         assert texts(await ask(where, "web")) == ["10.0.0.1"]
     async with asyncio.timeout(5):
-        while fds() != before + 20:  # the clients' sockets close in their own time
+        while fds() != before + 20:  # the clients' sockets close asynchronously
             await asyncio.sleep(0.01)
         await names.stop()
         while fds() != before:

@@ -1,4 +1,4 @@
-"""What is answered to what, over UDP and TCP, with dnspython as the client."""
+"""DNS protocol behavior over UDP and TCP, with dnspython as the client."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.adapters.dns.servers import OWN, PORT, address, ask, exchange, texts
 
 
 @pytest.mark.parametrize("tcp", [False, True], ids=["udp", "tcp"])
-async def test_a_name(server, table, tcp) -> None:
+async def test_known_name(server, table, tcp) -> None:
     reply = await ask(server, "web", tcp=tcp)
     assert texts(reply) == ["10.0.1.2"]
     assert reply.answer[0].ttl == 600
@@ -29,7 +29,7 @@ async def test_a_name(server, table, tcp) -> None:
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["first", "remembered"])
-async def test_the_question_comes_back_as_it_was_asked(server, table, again) -> None:
+async def test_question_is_echoed_verbatim(server, table, again) -> None:
     query = dns.message.make_query("wEb", "A")
     for _ in range(1 + again):
         reply = await exchange(server, query.to_wire())
@@ -38,7 +38,7 @@ async def test_the_question_comes_back_as_it_was_asked(server, table, again) -> 
     assert {query.name for query in table.asked} == {"web", "probe.test"}
 
 
-async def test_a_known_name_without_such_a_type_is_empty(server) -> None:
+async def test_known_name_without_that_type_is_empty(server) -> None:
     for kind in ("AAAA", "MX", "TXT", "TYPE4711", "HTTPS", "PTR"):
         reply = await ask(server, "web", kind)
         assert reply.rcode() == dns.rcode.NOERROR
@@ -46,21 +46,21 @@ async def test_a_known_name_without_such_a_type_is_empty(server) -> None:
         assert reply.authority[0].rdtype == dns.rdatatype.SOA
 
 
-async def test_six_and_four(server, table) -> None:
+async def test_ipv6_and_ipv4(server, table) -> None:
     table.answers["both"] = DnsAnswer(addresses=("10.0.1.9", "fd00::9"))
     assert texts(await ask(server, "both", "A")) == ["10.0.1.9"]
     assert texts(await ask(server, "both", "AAAA")) == ["fd00::9"]
     assert sorted(texts(await ask(server, "both", "ANY"))) == ["10.0.1.9", "fd00::9"]
 
 
-async def test_reverse(server, table) -> None:
+async def test_reverse_lookup(server, table) -> None:
     table.answers["2.1.0.10.in-addr.arpa"] = DnsAnswer(name="web.1.abc.front", ttl=7)
     reply = await ask(server, "2.1.0.10.in-addr.arpa", "PTR")
     assert texts(reply) == ["web.1.abc.front."]
     assert reply.answer[0].ttl == 7
 
 
-async def test_what_must_not_exist_is_not_looked_for_elsewhere(server) -> None:
+async def test_nxdomain_is_not_forwarded(server) -> None:
     reply = await ask(server, "gone")
     assert reply.rcode() == dns.rcode.NXDOMAIN
     soa = reply.authority[0]
@@ -68,14 +68,14 @@ async def test_what_must_not_exist_is_not_looked_for_elsewhere(server) -> None:
     assert soa.ttl == soa[0].minimum == 5
 
 
-async def test_answers_take_turns_also_from_memory(server, table) -> None:
+async def test_answers_rotate_even_when_cached(server, table) -> None:
     firsts = [texts(await ask(server, "many"))[0] for _ in range(16)]
     assert len({*firsts}) == 8
     assert sorted(firsts) == sorted([*set(firsts)] * 2)  # each came first equally often
     assert len([query for query in table.asked if query.name == "many"]) == 1
 
 
-async def test_what_changes_counts_at_once(server, table, names) -> None:
+async def test_changes_take_effect_immediately(server, table, names) -> None:
     for number in range(50):
         table.answers["web"] = DnsAnswer(addresses=(f"10.0.3.{number}",))
         names.invalidate_cache()
@@ -83,7 +83,7 @@ async def test_what_changes_counts_at_once(server, table, names) -> None:
             assert texts(await ask(server, "web")) == [f"10.0.3.{number}"]
 
 
-async def test_what_was_remembered_of_another_resolver_does_not_count(server, names) -> None:
+async def test_new_resolver_clears_cache(server, names) -> None:
     assert texts(await ask(server, "web")) == ["10.0.1.2"]
     names.set_resolver(lambda query: DnsAnswer(addresses=("10.7.7.7",)))
     assert texts(await ask(server, "web")) == ["10.7.7.7"]
@@ -108,7 +108,7 @@ async def test_each_client_has_its_own_answer(names, table) -> None:
 
 
 @pytest.mark.parametrize("count", [29, 30, 200, 3000])
-async def test_what_does_not_fit_is_cut_and_asked_again_by_tcp(server, table, count) -> None:
+async def test_large_reply_is_truncated_and_retried_over_tcp(server, table, count) -> None:
     addresses = tuple(f"10.{number >> 8}.{number & 255}.7" for number in range(count))
     table.answers["big"] = DnsAnswer(addresses=addresses)
     reply = await ask(server, "big", use_edns=-1)
@@ -134,17 +134,17 @@ async def test_edns_sizes(server, table, payload, limit) -> None:
     assert decoded.flags & dns.flags.TC
 
 
-async def test_without_edns_none_comes_back(server) -> None:
+async def test_reply_has_no_edns_unless_query_does(server) -> None:
     assert (await ask(server, "web", use_edns=-1)).edns == -1
 
 
-async def test_an_edns_version_to_come(server) -> None:
+async def test_unknown_edns_version(server) -> None:
     reply = await ask(server, "web", use_edns=1)
     assert reply.rcode() == dns.rcode.BADVERS
     assert reply.edns == 0
 
 
-async def test_options_are_not_echoed_and_not_remembered(server, table, names) -> None:
+async def test_options_are_not_echoed_or_cached(server, table, names) -> None:
     for number in range(5):
         cookie = dns.edns.GenericOption(10, number.to_bytes(8))
         assert texts(await ask(server, "web", use_edns=0, options=[cookie])) == ["10.0.1.2"]
@@ -158,7 +158,7 @@ async def test_other_classes_are_refused(server, rdclass) -> None:
 
 
 @pytest.mark.parametrize("kind", ["AXFR", "IXFR", "TKEY", "OPT", "TYPE0"])
-async def test_transfers_are_refused(server, kind) -> None:
+async def test_zone_transfers_are_refused(server, kind) -> None:
     query = dns.message.make_query("web", "A").to_wire()
     number = dns.rdatatype.from_text(kind)
     packet = query[:-4] + number.to_bytes(2) + query[-2:]
@@ -193,10 +193,10 @@ HEAD = b"\x12\x34\x01\x00"
         HEAD + b"\0\0\0\0\0\0\0\0",  # no question
         HEAD + b"\0\2\0\0\0\0\0\0" + b"\3web\0\0\1\0\1" * 2,
         HEAD + b"\0\1\0\1\0\0\0\0" + b"\3web\0\0\1\0\1" + b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4\1\2\3\4",
-        HEAD + b"\0\1\0\0\0\0\0\0" + b"\3web",  # cut short
+        HEAD + b"\0\1\0\0\0\0\0\0" + b"\3web",  # truncated
         HEAD + b"\0\1\0\0\0\0\0\0" + b"\xc0\x0c\0\1\0\1",  # points to itself
         HEAD + b"\0\1\0\0\0\0\0\0" + b"\xc0\x00\0\1\0\1",  # into the header
-        HEAD + b"\0\1\0\0\0\0\0\0" + b"\3web\xc0\x0c\0\1\0\1",  # back and forth
+        HEAD + b"\0\1\0\0\0\0\0\0" + b"\3web\xc0\x0c\0\1\0\1",  # pointer loop
         HEAD + b"\0\1\0\0\0\0\0\0" + b"\x41" + b"x" * 65 + b"\0\0\1\0\1",  # a label too long
         HEAD + b"\0\1\0\0\0\0\0\0" + (b"\x3f" + b"x" * 63) * 5 + b"\0\0\1\0\1",  # a name too long
         HEAD + b"\0\1\0\0\0\0\0\0" + b"\3web\0\0\1\0\1trailing",
@@ -205,20 +205,20 @@ HEAD = b"\x12\x34\x01\x00"
         HEAD + b"\0\1\0\0\0\0\0\1" + b"\3web\0\0\1\0\1" + b"\0\0\x29\4\xd0\0\0\0\0\xff\xff",
     ],
 )
-async def test_malformed_questions(server, packet, caplog) -> None:
+async def test_malformed_queries(server, packet, caplog) -> None:
     reply = await exchange(server, packet)
     assert reply == b"\x12\x34\x81\x81" + b"\0" * 8
     assert not caplog.records
 
 
-async def test_a_question_that_points_into_its_header(server, table) -> None:
-    """The id and the flags read as the name "a": what would be echoed as the question is something else."""
+async def test_question_pointing_into_header(server, table) -> None:
+    """The ID and flags parse as the name "a", so the echoed question would mean something else."""
     reply = await exchange(server, b"\1a\0\0" + b"\0\1\0\0\0\0\0\0" + b"\xc0\x00\0\1\0\1")
     assert reply == b"\1a\x80\x81" + b"\0" * 8
     assert "a" not in {query.name for query in table.asked}
 
 
-async def test_a_resolver_that_fails_fails_that_question_only(server, table, caplog) -> None:
+async def test_resolver_exception_fails_only_that_query(server, table, caplog) -> None:
     table.answers["bad"] = RuntimeError("broken")
     table.answers["worse"] = DnsAnswer(addresses=("not an address",))
     with caplog.at_level(logging.ERROR):
@@ -228,7 +228,7 @@ async def test_a_resolver_that_fails_fails_that_question_only(server, table, cap
     assert len(caplog.records) == 2
 
 
-async def test_the_root_and_strange_names(server, table) -> None:
+async def test_root_and_unusual_names(server, table) -> None:
     table.default = DnsAnswer(refused=True)
     assert (await ask(server, ".", "NS")).rcode() == dns.rcode.NXDOMAIN
     assert table.asked[-1].name == ""
@@ -239,8 +239,8 @@ async def test_the_root_and_strange_names(server, table) -> None:
     assert table.asked[-1].name == r"a\.b\000\255.c"
 
 
-async def test_two_thousand_at_once(server) -> None:
-    """All are out before the first answer is read; what the socket's buffer had no room for is asked again."""
+async def test_two_thousand_concurrent_queries(server) -> None:
+    """All are sent before the first reply is read; those that overflow the socket buffer are retried."""
     wanted = {name: dns.message.make_query(name, "A", id=0).to_wire()[2:] for name in ("web", "many", "gone")}
     kinds = list(wanted)
     clients = [Crowd(number, kinds) for number in range(20)]
@@ -264,7 +264,7 @@ COUNTS = {"web": 1, "many": 8, "gone": 0}
 
 
 class Crowd(asyncio.DatagramProtocol):
-    """A hundred questions of one client, and which of them have their answer."""
+    """Sends one client's hundred queries and tracks which have been answered."""
 
     def __init__(self, offset: int, kinds: list[str]) -> None:
         self.offset, self.kinds = offset, kinds

@@ -1,7 +1,8 @@
-"""Who answers while the daemon is away: the handover both ways, and what may go wrong with either side.
+"""The standby DNS server: handover in both directions, and failures on either side.
 
-The stand-in runs beside the daemon's name servers in the test's own loop, but for the last tests, where it is the
-real process and the daemon is killed."""
+It runs in the test's event loop beside the daemon's servers. The last tests use the real process and kill the
+daemon.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +36,12 @@ DAEMON, STANDIN, LATER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 
 
 def saying(text: str) -> Callable[[DnsQuery], DnsAnswer]:
-    """What answers all with one address."""
+    """Return a resolver that answers every query with one address."""
     return lambda query: DnsAnswer(addresses=(text,))
 
 
 class World:
-    """Daemons and stand-ins of one state directory."""
+    """The daemons and standby servers of one state directory."""
 
     def __init__(self, folder: Path) -> None:
         self.path = str(folder / "names.sock")
@@ -80,7 +81,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 
 
 async def settled(names: NetworkDnsServers) -> None:
-    """The stand-in has been told all."""
+    """Wait until the standby server has received all sockets."""
     async with asyncio.timeout(10):
         while names._supervisor._connection is None or names._supervisor._restart_task is not None:
             await asyncio.sleep(0.01)
@@ -99,7 +100,7 @@ async def becomes(where: str, text: str) -> None:
 
 @asynccontextmanager
 async def asking(where: str) -> AsyncIterator[list[str]]:
-    """Somebody who asks without end, and may not be disappointed once."""
+    """Query continuously in the background; every query must succeed."""
     heard: list[str] = []
     enough = False
 
@@ -112,11 +113,11 @@ async def asking(where: str) -> AsyncIterator[list[str]]:
     try:
         yield heard
     finally:
-        enough = True  # cancelling may get lost: https://github.com/python/cpython/issues/86296
+        enough = True  # cancellation can get lost: https://github.com/python/cpython/issues/86296
         await task
 
 
-async def test_it_answers_while_the_daemon_is_away_and_nobody_notices(world: World) -> None:
+async def test_standby_answers_without_gap_while_daemon_is_down(world: World) -> None:
     where = address()
     first = world.daemon()
     await first.serve("net1", OWN, [where])
@@ -141,8 +142,8 @@ async def test_it_answers_while_the_daemon_is_away_and_nobody_notices(world: Wor
 
 
 @pytest.mark.parametrize("turns", range(8))
-async def test_a_connection_is_answered_by_one_or_the_other_whenever_it_comes(turns: int) -> None:
-    """However far its acceptance has come when who answers changes."""
+async def test_tcp_connection_is_served_at_any_point_of_handover(turns: int) -> None:
+    """Covers every stage of accepting the connection."""
     where = address()
     pairs = await bind_sockets(OWN, [where], PORT)
     servers = [NetworkDnsServers(saying(text), port=PORT) for text in (DAEMON, STANDIN)]
@@ -169,9 +170,7 @@ async def test_a_connection_is_answered_by_one_or_the_other_whenever_it_comes(tu
             await server.stop()
 
 
-async def test_a_node_that_left_and_joins_again_has_another(
-    world: World, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_node_that_rejoins_gets_new_standby(world: World, caplog: pytest.LogCaptureFixture) -> None:
     where = address()
     names = world.daemon()
     for number in range(3):
@@ -183,7 +182,7 @@ async def test_a_node_that_left_and_joins_again_has_another(
     assert not [record for record in caplog.records if record.levelname == "WARNING"], "it is meant to go"
 
 
-async def test_a_daemon_that_begins_takes_network_after_network(world: World) -> None:
+async def test_restarted_daemon_takes_networks_one_at_a_time(world: World) -> None:
     one, two = address(), address()
     first = world.daemon()
     await first.serve("net1", OWN, [one])
@@ -201,10 +200,10 @@ async def test_a_daemon_that_begins_takes_network_after_network(world: World) ->
     with pytest.raises(ConnectionRefusedError):
         await ask(two, "web", tcp=True)
     await second.stop()
-    await asyncio.wait_for(world.running[0], 10)  # it has nothing to do
+    await asyncio.wait_for(world.running[0], 10)  # it holds nothing, so it exits
 
 
-async def test_a_network_that_moved_is_bound_anew(world: World) -> None:
+async def test_moved_network_is_rebound(world: World) -> None:
     one, two = address(), address()
     first = world.daemon()
     await first.serve("net1", OWN, [one])
@@ -217,7 +216,7 @@ async def test_a_network_that_moved_is_bound_anew(world: World) -> None:
     await second.wipe()
 
 
-async def test_what_it_knows_nothing_of_waits_for_the_daemon(world: World) -> None:
+async def test_queries_for_unknown_network_wait_for_daemon(world: World) -> None:
     where = address()
     first = world.daemon()
     await first.serve("net3", OWN, [where])
@@ -232,7 +231,7 @@ async def test_what_it_knows_nothing_of_waits_for_the_daemon(world: World) -> No
     await second.wipe()
 
 
-async def test_one_of_another_version_is_replaced_and_nobody_notices(world: World) -> None:
+async def test_standby_of_other_version_is_replaced_without_gap(world: World) -> None:
     one, two = address(), address()
     first = world.daemon()
     await first.serve("net1", OWN, [one])
@@ -255,7 +254,7 @@ async def test_one_of_another_version_is_replaced_and_nobody_notices(world: Worl
     await asyncio.wait_for(world.running[1], 5)
 
 
-async def test_one_that_is_lost_or_does_not_begin_is_replaced(
+async def test_standby_is_restarted_after_exit_or_failed_start(
     world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(supervisor, "RESTART_DELAY", 0.05)
@@ -276,7 +275,7 @@ async def test_one_that_is_lost_or_does_not_begin_is_replaced(
     await world.daemon().wipe()
 
 
-async def test_what_cannot_be_understood_changes_nothing(world: World) -> None:
+async def test_invalid_requests_change_nothing(world: World) -> None:
     where = address()
     names = world.daemon()
     await names.serve("net1", OWN, [where])
@@ -303,7 +302,9 @@ async def test_what_cannot_be_understood_changes_nothing(world: World) -> None:
     await world.daemon().wipe()
 
 
-async def test_it_ends_where_its_place_is_another_s(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_standby_exits_when_socket_path_is_replaced(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("swarmpy.adapters.dns.standby.PATH_CHECK_INTERVAL", 0.05)
     where = address()
     names = world.daemon()
@@ -322,17 +323,18 @@ async def test_it_ends_where_its_place_is_another_s(world: World, monkeypatch: p
 SERVING = """
 import asyncio, sys
 from pathlib import Path
-from swarmpy import standin
-from swarmpy.adapters.dns import Keeper, NameServers
-from swarmpy.model.dataplane import Answer
+from swarmpy import dns_standby
+from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
+from swarmpy.model.dataplane import DnsAnswer
 
 folder, port, where, text, version = sys.argv[1:]
 
 async def main():
-    keeper = Keeper(str(Path(folder) / standin.SOCKET), version, standin.spawner(Path(folder)))
-    names = NameServers(lambda question: Answer(addresses=(text,)), port=int(port), keeper=keeper)
+    path = str(Path(folder) / dns_standby.SOCKET)
+    supervisor = StandbySupervisor(path, version, dns_standby.make_spawner(Path(folder)))
+    names = NetworkDnsServers(lambda query: DnsAnswer(addresses=(text,)), port=int(port), supervisor=supervisor)
     await names.serve("net1", "/proc/self/ns/net", [where])
-    while keeper._connection is None or keeper._renewing is not None:
+    while supervisor._connection is None or supervisor._restart_task is not None:
         await asyncio.sleep(0.01)
     print("ready", flush=True)
     await asyncio.to_thread(sys.stdin.read)
@@ -361,7 +363,7 @@ def answer(where: str) -> str:
 
 
 def of_the_folder(directory: Path) -> list[int]:
-    """Stand-ins that run."""
+    """Return the PIDs of the running standby servers."""
     found = []
     for entry in Path("/proc").iterdir():
         with suppress(OSError):
@@ -378,8 +380,8 @@ def down_to(count: int, directory: Path) -> bool:
     return len(of_the_folder(directory)) == count
 
 
-def test_a_daemon_that_is_killed_leaves_somebody_who_answers(tmp_path: Path) -> None:
-    """By what the agent wrote down. Killed again and again, and each question is answered at once."""
+def test_standby_answers_after_daemon_is_killed(tmp_path: Path) -> None:
+    """It answers from the agent's persisted tables, without delay, across repeated kills."""
     web = ServiceEntry(id="s", name="web", vips=(STANDIN,))
     table = NetworkTable(id="net1", name="net", vni=1, mtu=1450, subnets=(), gateways=(), services=(web,))
     disk = FileDisk(tmp_path)
@@ -404,9 +406,7 @@ def test_a_daemon_that_is_killed_leaves_somebody_who_answers(tmp_path: Path) -> 
             os.kill(pid, signal.SIGKILL)
 
 
-def test_one_that_is_stuck_is_ended_for_it_has_the_sockets(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_standby_is_killed_to_free_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     where = address()
     try:
         daemon = serving(tmp_path, where, DAEMON, "0")

@@ -1,4 +1,4 @@
-"""Names that are not ours: others are asked, and whatever they do, the client gets an answer in time."""
+"""Forwarding of external names: the client gets a timely reply whatever the upstream servers do."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def write(resolv_conf, *servers: str) -> None:
 
 
 @pytest.mark.parametrize("tcp", [False, True], ids=["udp", "tcp"])
-async def test_unknown_names_are_asked_of_the_nodes_servers(server, others, resolv_conf, tcp) -> None:
+async def test_unknown_names_are_forwarded_to_node_resolvers(server, others, resolv_conf, tcp) -> None:
     other = await others(answering("192.0.2.7"))
     write(resolv_conf, other.address)
     for _ in range(5):
@@ -46,7 +46,7 @@ async def test_unknown_names_are_asked_of_the_nodes_servers(server, others, reso
     assert str(other.seen[0].question[0].name) == "eXample.org."
 
 
-async def test_a_changed_resolv_conf_counts_from_then_on(server, others, resolv_conf) -> None:
+async def test_resolv_conf_changes_take_effect(server, others, resolv_conf) -> None:
     first, second = await others(answering("192.0.2.1")), await others(answering("192.0.2.2"))
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL  # there is no file yet
     write(resolv_conf, first.address)
@@ -57,7 +57,7 @@ async def test_a_changed_resolv_conf_counts_from_then_on(server, others, resolv_
     assert (await ask(server, "example.org")).rcode() == dns.rcode.SERVFAIL
 
 
-async def test_an_answer_may_name_its_servers(server, table, others, resolv_conf) -> None:
+async def test_answer_can_specify_upstream_servers(server, table, others, resolv_conf) -> None:
     node, special = await others(answering("192.0.2.1")), await others(answering("192.0.2.2"))
     write(resolv_conf, node.address)
     table.answers["special.org"] = DnsAnswer(forward=True, upstream=(special.address,))
@@ -65,7 +65,7 @@ async def test_an_answer_may_name_its_servers(server, table, others, resolv_conf
     assert not node.seen
 
 
-async def test_what_the_server_says_is_passed_on(server, others, resolv_conf) -> None:
+async def test_upstream_reply_is_passed_through(server, others, resolv_conf) -> None:
     def script(query, tcp):
         reply = dns.message.make_response(query)
         reply.set_rcode(dns.rcode.NXDOMAIN)
@@ -78,9 +78,7 @@ async def test_what_the_server_says_is_passed_on(server, others, resolv_conf) ->
 
 
 @pytest.mark.virtual_time
-async def test_a_silent_server_is_not_waited_for_alone_and_then_asked_last(
-    server, others, resolv_conf
-) -> None:
+async def test_unresponsive_server_is_hedged_then_tried_last(server, others, resolv_conf) -> None:
     silent, well = await others(lambda query, tcp: None), await others(answering("192.0.2.2"))
     write(resolv_conf, silent.address, well.address)
     started = virtual_now()
@@ -91,7 +89,7 @@ async def test_a_silent_server_is_not_waited_for_alone_and_then_asked_last(
 
 
 @pytest.mark.parametrize("code", ["SERVFAIL", "REFUSED", "NOTIMP"])
-async def test_after_a_poor_reply_the_next_is_asked_at_once(server, others, resolv_conf, code) -> None:
+async def test_error_reply_tries_next_server_immediately(server, others, resolv_conf, code) -> None:
     def script(query, tcp):
         reply = dns.message.make_response(query)
         reply.set_rcode(dns.rcode.from_text(code))
@@ -105,7 +103,7 @@ async def test_after_a_poor_reply_the_next_is_asked_at_once(server, others, reso
 
 
 @pytest.mark.virtual_time
-async def test_a_server_that_is_not_there(server, others, resolv_conf) -> None:
+async def test_unreachable_server(server, others, resolv_conf) -> None:
     well = await others(answering("192.0.2.2"))
     write(resolv_conf, address(), "not-an-address", well.address)
     started = virtual_now()
@@ -116,7 +114,7 @@ async def test_a_server_that_is_not_there(server, others, resolv_conf) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_when_all_are_silent_the_failure_comes_in_time(server, others, resolv_conf, upstream) -> None:
+async def test_servfail_in_time_when_no_server_responds(server, others, resolv_conf, upstream) -> None:
     upstream._deadline = 1.0
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address, silent.address)
@@ -126,7 +124,7 @@ async def test_when_all_are_silent_the_failure_comes_in_time(server, others, res
     assert 1 <= len(silent.seen) <= 2
 
 
-async def test_forged_and_broken_replies_are_waited_through(server, others, resolv_conf) -> None:
+async def test_forged_and_malformed_replies_are_ignored(server, others, resolv_conf) -> None:
     def script(query, tcp):
         good = answering("192.0.2.2")(query, tcp)
         forged = answering("6.6.6.6")(query, tcp).to_wire()
@@ -151,7 +149,7 @@ def large(query, tcp):
     return reply
 
 
-async def test_a_reply_that_was_cut_is_fetched_by_tcp(server, others, resolv_conf) -> None:
+async def test_truncated_reply_is_retried_over_tcp(server, others, resolv_conf) -> None:
     other = await others(large)
     write(resolv_conf, other.address)
     assert len(texts(await ask(server, "example.org", tcp=True))) == 200
@@ -161,7 +159,7 @@ async def test_a_reply_that_was_cut_is_fetched_by_tcp(server, others, resolv_con
     assert len(other.seen) == 4
 
 
-async def test_a_cut_reply_is_better_than_none(server, others, resolv_conf) -> None:
+async def test_truncated_reply_is_used_if_tcp_fails(server, others, resolv_conf) -> None:
     other = await others(lambda query, tcp: None if tcp else large(query, tcp))
     write(resolv_conf, other.address)
     reply = await ask(server, "example.org")
@@ -169,7 +167,7 @@ async def test_a_cut_reply_is_better_than_none(server, others, resolv_conf) -> N
     assert reply.rcode() == dns.rcode.NOERROR
 
 
-async def test_questions_under_way_are_bounded(table, others, resolv_conf) -> None:
+async def test_pending_queries_are_bounded(table, others, resolv_conf) -> None:
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address)
     limits = DnsLimits(pending=8, pending_per_client=3)
@@ -196,8 +194,8 @@ async def test_questions_under_way_are_bounded(table, others, resolv_conf) -> No
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_a_network_leaves_the_others_half_of_the_questions(table, others, resolv_conf) -> None:
-    """One container with several addresses, or with any, took all that may be under way on its node."""
+async def test_network_is_limited_to_half_of_pending_queries(table, others, resolv_conf) -> None:
+    """A container with many source addresses must not use up the node's limit."""
     silent, well = await others(lambda query, tcp: None), await others(answering("192.0.2.1"))
     write(resolv_conf, silent.address)
     table.answers["good.org"] = DnsAnswer(forward=True, upstream=(well.address,))
@@ -221,8 +219,8 @@ async def test_a_network_leaves_the_others_half_of_the_questions(table, others, 
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_silent_servers_of_services_leave_the_others_theirs(table, others, resolv_conf) -> None:
-    """A service with a `--dns` server that says nothing took all questions that may be under way."""
+async def test_unresponsive_service_servers_do_not_starve_others(table, others, resolv_conf) -> None:
+    """A service with an unresponsive `--dns` server must not use up the node's limit."""
     silent = [await others(lambda query, tcp: None) for _ in range(4)]
     well = await others(answering("192.0.2.1"))
     write(resolv_conf, well.address)
@@ -257,7 +255,7 @@ async def test_silent_servers_of_services_leave_the_others_theirs(table, others,
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_stopping_does_not_wait_for_others(table, others, resolv_conf) -> None:
+async def test_stop_does_not_wait_for_upstream(table, others, resolv_conf) -> None:
     silent = await others(lambda query, tcp: None)
     write(resolv_conf, silent.address)
     names = NetworkDnsServers(
@@ -272,7 +270,7 @@ async def test_stopping_does_not_wait_for_others(table, others, resolv_conf) -> 
     await asking
 
 
-def test_a_resolv_conf_in_every_shape(tmp_path) -> None:
+def test_resolv_conf_parsing(tmp_path) -> None:
     path = tmp_path / "resolv.conf"
     path.write_bytes(
         b"nameserver 1.1.1.1 # one\n;nameserver 2\nnameserver\n\xff\n nameserver ::1\nnameserverx 3\n"

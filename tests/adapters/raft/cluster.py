@@ -54,7 +54,7 @@ class Cluster:
         return log
 
     async def kill(self, name: str, *, tear: bool = False) -> None:
-        """kill -9 and power loss: nothing unsynced survives."""
+        """Simulate kill -9 plus power loss: unsynced data is lost."""
         self.net.kill(name)
         log = self.logs.pop(name)
         driver = log._driver
@@ -70,7 +70,7 @@ class Cluster:
         self.disks[name].crash(tear=tear)
 
     def leader(self) -> RaftLog | None:
-        """The leader of the highest term."""
+        """Return the leader with the highest term."""
         leaders = [log for log in self.logs.values() if log.status().role is RaftRole.LEADER]
         return max(leaders, key=lambda log: log.status().term, default=None)
 
@@ -87,7 +87,7 @@ class Cluster:
         return (await leader.propose(entry, timeout=timeout))[0]
 
     async def settle(self, timeout: float = 20.0) -> None:
-        """Wait until all members applied the same."""
+        """Wait until all members have applied the same entries."""
         async with asyncio.timeout(timeout):
             while True:
                 states = {tuple(m.values()) for n, m in self.machines.items() if n in self.logs}

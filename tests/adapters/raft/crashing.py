@@ -1,7 +1,5 @@
-"""One member's files on a simulated disk that dies at a chosen operation, and every way it may come back.
-
-What belongs here: the disk that dies, the fates of what was not durable, the member that writes a script.
-What does not: what has to hold afterwards (test_crash_points.py).
+"""Crash injection for one member's storage: a disk that crashes at a chosen operation, the possible outcomes
+for unsynced data, and a scripted member.
 """
 
 from __future__ import annotations
@@ -26,11 +24,11 @@ CROWD = Membership.from_members([RaftMember("m1", "m1:2377")])
 
 
 class Died(BaseException):
-    """The process ends here; nothing catches it."""
+    """The simulated process crash; nothing catches it."""
 
 
 class DyingDisk(SimDisk):
-    """Dies before or after its operation number `at` (counted from 1, each having both sides)."""
+    """Crashes at crash point `at`, counted from 1. Each operation has one point before it and one after."""
 
     def __init__(self, platter: SimStorage, at: int | None = None) -> None:
         super().__init__(platter, hook=self._count)
@@ -46,12 +44,12 @@ class DyingDisk(SimDisk):
 
 
 def killed(platter: SimStorage) -> SimStorage:
-    """kill -9: what was written is there, durable or not."""
+    """Return the storage after kill -9: all written data survives, synced or not."""
     return copy.deepcopy(platter)
 
 
 def power_cuts(platter: SimStorage, seeds: int = 4) -> Iterator[SimStorage]:
-    """Power cuts: the unlucky one, every subset of the names that were not durable, and torn contents."""
+    """Yield power loss outcomes: the worst case, every subset of unsynced names, and torn contents."""
     yield platter.worst_case_copy()
     count = len(platter.pending)
     subsets = [c for n in range(count + 1) for c in itertools.combinations(range(count), n)]
@@ -74,16 +72,16 @@ def power_cuts(platter: SimStorage, seeds: int = 4) -> Iterator[SimStorage]:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What a member's files mean: its promises (term and vote) and the whole log from the beginning."""
+    """The logical content of a member's files: term, vote and the whole log."""
 
     term: int
     vote: str | None
     log: tuple[tuple[bytes, int], ...]
-    """(command, term) of each entry from the first; the machine's image stands for what was trimmed."""
+    """(command, term) of every entry; compacted ones come from the state image."""
 
 
 FIRST = View(0, None, ((BASE_ENTRY[0], 0),))
-"""A new member's."""
+"""The view of a new member."""
 
 
 def image_of(log: tuple[tuple[bytes, int], ...]) -> bytes:
@@ -109,8 +107,10 @@ def view_of(image: LogImage, snapshot: Snapshot | None) -> View:
 
 
 class Scribe:
-    """A member as far as the disk sees it. `acked` holds what it may have told others; `trying` also what
-    the write in progress would make of it."""
+    """A member reduced to its disk writes.
+
+    `acked` is the state that it may have acknowledged; `trying` also includes the write in progress.
+    """
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
@@ -121,7 +121,7 @@ class Scribe:
         self.snapshot: Snapshot | None
 
     def open(self) -> RecoveredLog:
-        """Start the process on what the disk holds."""
+        """Start the member from the disk's contents."""
         self.store = LogStore(self.disk, "raft", PlaintextEncryptor(), "m1")
         found = self.store.open()
         image = found.image
@@ -132,7 +132,7 @@ class Scribe:
         return found
 
     def flush(self) -> None:
-        """The barrier of one turn; then the turn's messages go out."""
+        """Write one iteration's batch, after which it counts as acknowledged."""
         batch = self.journal.take_batch()
         if batch is None:
             return
@@ -147,7 +147,7 @@ class Scribe:
         )
         return view_of(image, self.snapshot)
 
-    # -------------------------------------------------- what a turn does
+    # -------------------------------------------------- script steps
 
     def append(self, *words: bytes) -> None:
         for word in words:
@@ -160,13 +160,13 @@ class Scribe:
         self.flush()
 
     def conflict(self, index: int, *words: bytes) -> None:
-        """A new leader's entries replace ours from `index` on, in one turn with its term."""
+        """Replace the entries from `index` on with a new leader's, in the same write as its term."""
         self.journal.setCurrentTerm(self.journal.getCurrentTerm() + 1, None)
         self.journal.deleteEntriesFrom(index - self.journal[0][1])
         self.append(*words)
 
     def save(self, index: int, keep: int) -> None:
-        """A snapshot in the background, then the turn that trims the log."""
+        """Take a snapshot, then compact the log."""
         log = self.view().log[:index]
         made = Snapshot(index, log[-1][1], CROWD, image_of(log))
         self.store.save_snapshot(index, made.to_blob())
@@ -175,8 +175,7 @@ class Scribe:
         self.flush()
 
     def install(self, index: int, word: bytes) -> None:
-        """A leader's snapshot of a log that goes on where ours does not: durable beside the turns, then taken over
-        in one."""
+        """Store and install a leader's snapshot that is ahead of the local log."""
         self.elect(self.journal.getCurrentTerm() + 1, None)
         term = self.journal.getCurrentTerm()
         log = tuple((REGULAR + word + b"%d" % number, term) for number in range(index))

@@ -1,6 +1,6 @@
-"""Small fakes for the log's tests: virtual time, a disk that forgets what was not synced, a network.
+"""Fakes for the Raft tests: virtual time, a disk that loses unsynced data, and a network.
 
-Everything is deterministic from a seed.
+All are deterministic for a given seed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from swarmpy.ports import Body, Channel, ChannelHandler, Peer, RemoteError, Snap
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time jumps to the next timer when nothing else is to do."""
+    """An event loop that jumps to the next timer when idle."""
 
     def __init__(self) -> None:
         self._virtual = 1000.0
@@ -49,7 +49,7 @@ def _running() -> VirtualLoop:
 
 
 def run_virtual(main: Coroutine[Any, Any, Any]) -> Any:
-    """Run in virtual time; everything left over is cancelled."""
+    """Run `main` in virtual time, then cancel leftover tasks."""
     loop = VirtualLoop()
     try:
         return loop.run_until_complete(main)
@@ -85,14 +85,14 @@ class FakeEntropy:
 
 
 class CrashError(BaseException):
-    """The machine loses power here."""
+    """A simulated power loss."""
 
 
 class MemDisk:
-    """Files in memory with a durable and a volatile side. `crash` keeps the durable one.
+    """In-memory files with durable and volatile contents. `crash` keeps only the durable ones.
 
-    `fail_at` counts mutating operations down and raises `error` (CrashError: power loss) before the
-    operation takes effect; `partial` lets an append write a part first.
+    `fail_at` counts down mutating operations and raises `error` (`CrashError` for power loss) before the
+    operation takes effect. `partial` lets an append write part of its data first.
     """
 
     def __init__(self, seed: int = 0) -> None:
@@ -125,7 +125,7 @@ class MemDisk:
             raise error
 
     def crash(self, *, tear: bool = False) -> None:
-        """Forget what was not synced; with `tear`, keep a random part of unsynced appends."""
+        """Discard unsynced data. With `tear`, keep a random part of unsynced appends."""
         if tear:
             for inode, content in self.files.items():
                 durable = self.durable_data.get(inode, b"")
@@ -214,7 +214,7 @@ class MemDisk:
             try:
                 return job()
             except CrashError:
-                # The process is gone: nobody hears of it.
+                # The process is dead, so the caller never gets a result.
                 await asyncio.Event().wait()
 
 
@@ -257,7 +257,7 @@ class FakeChannel:
 
 
 class Network:
-    """Channels between nodes with latency, cuts (per direction) and breaks. FIFO per channel."""
+    """FIFO channels between nodes, with latency, one-way or two-way partitions and disconnects."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -306,14 +306,14 @@ class Network:
             self.channels.remove(channel.twin)
 
     def kill(self, node: str) -> None:
-        """The node's process is gone: its channels break at once."""
+        """Simulate a process exit: the node's channels close immediately."""
         self.wires.pop(node, None)
         for channel in list(self.channels):
             if node in (channel.me, channel.other):
                 self.sever(channel)
 
     def cut(self, sources: set[str], targets: set[str], *, one_way: bool = False) -> None:
-        """Messages vanish silently; connections stay (as with a dropped cable)."""
+        """Drop messages silently while connections stay open, as with an unplugged cable."""
         for a in sources:
             for b in targets:
                 self.blocked.add((a, b))
@@ -321,7 +321,7 @@ class Network:
                     self.blocked.add((b, a))
 
     def heal(self) -> None:
-        """What was cut works again; connections over which messages were lost are broken."""
+        """End all partitions, and close the connections that lost messages."""
         for channel in list(self.channels):
             pair = (channel.me, channel.other)
             if pair in self.blocked or pair[::-1] in self.blocked:
@@ -382,7 +382,7 @@ class FakeWire:
 
 
 class ListMachine:
-    """A machine that keeps what it applied."""
+    """A state machine that records the entries it applies."""
 
     def __init__(self) -> None:
         self.entries: list[tuple[int, bytes]] = []

@@ -1,7 +1,7 @@
-"""Fill a real file system under a running log: `python -m tests.adapters.raft.filling FOLDER`, in a mount namespace of
-its own. FOLDER becomes a tmpfs of a few megabytes that goes away with the process.
+"""Fill a real file system under a running Raft log.
 
-Prints a JSON object, or fails with an assertion.
+Run `python -m tests.adapters.raft.filling FOLDER` in a private mount namespace. FOLDER becomes a tmpfs of a
+few megabytes that disappears with the process. Prints a JSON object, or fails an assertion.
 """
 
 from __future__ import annotations

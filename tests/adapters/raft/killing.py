@@ -1,9 +1,9 @@
-"""A process that acknowledges numbered writes and is killed, again and again: `python -m tests.adapters.raft.killing`.
+"""Repeatedly kill a process that acknowledges numbered writes: `python -m tests.adapters.raft.killing`.
 
-Each round is a child made by fork (so that Python starts only once) that opens the log, says what it holds,
-and writes with several proposals at a time; every word it says goes through a pipe after `propose` returned.
-It is killed with SIGKILL after a number of acknowledgements or some milliseconds, both drawn from the seed.
-Prints a JSON object, or fails with an assertion.
+Each round forks a child (so that Python starts only once) that opens the log, reports its contents and makes
+concurrent proposals. It reports each one through a pipe after `propose` returns. The child gets SIGKILL after
+a number of acknowledgements or milliseconds, both derived from the seed. Prints a JSON object, or fails an
+assertion.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ WRITERS = 8
 
 
 async def child(directory: str, out: int, first: int, *, bulk: bool) -> None:
-    """Open the log, say what it holds, and write for ever."""
+    """Open the log, report its contents and write until killed."""
     log, machine = make(directory, bulk=bulk)
     await log.start()
     await leading(log)
@@ -42,7 +42,7 @@ async def child(directory: str, out: int, first: int, *, bulk: bool) -> None:
 
 
 def spawn(directory: str, first: int, *, bulk: bool) -> tuple[int, int]:
-    """(process id, the pipe to read from)."""
+    """Fork a child, and return its PID and the pipe to read from."""
     back, out = os.pipe()
     process = os.fork()
     if process == 0:
@@ -56,7 +56,7 @@ def spawn(directory: str, first: int, *, bulk: bool) -> tuple[int, int]:
 
 
 def watch(back: int, acks: int, seconds: float, kill: Callable[[], None]) -> list[str]:
-    """Listen until so many lines came or the time is over; then kill, and read what was still said."""
+    """Read until `acks` lines arrive or `seconds` pass, then kill the child and read the rest."""
     said = b""
     until = time.monotonic() + seconds
     while said.count(b"\n") < acks and (left := until - time.monotonic()) > 0:
@@ -72,13 +72,13 @@ def watch(back: int, acks: int, seconds: float, kill: Callable[[], None]) -> lis
 
 
 def slay(process: int) -> None:
-    """kill -9, and see it gone."""
+    """Send SIGKILL and wait for the process to exit."""
     os.kill(process, signal.SIGKILL)
     os.waitpid(process, 0)
 
 
 def check(held: list[int], acked: set[int], sent: int) -> None:
-    """All that was acknowledged is held, once; nothing that nobody sent."""
+    """Check that each acknowledged write is stored exactly once, and that nothing unsent is stored."""
     assert acked <= set(held), f"lost: {sorted(acked - set(held))[:10]}"
     assert len(held) == len(set(held)), "something was applied twice"
     assert not held or max(held) < sent
@@ -100,7 +100,7 @@ def main(directory: str, seed: int, rounds: int) -> None:
             check(json.loads(lines[0][5:]), acked, sent)
         said = [int(line) for line in lines[1:]]
         acked |= set(said)
-        sent = max([sent, *said]) + WRITERS + 1 + 1000  # numbers in flight are never used again
+        sent = max([sent, *said]) + WRITERS + 1 + 1000  # never reuse numbers that were in flight
     process, back = spawn(directory, sent, bulk=False)
     lines = watch(back, 2, 30.0, partial(slay, process))
     check(json.loads(lines[0][5:]), acked, sent)

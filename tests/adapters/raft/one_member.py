@@ -1,4 +1,4 @@
-"""One member of the log on a real directory, in real time: what the tests with real processes run."""
+"""A single Raft member on a real directory and in real time, for tests with real processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SETTINGS = RaftSettings(snapshot_entries=40, keep_entries=10)
 def make(
     folder: str | os.PathLike[str], *, bulk: bool = False, disk: FileDisk | None = None, **settings: int
 ) -> tuple[RaftLog, ListMachine]:
-    """A log that is not started yet, alone in its cluster, and its machine."""
+    """Return an unstarted single-member log and its state machine."""
     machine = ListMachine()
     log = RaftLog(
         "a",
@@ -37,7 +37,7 @@ def make(
 
 
 async def leading(log: RaftLog) -> None:
-    """Wait until it leads and has applied all that it holds."""
+    """Wait until the member is the leader and has applied its whole log."""
     status = log.status()
     while status.role.value != "leader":
         status = await log.wait_status(status)

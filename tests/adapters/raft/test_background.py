@@ -1,4 +1,4 @@
-"""What fails beside the turns of the driver ends the log as loudly as what fails in them."""
+"""A failure in the driver's background work stops the log, like a failure in its loop."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.adapters.raft.fakes import run_virtual
 
 
 async def a_leader_that_has_to_read_its_snapshot() -> tuple[Cluster, str, str]:
-    """One member stays away until the leader has only a snapshot for it."""
+    """Keep one member offline until it can catch up only by snapshot."""
     cluster = await Cluster("abc", snapshot_entries=10, keep_entries=0).boot()
     leader = await cluster.wait_leader()
     away = next(name for name in "abc" if name != leader.self_id)
@@ -26,7 +26,7 @@ async def a_leader_that_has_to_read_its_snapshot() -> tuple[Cluster, str, str]:
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "Input/output error"), RuntimeError("a bug")])
-def test_a_snapshot_that_cannot_be_read_stops_the_leader_and_its_channels(error: Exception) -> None:
+def test_unreadable_snapshot_stops_leader_and_closes_channels(error: Exception) -> None:
     async def main() -> None:
         cluster, name, away = await a_leader_that_has_to_read_its_snapshot()
         log = cluster.logs[name]
@@ -50,7 +50,7 @@ def test_a_snapshot_that_cannot_be_read_stops_the_leader_and_its_channels(error:
     run_virtual(main())
 
 
-def test_a_state_that_cannot_be_encoded_stops_the_log() -> None:
+def test_state_encoding_failure_stops_log() -> None:
     async def main() -> None:
         cluster = await Cluster("a", snapshot_entries=10).boot()
         leader = await cluster.wait_leader()

@@ -1,6 +1,6 @@
-"""Damaged files of the log: a torn end is left out and said so, anything else is refused with one sentence.
+"""Corrupt log files: a torn tail is dropped and logged, and anything else is rejected with a one-line error.
 
-The journals are written by the real store under a real sealer; the damage is done byte by byte.
+The journals are written by the real store with real encryption, then damaged byte by byte.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.adapters.raft.crashing import CROWD
 
 KEY = bytes(range(32))
 SENTENCE = re.compile(r"[^\n]{40,400}")
-"""One line, neither bare nor a dump."""
+"""One line, neither too terse nor a dump."""
 
 
 def words(found: RecoveredLog) -> list[bytes]:
@@ -31,7 +31,7 @@ def words(found: RecoveredLog) -> list[bytes]:
 
 
 class Written:
-    """A journal of `count` entries, one write each, and where each write begins in its file."""
+    """A journal of `count` entries, one write each, and the file offset of each write."""
 
     def __init__(self, count: int = 4, *, size: int = 40, node: str = "m1") -> None:
         self.platter = SimStorage("damage")
@@ -73,7 +73,7 @@ class Written:
 
 
 def refused(store: LogStore) -> str:
-    """Opening is refused with a sentence, and the second time it is the same."""
+    """Check that opening fails twice with the same one-line error, and return it."""
     with pytest.raises(CorruptError) as first:
         store.open()
     with pytest.raises(CorruptError) as second:
@@ -83,10 +83,10 @@ def refused(store: LogStore) -> str:
     return str(first.value)
 
 
-# ---------------------------------------------------------------- torn ends
+# ---------------------------------------------------------------- torn tails
 
 
-def test_cut_at_every_byte_of_the_last_two_writes(caplog: pytest.LogCaptureFixture) -> None:
+def test_truncation_at_every_byte_of_last_two_writes(caplog: pytest.LogCaptureFixture) -> None:
     written = Written(4, size=200)
     data = written.data
     for cut in range(written.starts[2], len(data)):
@@ -95,14 +95,14 @@ def test_cut_at_every_byte_of_the_last_two_writes(caplog: pytest.LogCaptureFixtu
         whole = sum(1 for start in (*written.starts[1:], len(data)) if start <= cut)
         assert words(torn.store().open()) == written.words[:whole]
         left_over = cut - [*written.starts, len(data)][whole]
-        told = [record for record in caplog.records if "not finished" in record.getMessage()]
+        told = [record for record in caplog.records if "discarding torn" in record.getMessage()]
         assert len(told) == (1 if left_over else 0)
         if told:
             assert told[0].levelno == logging.WARNING
-            assert f"{left_over} bytes" in told[0].getMessage()
+            assert told[0].getMessage().endswith(f"bytes={left_over}")
 
 
-def test_an_end_whose_sectors_were_not_written_is_torn(caplog: pytest.LogCaptureFixture) -> None:
+def test_tail_with_unwritten_sectors_is_torn(caplog: pytest.LogCaptureFixture) -> None:
     """The file has its new size, but some of the last write's sectors read as zeros: every combination."""
     written = Written(3, size=900)
     data, start = written.data, written.starts[-1]
@@ -115,10 +115,10 @@ def test_an_end_whose_sectors_were_not_written_is_torn(caplog: pytest.LogCapture
                 torn[start + 512 * sector : start + 512 * (sector + 1)] = bytes(512)
         caplog.clear()
         assert words(written.with_data(bytes(torn)).store().open()) == written.words[:2]
-        assert "not finished" in caplog.text
+        assert "discarding torn" in caplog.text
 
 
-def test_after_a_torn_end_the_log_goes_on_in_a_file_of_its_own() -> None:
+def test_log_continues_in_new_file_after_torn_tail() -> None:
     written = Written(3)
     torn = written.with_data(written.data[:-100])
     store = torn.store()
@@ -130,11 +130,13 @@ def test_after_a_torn_end_the_log_goes_on_in_a_file_of_its_own() -> None:
     assert words(torn.store().open()) == [*written.words[:2], b"new"]
 
 
-# ---------------------------------------------------------------- damage
+# ---------------------------------------------------------------- corruption
 
 
-def test_any_flipped_byte_of_the_journal_is_refused() -> None:
-    """Header (magic, length, number, checksums), sealed body and padding, base, middle and last write."""
+def test_any_flipped_journal_byte_is_rejected() -> None:
+    """Covers the header (magic, length, number, checksums), body and padding of the base, middle and last
+    writes.
+    """
     written = Written(4)
     ends = [*written.starts[1:], len(written.data)]
     begin = {"base": (0, written.starts[0])} | {
@@ -146,19 +148,19 @@ def test_any_flipped_byte_of_the_journal_is_refused() -> None:
             for mask in (0x01, 0x80):
                 message = refused(written.flipped(offset, mask).store())
                 assert written.path in message, what
-                assert "join it again" in message
+                assert "rejoin it" in message
 
 
-def test_a_header_that_lies_about_its_length_is_refused_and_not_taken_for_a_torn_end() -> None:
-    """Made longer than the rest of the file, the length must not make acknowledged writes vanish."""
+def test_corrupt_length_is_not_mistaken_for_torn_tail() -> None:
+    """A length beyond the end of the file must not discard acknowledged writes."""
     written = Written(4)
     data = bytearray(written.data)
     struct.pack_into("<I", data, written.starts[1] + 4, 1 << 20)
-    assert "header is damaged" in refused(written.with_data(bytes(data)).store())
+    assert "invalid header" in refused(written.with_data(bytes(data)).store())
 
 
 @pytest.mark.parametrize("size", [512, 4096])
-def test_zeroed_pages_before_a_whole_write_are_refused(size: int) -> None:
+def test_zeroed_pages_before_complete_write_are_rejected(size: int) -> None:
     written = Written(6, size=1000)
     data = written.data
     for start in range(0, written.starts[-1] - size + 1, size):
@@ -166,7 +168,7 @@ def test_zeroed_pages_before_a_whole_write_are_refused(size: int) -> None:
         refused(written.with_data(zeroed).store())
 
 
-def test_a_write_lost_repeated_or_exchanged_is_refused() -> None:
+def test_lost_repeated_or_swapped_write_is_rejected() -> None:
     written = Written(4)
     data, (a, b, c, d) = written.data, written.starts
     for made in (
@@ -178,15 +180,15 @@ def test_a_write_lost_repeated_or_exchanged_is_refused() -> None:
         refused(written.with_data(made).store())
 
 
-def test_a_journal_cut_inside_its_base_or_emptied_is_refused() -> None:
+def test_empty_journal_or_truncated_base_is_rejected() -> None:
     written = Written(1)
     for size in (0, 1, 23, 24, 100, written.starts[0] - 1):
-        assert "cut short inside its base" in refused(written.with_data(written.data[:size]).store())
+        assert "truncated inside its base" in refused(written.with_data(written.data[:size]).store())
     refused(written.with_data(bytes(len(written.data))).store())
 
 
-def test_a_base_of_many_frames_that_lost_its_last_ones_is_refused() -> None:
-    """Cut between two frames every frame is whole: the base says how many there are."""
+def test_base_missing_its_last_frames_is_rejected() -> None:
+    """Truncation between frames leaves every frame intact, so the base records its frame count."""
     platter = SimStorage("long")
     store = LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1")
     store.open()
@@ -202,27 +204,27 @@ def test_a_base_of_many_frames_that_lost_its_last_ones_is_refused() -> None:
         refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
 
 
-# ---------------------------------------------------------------- files that are not ours
+# ---------------------------------------------------------------- foreign files
 
 
-def test_a_journal_under_another_key_says_that_the_key_is_wrong() -> None:
+def test_wrong_key_is_reported_as_such() -> None:
     message = refused(Written(2).store(key=bytes(32)))
-    assert "sealed with a key that this node does not have" in message
-    assert "damaged" not in message
-    assert "put back" in message
+    assert "encrypted with a key that this node does not have" in message
+    assert "corrupt" not in message
+    assert "restore the data key file" in message
 
 
-def test_the_journal_of_another_manager_is_refused() -> None:
+def test_journal_of_another_manager_is_rejected() -> None:
     assert "another manager" in refused(Written(2).store(node="m2"))
 
 
-def test_a_journal_under_another_number_is_refused() -> None:
+def test_renumbered_journal_is_rejected() -> None:
     written = Written(2)
     SimDisk(written.platter).rename(written.path, "raft/journal/00000000000000ff.log")
-    assert "of another name" in refused(written.store())
+    assert "was renamed" in refused(written.store())
 
 
-def test_stray_names_are_left_alone_and_half_written_files_are_removed() -> None:
+def test_unknown_files_are_kept_and_temp_files_removed() -> None:
     written = Written(2)
     disk = SimDisk(written.platter)
     for name in ("notes", "zzzzzzzzzzzzzzzz.log", "00000000000000000009.log", "00000000000000ff.img"):
@@ -239,7 +241,7 @@ def test_stray_names_are_left_alone_and_half_written_files_are_removed() -> None
 
 
 def with_snapshot() -> tuple[Written, str]:
-    """The journal relies on the snapshot at 4 (the first three entries), and begins there."""
+    """Return a journal that starts at, and depends on, the snapshot at index 4 (the first three entries)."""
     written = Written(4)
     store = written.store()
     image = store.open().image
@@ -252,7 +254,7 @@ def with_snapshot() -> tuple[Written, str]:
     return written, "raft/snapshot/0000000000000004.img"
 
 
-def test_any_flipped_byte_of_a_snapshot_is_refused() -> None:
+def test_any_flipped_snapshot_byte_is_rejected() -> None:
     written, path = with_snapshot()
     data = SimDisk(written.platter).read(path)
     for offset in (*range(HEADER_SIZE), *range(HEADER_SIZE, len(data), 11), len(data) - 1):
@@ -262,7 +264,7 @@ def test_any_flipped_byte_of_a_snapshot_is_refused() -> None:
         assert path in message
 
 
-def test_a_snapshot_cut_anywhere_emptied_or_missing_is_refused() -> None:
+def test_truncated_empty_or_missing_snapshot_is_rejected() -> None:
     written, path = with_snapshot()
     data = SimDisk(written.platter).read(path)
     for size in (0, 1, 24, 512, len(data) // 2, len(data) - 1):
@@ -270,10 +272,10 @@ def test_a_snapshot_cut_anywhere_emptied_or_missing_is_refused() -> None:
         SimDisk(platter).write(path, data[:size])
         assert path in refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).unlink(path)
-    assert "snapshot 4 that the journal relies on is missing" in refused(written.store())
+    assert "snapshot 4, which the journal depends on, is missing" in refused(written.store())
 
 
-def test_the_snapshot_of_another_index_or_manager_in_its_place_is_refused() -> None:
+def test_snapshot_of_another_index_or_manager_is_rejected() -> None:
     written, path = with_snapshot()
     other, _ = with_snapshot()
     unauthenticated = LogStore(SimDisk(other.platter), "raft", AesGcmEncryptor(KEY), "m2")
@@ -282,11 +284,11 @@ def test_the_snapshot_of_another_index_or_manager_in_its_place_is_refused() -> N
     SimDisk(foreign).write(path, SimDisk(other.platter).read(path))
     assert "another manager" in refused(LogStore(SimDisk(foreign), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).rename(path, "raft/snapshot/0000000000000005.img")
-    assert "of another name" in refused(written.store())
+    assert "was renamed" in refused(written.store())
 
 
-def test_a_snapshot_that_is_replaced_while_it_is_looked_for_is_no_damage() -> None:
-    """Another thread stores a newer one and removes the old one between the look and the reading."""
+def test_snapshot_replaced_during_lookup_is_not_corruption() -> None:
+    """Another thread stores a newer snapshot and removes the old one between the listing and the read."""
     written, path = with_snapshot()
     newer = Snapshot(5, 1, CROWD, b"newer")
 
@@ -301,7 +303,7 @@ def test_a_snapshot_that_is_replaced_while_it_is_looked_for_is_no_damage() -> No
     assert store.read_blob() == (5, newer.to_blob())
 
 
-def test_a_snapshot_without_a_journal_is_refused() -> None:
+def test_snapshot_without_journal_is_rejected() -> None:
     written, _ = with_snapshot()
     SimDisk(written.platter).unlink(written.path)
-    assert "votes are forgotten" in refused(written.store())
+    assert "votes are lost" in refused(written.store())

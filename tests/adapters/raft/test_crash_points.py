@@ -1,8 +1,8 @@
-"""A member dies at every operation of its disk, and comes back with all that it may have told others.
+"""A member that crashes at any disk operation recovers everything it may have acknowledged.
 
-The script appends, votes, is contradicted, takes and installs snapshots, trims and restarts. For each of its
-disk operations the process dies before it and after it, alone (kill -9) or with the machine (every subset of
-the names that were not durable; contents torn in several ways), and is opened again.
+The script appends, votes, truncates, takes and installs snapshots, compacts and restarts. The process crashes
+before and after each disk operation, by kill -9 or by power loss (every subset of unsynced names, and several
+torn contents), and is then reopened.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.adapters.raft.crashing import SCRIPT, Died, DyingDisk, Scribe, View, 
 
 
 def play(disk: DyingDisk) -> Scribe:
-    """Play the script until the disk dies, or to its end."""
+    """Run the script until it ends or the disk crashes."""
     scribe = Scribe(disk)
     try:
         for step in SCRIPT:
@@ -28,14 +28,14 @@ def play(disk: DyingDisk) -> Scribe:
 
 @cache
 def sides() -> int:
-    """How many places to die there are."""
+    """Return the number of crash points."""
     disk = DyingDisk(SimStorage("count"))
     play(disk)
     return disk.sides
 
 
 def check(before: Scribe, after: View, *, where: str) -> None:
-    """What was acknowledged is there; of the write in progress all or nothing; nothing else."""
+    """Check that acknowledged state survived, the pending write is atomic, and nothing else appeared."""
     acked, trying = before.acked, before.trying
     assert after.log in (acked.log, trying.log), where
     assert (after.term, after.vote) in {
@@ -46,7 +46,7 @@ def check(before: Scribe, after: View, *, where: str) -> None:
 
 
 def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
-    """Open, check, and see that the log goes on: a write, a vote, and a power cut at the worst moment."""
+    """Recover and check the log, then check that it survives a write, a vote and a worst-case power loss."""
     scribe = Scribe(DyingDisk(platter))
     found = scribe.open()
     if not found.fresh:
@@ -61,7 +61,7 @@ def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
 
 
 @pytest.mark.parametrize("part", range(4))
-def test_dying_at_any_disk_operation_loses_nothing(part: int) -> None:
+def test_crash_at_any_disk_operation_loses_nothing(part: int) -> None:
     seen: set[str] = set()
     for at in range(1 + part, sides() + 1, 4):
         disk = DyingDisk(platter := SimStorage("crash"), at)
@@ -73,9 +73,8 @@ def test_dying_at_any_disk_operation_loses_nothing(part: int) -> None:
     assert {"append", "sync", "rename", "sync_dir", "unlink"} <= seen
 
 
-def test_a_snapshot_whose_name_is_not_durable_is_made_durable_before_the_log_relies_on_it() -> None:
-    """The process dies between the rename of a snapshot and the sync of its folder, is started again, and
-    then the machine loses power."""
+def test_snapshot_rename_is_synced_before_log_depends_on_it() -> None:
+    """The process crashes between a snapshot's rename and the directory sync, restarts, then loses power."""
     for at in range(1, sides() + 1):
         disk = DyingDisk(platter := SimStorage("crash"), at)
         before = play(disk)
@@ -88,8 +87,8 @@ def test_a_snapshot_whose_name_is_not_durable_is_made_durable_before_the_log_rel
         check(before, third.view(), where=f"died {disk.last!r}")
 
 
-def test_dying_again_while_coming_back_loses_nothing() -> None:
-    """The second death is at every operation of the recovery, for a sample of first deaths."""
+def test_crash_during_recovery_loses_nothing() -> None:
+    """For a sample of first crashes, crash again at every operation of the recovery."""
     for at in range(1, sides() + 1, 13):
         first = DyingDisk(platter := SimStorage("crash"), at)
         before = play(first)

@@ -1,4 +1,4 @@
-"""Managers dial each other for ever, but not as fast as they can."""
+"""Managers redial each other indefinitely, with backoff."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import FakeWire, run_virtual
 
 
-def test_a_member_whose_log_stopped_is_dialled_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It accepted each connection and ended it, which the others took for a success: they came back at once."""
+def test_stopped_member_is_dialed_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A channel that is accepted and then closed would count as a success and reset the backoff."""
     dialled: Counter[str] = Counter()
     dial = FakeWire.open
 
@@ -40,8 +40,8 @@ def test_a_member_whose_log_stopped_is_dialled_about_once_a_second(monkeypatch: 
     run_virtual(main())
 
 
-def test_seats_that_are_given_up_are_forgotten() -> None:
-    """Each promotion takes another one: a manager kept a link and a task for every one that there ever was."""
+def test_links_of_removed_members_are_dropped() -> None:
+    """Each promotion uses a new member ID, so links and their tasks would accumulate."""
 
     async def main() -> None:
         cluster = await Cluster("a").boot()

@@ -1,5 +1,4 @@
-"""What arrives later than the leader thinks: answers to an earlier life, members that began anew unheard, entries
-that are still on their way over a slow connection."""
+"""Late messages: replies to an earlier process run, unnoticed restarts, and entries on a slow link."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ MB = 1_000_000
 
 
 class Held:
-    """A member's second disk, whose work waits until it is let go."""
+    """A snapshot disk whose jobs block until released."""
 
     def __init__(self, disk: Any) -> None:
         self._disk = disk
@@ -27,10 +26,10 @@ class Held:
         return await self._disk.run_blocking(job)
 
 
-def test_a_snapshot_that_is_ready_after_its_leader_began_anew_stops_nobody() -> None:
+def test_snapshot_installed_after_leader_restart_stops_no_member() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(2)
-        await asyncio.sleep(20)  # the leader has said much
+        await asyncio.sleep(20)  # let the leader's sequence number grow
         straggler = await cluster.start(lost)
         driver = straggler._driver
         assert driver is not None
@@ -52,8 +51,8 @@ def test_a_snapshot_that_is_ready_after_its_leader_began_anew_stops_nobody() -> 
     run_virtual(main())
 
 
-def test_a_member_that_lost_its_part_of_a_snapshot_unheard_gets_it_anew() -> None:
-    """It was restarted while the cable was out: the leader's connection never broke."""
+def test_snapshot_is_resent_after_unnoticed_receiver_restart() -> None:
+    """The receiver restarted during a partition, so the leader's connection never broke."""
 
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(12)
@@ -76,7 +75,7 @@ def test_a_member_that_lost_its_part_of_a_snapshot_unheard_gets_it_anew() -> Non
     run_virtual(main())
 
 
-def test_entries_on_their_way_over_a_slow_connection_are_not_sent_again() -> None:
+def test_entries_in_flight_on_slow_link_are_not_resent() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         await cluster.propose(b"first")

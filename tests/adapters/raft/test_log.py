@@ -1,4 +1,4 @@
-"""The log as its callers see it: proposing, reading, failover, restarts, membership."""
+"""The public behavior of `RaftLog`: proposals, reads, failover, restarts and membership."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
-def test_one_member_leads_at_once_and_applies() -> None:
+def test_single_member_leads_immediately_and_applies() -> None:
     async def main() -> None:
         cluster = await Cluster("a").boot()
         begin = now()
@@ -44,7 +44,7 @@ def test_one_member_leads_at_once_and_applies() -> None:
     run_virtual(main())
 
 
-def test_three_members_replicate_and_survive_the_loss_of_the_leader() -> None:
+def test_three_members_replicate_and_survive_leader_loss() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         for number in range(20):
@@ -75,8 +75,8 @@ def test_writes_resume_within_two_seconds_of_a_kill(seed: int) -> None:
     run_virtual(main())
 
 
-def test_a_leader_that_stood_still_reads_what_came_before_it_judges_the_others() -> None:
-    """Its event loop had not run for a second, and it took its own silence for theirs."""
+def test_paused_leader_reads_pending_messages_before_checking_quorum() -> None:
+    """A pause of the leader's own event loop must not count as the followers' silence."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -91,7 +91,7 @@ def test_a_leader_that_stood_still_reads_what_came_before_it_judges_the_others()
     run_virtual(main())
 
 
-def test_a_leader_that_is_cut_off_gives_up_however_often_it_stands_still() -> None:
+def test_partitioned_leader_steps_down_despite_repeated_pauses() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         await cluster.propose(b"x")
@@ -107,8 +107,8 @@ def test_a_leader_that_is_cut_off_gives_up_however_often_it_stands_still() -> No
     run_virtual(main())
 
 
-def test_a_leader_that_stood_still_takes_no_lost_member_for_reachable() -> None:
-    """It would have removed the one member that made a majority with it."""
+def test_paused_leader_does_not_count_dead_member_as_reachable() -> None:
+    """Otherwise it could remove the only member that forms a quorum with it."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -119,7 +119,7 @@ def test_a_leader_that_stood_still_takes_no_lost_member_for_reachable() -> None:
         await asyncio.sleep(1.2)
         leader._clock.drift += 0.2  # type: ignore[attr-defined]
         await asyncio.sleep(0.1)
-        with pytest.raises(MembershipError, match="no majority"):
+        with pytest.raises(MembershipError, match="would lose the quorum"):
             await leader.remove_member(well)
         assert await cluster.propose(b"y")
 
@@ -127,8 +127,8 @@ def test_a_leader_that_stood_still_takes_no_lost_member_for_reachable() -> None:
 
 
 @pytest.mark.parametrize("one_way", [True, False])
-def test_a_leader_with_a_slow_disk_that_is_cut_off_gives_up(one_way: bool) -> None:
-    """It heard others ask for votes, and every slow write was an excuse."""
+def test_partitioned_leader_with_slow_disk_steps_down(one_way: bool) -> None:
+    """Neither incoming vote requests nor slow writes may postpone check-quorum."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -154,7 +154,7 @@ def test_a_leader_with_a_slow_disk_that_is_cut_off_gives_up(one_way: bool) -> No
     run_virtual(main())
 
 
-def test_all_restart_and_keep_everything() -> None:
+def test_full_restart_keeps_all_entries() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         for number in range(50):
@@ -170,7 +170,7 @@ def test_all_restart_and_keep_everything() -> None:
     run_virtual(main())
 
 
-def test_a_follower_refuses_and_names_the_leader() -> None:
+def test_follower_rejects_proposal_and_names_leader() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -185,7 +185,7 @@ def test_a_follower_refuses_and_names_the_leader() -> None:
     run_virtual(main())
 
 
-def test_without_a_majority_proposals_are_ambiguous_and_reads_fail() -> None:
+def test_without_quorum_proposals_are_ambiguous_and_reads_fail() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -205,7 +205,7 @@ def test_without_a_majority_proposals_are_ambiguous_and_reads_fail() -> None:
     run_virtual(main())
 
 
-def test_many_proposals_share_turns_and_keep_their_order() -> None:
+def test_proposals_are_batched_and_stay_ordered() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -221,11 +221,11 @@ def test_many_proposals_share_turns_and_keep_their_order() -> None:
     run_virtual(main())
 
 
-def test_a_large_proposal_is_refused_and_the_largest_goes_through() -> None:
+def test_entry_size_limit() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
-        with pytest.raises(ValueError, match="more than"):
+        with pytest.raises(ValueError, match="above the limit"):
             await leader.propose(bytes(cluster.settings.max_entry + 1))
         await asyncio.gather(*(leader.propose(bytes(cluster.settings.max_entry)) for _ in range(9)))
         await cluster.settle()
@@ -233,7 +233,7 @@ def test_a_large_proposal_is_refused_and_the_largest_goes_through() -> None:
     run_virtual(main())
 
 
-def test_a_machine_that_raises_poisons_nothing() -> None:
+def test_state_machine_exception_does_not_block_log() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -260,7 +260,7 @@ def test_wait_status_returns_on_change() -> None:
     run_virtual(main())
 
 
-def test_the_silence_of_a_dead_leader_does_not_begin_with_the_next_term() -> None:
+def test_dead_leaders_last_contact_is_not_reset_by_new_term() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         first = await cluster.wait_leader()
@@ -300,7 +300,7 @@ def test_a_member_joins_catches_up_and_votes() -> None:
     run_virtual(main())
 
 
-def test_an_unreachable_joiner_stays_a_learner_and_harms_nobody() -> None:
+def test_unreachable_new_member_stays_a_harmless_learner() -> None:
     async def main() -> None:
         cluster = await Cluster("a").boot()
         leader = await cluster.wait_leader()
@@ -314,7 +314,7 @@ def test_an_unreachable_joiner_stays_a_learner_and_harms_nobody() -> None:
     run_virtual(main())
 
 
-def test_a_removed_member_learns_it_and_its_id_is_spent() -> None:
+def test_removed_member_is_notified_and_its_id_retired() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -325,14 +325,14 @@ def test_a_removed_member_learns_it_and_its_id_is_spent() -> None:
         await leader.remove_member(gone)
         await asyncio.sleep(1)
         assert cluster.logs[gone].status().role is RaftRole.REMOVED
-        with pytest.raises(MemberRemovedError, match="never used again"):
+        with pytest.raises(MemberRemovedError, match="cannot be reused"):
             await leader.add_member(RaftMember(gone, f"{gone}:2377"))
         assert away in leader.status().reachable
 
     run_virtual(main())
 
 
-def test_a_member_removed_while_away_learns_it_when_it_returns() -> None:
+def test_member_removed_while_offline_is_notified_on_return() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -349,7 +349,7 @@ def test_a_member_removed_while_away_learns_it_when_it_returns() -> None:
     run_virtual(main())
 
 
-def test_removing_a_live_member_when_the_rest_has_no_majority_is_refused() -> None:
+def test_removal_that_would_lose_quorum_is_rejected() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -357,7 +357,7 @@ def test_removing_a_live_member_when_the_rest_has_no_majority_is_refused() -> No
         live, dead = (n for n in "abc" if n != leader.self_id)
         await cluster.kill(dead)
         await asyncio.sleep(1.5)
-        with pytest.raises(MembershipError, match="no majority"):
+        with pytest.raises(MembershipError, match="would lose the quorum"):
             await leader.remove_member(live)
         await leader.remove_member(dead)
         await leader.remove_member(live)
@@ -366,7 +366,7 @@ def test_removing_a_live_member_when_the_rest_has_no_majority_is_refused() -> No
     run_virtual(main())
 
 
-def test_leadership_is_handed_over_and_the_old_leader_can_be_removed() -> None:
+def test_old_leader_can_be_removed_after_transfer() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -382,7 +382,7 @@ def test_leadership_is_handed_over_and_the_old_leader_can_be_removed() -> None:
     run_virtual(main())
 
 
-def test_proposals_during_a_transfer_are_never_lost_or_doubted_without_need() -> None:
+def test_proposals_during_transfer_are_not_lost_or_ambiguous() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -396,7 +396,7 @@ def test_proposals_during_a_transfer_are_never_lost_or_doubted_without_need() ->
     run_virtual(main())
 
 
-def test_a_long_absent_member_hears_a_leader_it_does_not_know() -> None:
+def test_long_absent_member_accepts_unknown_leader() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -415,7 +415,7 @@ def test_a_long_absent_member_hears_a_leader_it_does_not_know() -> None:
     run_virtual(main())
 
 
-def test_recover_alone_keeps_everything_and_spends_the_other_ids() -> None:
+def test_force_new_cluster_keeps_data_and_retires_other_ids() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         for number in range(10):
@@ -440,8 +440,8 @@ def test_recover_alone_keeps_everything_and_spends_the_other_ids() -> None:
     run_virtual(main())
 
 
-def test_two_histories_of_one_cluster_are_never_mixed() -> None:
-    """One that began anew did not know a member that came later, heard it as the leader, and its log was cut."""
+def test_log_epochs_are_never_mixed() -> None:
+    """After a forced new cluster, an unknown leader from the old epoch must not truncate the log."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -475,8 +475,8 @@ def test_two_histories_of_one_cluster_are_never_mixed() -> None:
 
 @pytest.mark.parametrize("missing", [20, 90])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_newcomer_may_be_cut_off_in_the_middle_of_old_history(missing: int, restarts: bool) -> None:
-    """What it has is of the history before, and it took itself for a member of that: it was heard no more."""
+def test_new_member_recovers_from_partition_while_replaying_old_epoch(missing: int, restarts: bool) -> None:
+    """A partly replayed log must not make the member adopt the old epoch, or its peers would reject it."""
 
     async def main() -> None:
         cluster = await Cluster("abc", batch_bytes=200).boot()
@@ -505,8 +505,8 @@ def test_a_newcomer_may_be_cut_off_in_the_middle_of_old_history(missing: int, re
     run_virtual(main())
 
 
-def test_a_leader_whose_disk_hangs_gives_way_and_comes_back() -> None:
-    """It kept its office by heartbeats for as long as the disk hung, and nobody could write anything."""
+def test_leader_with_hung_disk_steps_aside_and_recovers() -> None:
+    """Its heartbeats must stop, or it would keep the leadership and block all writes."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -519,7 +519,7 @@ def test_a_leader_whose_disk_hangs_gives_way_and_comes_back() -> None:
             await stuck.propose(b"lost", timeout=1)
         await asyncio.sleep(20)
         assert stuck.status().role is RaftRole.STOPPED
-        assert "a write takes more than 15 seconds" in (stuck.failure or "")
+        assert "a write took longer than 15 seconds" in (stuck.failure or "")
         others = [log for log in cluster.logs.values() if log is not stuck]
         leader = next(log for log in others if log.status().role is RaftRole.LEADER)
         index, _ = await leader.propose(b"after")
@@ -534,9 +534,10 @@ def test_a_leader_whose_disk_hangs_gives_way_and_comes_back() -> None:
 
 
 @pytest.mark.parametrize("founders", ["a", "abc"])
-def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: str) -> None:
-    """Its removal was given up by who asked for it while it waited, and it was promoted right behind it: nobody
-    listened to it, and its vote was counted on."""
+def test_removed_member_is_not_promoted_by_racing_change(founders: str) -> None:
+    """An abandoned removal can be queued just before a promotion, which must not restore the ignored
+    voter.
+    """
 
     async def main() -> None:
         cluster = await Cluster(founders).boot()
@@ -562,7 +563,7 @@ def test_a_member_that_was_removed_is_no_voter_again_whatever_crosses(founders: 
     run_virtual(main())
 
 
-def test_late_pre_votes_are_no_licence_to_campaign_without_them() -> None:
+def test_late_prevotes_do_not_skip_next_prevote_round() -> None:
     now_is = [100.0]
     founders = [RaftMember(name, f"{name}:1") for name in "abc"]
     around = CoreEnvironment(lambda: now_is[0], lambda: 0.5, Journal(initial_image(founders)))
@@ -579,7 +580,7 @@ def test_late_pre_votes_are_no_licence_to_campaign_without_them() -> None:
         core.tick()
         vote(core, "b", 2, pre=True)
         now_is[0] += 2.1
-        core.tick()  # its votes are late: it asks for pre-votes for the next term
+        core.tick()  # the votes are late, so it requests pre-votes for the next term
         vote(core, "b", 2, pre=False)
         vote(core, "c", 3, pre=True)
         assert (core.raft_state, core.term) == (LEADER, 2)

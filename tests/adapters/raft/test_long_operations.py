@@ -1,4 +1,4 @@
-"""What takes long happens beside the turns, or in parts of them: hearts beat, votes are given and commits go on."""
+"""Slow work runs in the background or in slices, so that heartbeats, votes and commits continue."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, now, with
 
 
 class Slow:
-    """A second handle on a disk, whose thread takes its time."""
+    """A second disk handle with slow jobs."""
 
     def __init__(self, disk: MemDisk, seconds: float) -> None:
         self._disk, self._seconds = disk, seconds
@@ -39,13 +39,13 @@ def driver_of(cluster: Cluster, name: str) -> Driver:
 
 
 async def preparing(cluster: Cluster, name: str) -> None:
-    """Wait until this member has a whole snapshot and makes it ready."""
+    """Wait until this member has received a whole snapshot and is preparing it."""
     async with asyncio.timeout(10):
         while driver_of(cluster, name).core._preparing_key is None:
             await asyncio.sleep(0.01)
 
 
-def test_a_member_answers_while_it_makes_a_snapshot_ready() -> None:
+def test_member_responds_while_preparing_snapshot() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(4)
         tap = Tap(cluster, lost)
@@ -65,7 +65,7 @@ def test_a_member_answers_while_it_makes_a_snapshot_ready() -> None:
     run_virtual(main())
 
 
-def test_a_member_that_makes_a_snapshot_ready_votes_and_goes_on_with_another_leader() -> None:
+def test_member_preparing_snapshot_votes_and_follows_new_leader() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(4)
         await cluster.start(lost, bulk=Slow(cluster.disks[lost], 5.0))
@@ -83,8 +83,8 @@ def test_a_member_that_makes_a_snapshot_ready_votes_and_goes_on_with_another_lea
     run_virtual(main())
 
 
-def test_a_snapshot_that_is_ready_too_late_changes_nothing() -> None:
-    """Meanwhile the log has come further without it, or this member leads, who has all that was committed."""
+def test_superseded_snapshot_is_not_installed() -> None:
+    """In the meantime the log has caught up, or this member has become the leader."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -115,8 +115,8 @@ def test_a_snapshot_that_is_ready_too_late_changes_nothing() -> None:
     run_virtual(main())
 
 
-def test_committed_entries_are_applied_in_parts() -> None:
-    """After a restart thousands may be known to be committed at once."""
+def test_committed_entries_are_applied_in_slices() -> None:
+    """After a restart, thousands of entries can become committed at once."""
 
     async def main() -> None:
         cluster = await Cluster("abc", apply_entries=3).boot()
@@ -150,8 +150,8 @@ def test_committed_entries_are_applied_in_parts() -> None:
     run_virtual(main())
 
 
-def test_a_member_without_memory_for_an_entry_does_not_go_on_without_it() -> None:
-    """The others have applied it: a member that left it out would show, and lead with, another state for ever."""
+def test_memory_error_does_not_skip_entry() -> None:
+    """The others have applied the entry, so skipping it would make this member diverge permanently."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()
@@ -179,7 +179,7 @@ def test_a_member_without_memory_for_an_entry_does_not_go_on_without_it() -> Non
     run_virtual(main())
 
 
-def test_a_leader_whose_disk_hangs_holds_nobody_up_for_long() -> None:
+def test_hung_leader_disk_blocks_cluster_only_briefly() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         await cluster.propose(b"before")

@@ -1,4 +1,4 @@
-"""What a leader that begins knows of the others' silence, and to whom one that ends hands over."""
+"""A new leader's last-contact times, and the choice of a leadership transfer target."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.adapters.raft.fakes import VirtualLoop, run_virtual
 
 
 async def each_has_led() -> tuple[Cluster, RaftLog]:
-    """Three members that all heard each other once; the last one leads."""
+    """Return three members that have each led once, and the current leader."""
     cluster = await Cluster("abc").boot()
     leader = await cluster.wait_leader()
     await cluster.settle()
@@ -27,9 +27,8 @@ async def each_has_led() -> tuple[Cluster, RaftLog]:
     return cluster, leader
 
 
-def test_the_silence_of_those_who_only_followed_begins_with_the_term() -> None:
-    """Followers do not speak to each other: a new leader took a healthy manager that had not answered yet for
-    one that was lost long ago, and its containers were replaced."""
+def test_followers_last_contact_resets_with_new_term() -> None:
+    """Followers exchange no messages, so a new leader must not mistake a healthy one for long dead."""
 
     async def main() -> None:
         cluster, first = await each_has_led()
@@ -45,8 +44,8 @@ def test_the_silence_of_those_who_only_followed_begins_with_the_term() -> None:
     run_virtual(main())
 
 
-def test_managers_that_all_stood_still_take_nobody_for_lost() -> None:
-    """Virtual machines that were paused together: the leader before was not silent for all that time."""
+def test_pause_of_all_managers_marks_none_down() -> None:
+    """When VMs are paused together, the pause must not count as the previous leader's silence."""
 
     async def main() -> None:
         cluster, first = await each_has_led()
@@ -54,15 +53,15 @@ def test_managers_that_all_stood_still_take_nobody_for_lost() -> None:
         assert isinstance(loop, VirtualLoop)
         await asyncio.sleep(0.03)
         loop.jump(3600)
-        cluster.net.cut({first.self_id}, set("abc"))  # it is the last to wake up
+        cluster.net.cut({first.self_id}, set("abc"))  # it resumes last
         second = await cluster.wait_leader(besides=first.self_id)
         assert 2 < second.status().since_last_contact[first.self_id] < 4.5
 
     run_virtual(main())
 
 
-def test_leadership_is_offered_to_another_one_after_it_was_not_taken() -> None:
-    """A manager that was forgotten in an upgrade never leads, and was asked again and again."""
+def test_transfer_picks_another_target_after_failure() -> None:
+    """A manager that missed an upgrade never leads, so it must not be chosen repeatedly."""
 
     async def main() -> None:
         cluster = await Cluster("abc").boot()

@@ -1,5 +1,6 @@
-"""What the log does at once, and what it never does too early: entries that travel while the leader writes, readers
-that ask as few members as it takes, commits that are told soon."""
+"""Latency optimizations and their safety: parallel leader writes, minimal read quorums, prompt commit
+notices.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ def now() -> float:
 
 
 async def settled(size: str = "abc", **settings: Any) -> tuple[Cluster, str, list[str]]:
-    """A cluster with an entry in it, its leader's name and the others'."""
+    """Return a cluster with one entry, the leader's name and the followers' names."""
     cluster = await Cluster(size, **settings).boot()
     leader = (await cluster.wait_leader()).self_id
     await cluster.propose(b"first")
@@ -25,7 +26,7 @@ async def settled(size: str = "abc", **settings: Any) -> tuple[Cluster, str, lis
     return cluster, leader, [name for name in size if name != leader]
 
 
-def test_a_write_takes_one_disk_and_not_two() -> None:
+def test_write_costs_one_disk_latency() -> None:
     async def main() -> None:
         cluster, leader, _ = await settled()
         for disk in cluster.disks.values():
@@ -37,8 +38,8 @@ def test_a_write_takes_one_disk_and_not_two() -> None:
     run_virtual(main())
 
 
-def test_a_leader_acknowledges_nothing_that_is_not_on_its_own_disk() -> None:
-    """Both others have it, which would be a majority, but the leader may count itself only when it has, too."""
+def test_leader_acknowledges_only_after_its_own_sync() -> None:
+    """Both followers have the entry, which is a majority, but the leader still waits for its own write."""
 
     async def main() -> None:
         cluster, leader, others = await settled()
@@ -63,8 +64,8 @@ def test_a_leader_acknowledges_nothing_that_is_not_on_its_own_disk() -> None:
     run_virtual(main())
 
 
-def test_an_entry_that_only_the_leaders_lost_disk_lacks_is_kept() -> None:
-    """The leader loses its power while it writes; the others have what it sent meanwhile, and go on from it."""
+def test_entry_survives_leader_power_loss_during_write() -> None:
+    """The followers keep the entry that the leader sent while it was writing."""
 
     async def main() -> None:
         cluster, leader, others = await settled()
@@ -72,7 +73,7 @@ def test_an_entry_that_only_the_leaders_lost_disk_lacks_is_kept() -> None:
         proposing = asyncio.ensure_future(cluster.logs[leader].propose(b"x"))
         await asyncio.sleep(0.1)
         await cluster.kill(leader)
-        with pytest.raises(Exception, match="log of this manager stopped"):
+        with pytest.raises(Exception, match="this manager's Raft log stopped"):
             await proposing
         await cluster.propose(b"y")
         cluster.disks[leader].delay = lambda: 0.0
@@ -87,7 +88,7 @@ def test_an_entry_that_only_the_leaders_lost_disk_lacks_is_kept() -> None:
 
 
 @pytest.mark.parametrize(("size", "enough"), [("abc", 1), ("abcde", 2)])
-def test_readers_ask_as_few_as_it_takes(size: str, enough: int) -> None:
+def test_reads_contact_minimal_quorum(size: str, enough: int) -> None:
     async def main() -> None:
         cluster, leader, _ = await settled(size, heartbeat=2.0, election_min=7.0, election_max=8.0)
         asked: list[str] = []
@@ -99,12 +100,12 @@ def test_readers_ask_as_few_as_it_takes(size: str, enough: int) -> None:
     run_virtual(main())
 
 
-def test_readers_ask_those_that_answer_soonest() -> None:
+def test_reads_contact_fastest_members() -> None:
     async def main() -> None:
         cluster, leader, others = await settled()
         slow, quick = others
         cluster.net.latency = lambda a, b: 0.03 if slow in (a, b) else 0.001
-        for _ in range(30):  # until it is known, heartbeats and all
+        for _ in range(30):  # until the round-trip times have converged
             await cluster.logs[leader].read_index()
             await asyncio.sleep(0.05)
         for _ in range(20):
@@ -122,7 +123,7 @@ def test_readers_ask_those_that_answer_soonest() -> None:
     run_virtual(main())
 
 
-def test_a_member_that_falls_silent_delays_one_reader_a_little_and_no_other() -> None:
+def test_unresponsive_member_briefly_delays_one_read() -> None:
     async def main() -> None:
         cluster, leader, others = await settled()
         for name in others:
@@ -137,7 +138,7 @@ def test_a_member_that_falls_silent_delays_one_reader_a_little_and_no_other() ->
     run_virtual(main())
 
 
-def test_readers_wait_for_a_majority_and_not_for_less() -> None:
+def test_reads_wait_for_quorum() -> None:
     async def main() -> None:
         cluster, leader, others = await settled("abcde")
         for name in others[:3]:
@@ -148,7 +149,7 @@ def test_readers_wait_for_a_majority_and_not_for_less() -> None:
     run_virtual(main())
 
 
-def test_a_commit_is_told_soon_though_nothing_follows_it() -> None:
+def test_commit_is_announced_promptly_when_idle() -> None:
     async def main() -> None:
         cluster, leader, others = await settled(heartbeat=2.0, election_min=7.0, election_max=8.0)
         index, _ = await cluster.logs[leader].propose(b"x")

@@ -1,5 +1,4 @@
-"""Readers on members that do not lead: they ask the leader over the connection that is there, and read no less than
-it would."""
+"""Follower reads: ReadIndex over the existing Raft connection, as fresh as reads on the leader."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from tests.adapters.raft.test_pipelining import now, settled
 QUIET = {"heartbeat": 2.0, "election_min": 7.0, "election_max": 8.0}
 
 
-def test_who_asks_has_proved_the_leadership_where_two_are_a_majority() -> None:
+def test_follower_request_confirms_leadership_when_two_are_a_quorum() -> None:
     async def main() -> None:
         cluster, leader, (asker, _) = await settled(**QUIET)
         said: list[tuple[str, str, str]] = []
@@ -33,7 +32,7 @@ def test_who_asks_has_proved_the_leadership_where_two_are_a_majority() -> None:
     run_virtual(main())
 
 
-def test_the_leader_says_whom_it_reaches_wherever_one_asks() -> None:
+def test_read_index_lists_reachable_members_on_any_member() -> None:
     async def main() -> None:
         cluster, leader, (asker, dead) = await settled()
         await cluster.kill(dead)
@@ -44,8 +43,8 @@ def test_the_leader_says_whom_it_reaches_wherever_one_asks() -> None:
     run_virtual(main())
 
 
-def test_one_other_member_of_five_proves_nothing() -> None:
-    """A leader that is cut off with one of its followers: the other three may have chosen another by now."""
+def test_one_follower_of_five_does_not_confirm_leadership() -> None:
+    """The leader is partitioned with one follower, so the other three may have elected a new leader."""
 
     async def main() -> None:
         cluster, leader, (asker, *others) = await settled("abcde")
@@ -60,12 +59,12 @@ def test_one_other_member_of_five_proves_nothing() -> None:
     run_virtual(main())
 
 
-def test_a_learner_proves_nothing_and_may_read() -> None:
+def test_learner_can_read_but_does_not_confirm_leadership() -> None:
     async def main() -> None:
         cluster, leader, others = await settled("abc")
         log = await cluster.start("d")
         core = cluster.logs[leader]._driver.core
-        core.settings = type(core.settings)(promote_lag=-1)  # it stays one
+        core.settings = type(core.settings)(promote_lag=-1)  # keep it a learner
         joining = asyncio.ensure_future(
             cluster.logs[leader].add_member(RaftMember("d", "d:2377"), timeout=30)
         )
@@ -80,7 +79,7 @@ def test_a_learner_proves_nothing_and_may_read() -> None:
     run_virtual(main())
 
 
-def test_a_question_that_is_lost_is_asked_again() -> None:
+def test_lost_request_is_resent() -> None:
     async def main() -> None:
         cluster, leader, (asker, _) = await settled()
         cluster.net.blocked.add((asker, leader))
@@ -95,7 +94,7 @@ def test_a_question_that_is_lost_is_asked_again() -> None:
     run_virtual(main())
 
 
-def test_readers_of_a_dead_leader_hear_of_it_or_of_the_next() -> None:
+def test_reads_fail_or_move_to_next_leader_when_leader_dies() -> None:
     async def main() -> None:
         cluster, leader, others = await settled()
         cluster.net.blocked |= {(leader, name) for name in others}
@@ -112,7 +111,7 @@ def test_readers_of_a_dead_leader_hear_of_it_or_of_the_next() -> None:
     run_virtual(main())
 
 
-def test_an_answer_to_an_earlier_life_is_none() -> None:
+def test_reply_to_earlier_process_run_is_ignored() -> None:
     async def main() -> None:
         cluster, leader, (asker, _) = await settled(**QUIET)
         await cluster.logs[asker].leader_read_index()
@@ -133,7 +132,7 @@ def test_an_answer_to_an_earlier_life_is_none() -> None:
     run_virtual(main())
 
 
-def test_a_question_of_an_earlier_term_is_not_answered() -> None:
+def test_request_from_earlier_term_is_ignored() -> None:
     """Its sender may have voted for another leader since."""
 
     async def main() -> None:
@@ -152,7 +151,7 @@ def test_a_question_of_an_earlier_term_is_not_answered() -> None:
 
 
 @pytest.mark.parametrize("reachable", [None, "abc", [1], [b"a"]])
-def test_an_answer_is_checked(reachable: object) -> None:
+def test_reply_is_validated(reachable: object) -> None:
     answer = {"type": "index", "number": 1, "index": 1, "reachable": ["a"]}
     assert validate(answer) == answer
     assert validate({**answer, "reachable": reachable}) is None

@@ -1,4 +1,4 @@
-"""The log on real files: killed processes, a full file system, a sync that fails."""
+"""The log on real files: killed processes, a full file system and a failed sync."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def run(*command: str) -> dict[str, Any]:
-    """A program of this folder, which ends with a JSON object or an assertion."""
+    """Run a helper program from this directory and return the JSON object that it prints."""
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False, env=os.environ
     )
@@ -43,18 +43,16 @@ def test_a_full_file_system_stops_the_log_before_it_acknowledges(tmp_path: Path)
     result = run(*own, sys.executable, "-m", "tests.adapters.raft.filling", str(tmp_path))
     assert result["acked"] > 20
     assert "its disk is full (No space left on device" in result["failure"]
-    assert "make room" in result["failure"]
+    assert "free disk space" in result["failure"]
     assert len(result["refusals"]) == 3
-    needs = "its disk is full (No space left on device for a new copy of its journal: 1 MB)"
+    needs = "its disk is full (No space left on device: rewriting the journal needs 1 MB)"
     assert all(needs in message for message in result["refusals"]), "a start needs more than the next write"
     assert result["kept_free"] >= 0, "attempts to start take no space away"
     assert result["leftovers"] == []
     assert os.listdir(tmp_path) == [], "the mount went away with its process"
 
 
-def test_a_snapshot_that_finds_no_room_leaves_nothing_behind(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_on_full_disk_leaves_no_temp_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its temporary file must not keep the space that the journal needs."""
     disk = FileDisk(tmp_path)
     disk.mkdir("raft/snapshot")
@@ -74,8 +72,8 @@ def test_a_snapshot_that_finds_no_room_leaves_nothing_behind(
     assert disk.list("raft/snapshot") == []
 
 
-def test_a_real_sync_that_fails_is_never_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After EIO the kernel forgets the pages: the next fdatasync of the file would succeed and mean nothing."""
+def test_failed_real_sync_is_never_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After EIO the kernel drops the dirty pages, so a second fdatasync would falsely succeed."""
     synced: list[str] = []
     real = os.fdatasync
     broken = False

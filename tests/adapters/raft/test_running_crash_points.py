@@ -1,6 +1,6 @@
-"""The running log dies at every operation of its disk: what `propose` returned for is there afterwards.
+"""A running log that crashes at any disk operation keeps every acknowledged proposal.
 
-One real RaftLog in virtual time, with snapshots in the background every few entries.
+Uses one real `RaftLog` in virtual time, with a background snapshot every few entries.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def cluster_on(disk: DyingDisk, **settings: Any) -> Cluster:
 
 
 async def write_until_death(disk: DyingDisk) -> list[bytes]:
-    """Propose the words one after the other; those that were acknowledged."""
+    """Propose the values in sequence, and return those that were acknowledged."""
     died = asyncio.Event()
 
     def heard(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -44,7 +44,7 @@ async def write_until_death(disk: DyingDisk) -> list[bytes]:
         for word in WORDS:
             await cluster.propose(word)
             acked.append(word)
-        await asyncio.sleep(1)  # the last snapshot is stored
+        await asyncio.sleep(1)  # let the last snapshot be stored
 
     writing = asyncio.ensure_future(write())
     death = asyncio.ensure_future(died.wait())
@@ -59,7 +59,7 @@ async def write_until_death(disk: DyingDisk) -> list[bytes]:
 
 
 def come_back(platter: SimStorage) -> list[bytes]:
-    """Start on what is left, write one more word; what the machine then holds."""
+    """Restart on `platter`, write one more value, and return the state machine's contents."""
 
     async def main() -> list[bytes]:
         cluster = await cluster_on(DyingDisk(platter)).boot()
@@ -71,7 +71,7 @@ def come_back(platter: SimStorage) -> list[bytes]:
 
 
 @pytest.mark.parametrize("part", range(2))
-def test_a_running_log_keeps_what_it_acknowledged_at_any_crash(part: int) -> None:
+def test_running_log_keeps_acknowledged_writes_at_any_crash_point(part: int) -> None:
     count = DyingDisk(SimStorage("count"))
     assert run_virtual(write_until_death(count)) == WORDS
     snapshots = 0
@@ -87,8 +87,8 @@ def test_a_running_log_keeps_what_it_acknowledged_at_any_crash(part: int) -> Non
     assert snapshots >= 10, "it also died while snapshots were stored"
 
 
-def test_a_failed_sync_stops_the_log_before_it_acknowledges_and_is_never_tried_again() -> None:
-    """EIO from fdatasync: the pages are gone, and another fdatasync would say that all is well."""
+def test_failed_sync_stops_log_without_acknowledging_or_retrying() -> None:
+    """After EIO from fdatasync the pages are lost, and a second fdatasync would falsely succeed."""
 
     async def main() -> None:
         disk = DyingDisk(platter := SimStorage("eio"))
@@ -108,7 +108,7 @@ def test_a_failed_sync_stops_the_log_before_it_acknowledges_and_is_never_tried_a
         assert log.failure is not None
         assert "Input/output error" in log.failure
         await log.stop()
-        # What a restart then finds in the page cache has to reach the platter by another way.
+        # A restart must rewrite what it finds in the page cache to make it durable.
         await log.start()
         await cluster.propose(b"after")
         machine = cluster.machines["a"].values()

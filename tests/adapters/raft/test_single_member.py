@@ -1,4 +1,4 @@
-"""One manager alone: nobody's answer wakes it, so its own disk has to."""
+"""A single member gets no replies, so its own disk write must trigger the commit."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
 
 
-def test_a_lone_member_commits_as_soon_as_its_disk_has_the_entry() -> None:
-    """Not at the next tick of a timer: that was thirty milliseconds for each write."""
+def test_single_member_commits_right_after_sync() -> None:
+    """Waiting for the next timer tick would add 30 ms to each write."""
 
     async def main() -> None:
         cluster = await Cluster("a").boot()

@@ -1,4 +1,4 @@
-"""All managers' disks are slow at once, as on one storage that is overloaded: the log is slow then, and no more."""
+"""When all managers' disks are slow, as on overloaded shared storage, the log is slow but stays available."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def slowed(seconds: float, names: str = "abc") -> Cluster:
     return cluster
 
 
-def test_a_leader_hears_nobody_while_the_others_write_and_keeps_its_office() -> None:
+def test_leader_keeps_leadership_while_followers_write() -> None:
     async def main() -> None:
         cluster = await slowed(1.3)
         leader = await cluster.wait_leader()
@@ -30,7 +30,7 @@ def test_a_leader_hears_nobody_while_the_others_write_and_keeps_its_office() -> 
     run_virtual(main())
 
 
-def test_a_new_leader_is_heard_before_its_first_write_is_done() -> None:
+def test_new_leader_sends_heartbeats_before_first_write_completes() -> None:
     async def main() -> None:
         cluster = await slowed(0.7)
         leader = await cluster.wait_leader()
@@ -45,7 +45,7 @@ def test_a_new_leader_is_heard_before_its_first_write_is_done() -> None:
     run_virtual(main())
 
 
-def test_followers_that_write_for_longer_than_a_leader_is_patient_say_that_they_are_there() -> None:
+def test_followers_send_keepalives_during_long_writes() -> None:
     async def main() -> None:
         cluster = await slowed(3.0)
         leader = await cluster.wait_leader()
@@ -57,8 +57,8 @@ def test_followers_that_write_for_longer_than_a_leader_is_patient_say_that_they_
     run_virtual(main())
 
 
-def test_who_lost_an_election_does_not_end_the_reign_that_begins() -> None:
-    """While the votes were written it has asked for the next term: five managers had no leader again."""
+def test_election_loser_does_not_depose_winner() -> None:
+    """The loser requests pre-votes for the next term while the votes are still being written."""
 
     async def main() -> None:
         cluster = await slowed(2.5, "abcde")

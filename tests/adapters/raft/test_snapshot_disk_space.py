@@ -1,4 +1,4 @@
-"""Snapshots where there is little room: a disk that does not take one, and memory once it was sent."""
+"""Snapshot resource use: a receiver with a full disk, and memory after a transfer."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def core(cluster: Cluster, name: str) -> Any:
     return driver.core
 
 
-def test_a_snapshot_for_which_there_is_no_room_yet_is_sent_once() -> None:
-    """The log stopped, began again and had all of it sent anew, every two seconds."""
+def test_snapshot_is_sent_once_despite_full_disk() -> None:
+    """The receiver retries the write, instead of restarting its log and having the snapshot resent."""
 
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(4)
@@ -34,7 +34,7 @@ def test_a_snapshot_for_which_there_is_no_room_yet_is_sent_once() -> None:
         await cluster.start(lost)
         await asyncio.sleep(60)
         assert cluster.logs[lost].failure is None
-        assert "make room" in str(cluster.logs[lost].catch_up_error)
+        assert "free disk space" in str(cluster.logs[lost].catch_up_error)
         full = False
         await caught_up(cluster, lost)
         assert cluster.logs[lost].catch_up_error is None
@@ -44,7 +44,7 @@ def test_a_snapshot_for_which_there_is_no_room_yet_is_sent_once() -> None:
 
 
 def test_nothing_is_stored_once_the_log_has_stopped() -> None:
-    """It tried again while the log waited for its last turn."""
+    """A retry must not start while `stop` waits for the last iteration."""
 
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(1)
@@ -75,7 +75,7 @@ def test_nothing_is_stored_once_the_log_has_stopped() -> None:
     run_virtual(main())
 
 
-def test_a_snapshot_that_waits_for_room_makes_way_for_a_later_one() -> None:
+def test_snapshot_waiting_for_space_is_superseded_by_later_one() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(2)
         disk, real, full = cluster.disks[lost], cluster.disks[lost].replace, True
@@ -93,7 +93,7 @@ def test_a_snapshot_that_waits_for_room_makes_way_for_a_later_one() -> None:
         for number in range(20):
             await cluster.propose(b"%d" % number)
         await asyncio.sleep(2)
-        cluster.net.cut({leader}, {lost})  # the transfer begins anew, with what is there by now
+        cluster.net.cut({leader}, {lost})  # restarts the transfer with the newest snapshot
         await asyncio.sleep(5)
         cluster.net.heal()
         await asyncio.sleep(30)
@@ -105,7 +105,7 @@ def test_a_snapshot_that_waits_for_room_makes_way_for_a_later_one() -> None:
     run_virtual(main())
 
 
-def test_a_snapshot_that_was_sent_takes_no_memory() -> None:
+def test_sent_snapshot_is_freed() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(4)
         await cluster.start(lost)
@@ -116,8 +116,8 @@ def test_a_snapshot_that_was_sent_takes_no_memory() -> None:
     run_virtual(main())
 
 
-def test_a_snapshot_that_came_to_no_end_takes_no_memory() -> None:
-    """Its leader was lost half-way, and the next one had the entries."""
+def test_abandoned_partial_snapshot_is_freed() -> None:
+    """The leader is lost midway, and the next leader still has the entries."""
 
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(8)

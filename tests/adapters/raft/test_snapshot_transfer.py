@@ -1,7 +1,7 @@
-"""A member that is far behind gets the snapshot: in checked pieces at its pace, whole or not at all.
+"""Snapshot transfer to a lagging member: checksummed, flow-controlled and atomic.
 
-Virtual time over links of limited bandwidth. Interrupted in every way, the transfer comes to its end, the
-leader goes on beating and committing, and no more is under way than the window allows.
+Runs in virtual time over bandwidth-limited links. Despite any interruption the transfer completes, heartbeats
+and commits continue, and the data in flight stays within the window.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.adapters.raft.fakes import FakeChannel, MemDisk, run_virtual
 
 MIB = 1 << 20
 BANDWIDTH = 20e6
-"""Bytes a second."""
+"""Bytes per second."""
 
 
 def now() -> float:
@@ -27,7 +27,7 @@ def now() -> float:
 
 
 class Tap:
-    """Sees each message when it is sent."""
+    """Observes each message as it is sent."""
 
     def __init__(self, cluster: Cluster, target: str) -> None:
         self.cluster, self.target = cluster, target
@@ -69,7 +69,7 @@ class Tap:
 
 
 async def with_a_straggler(megabytes: int, **settings: Any) -> tuple[Cluster, str, str]:
-    """Three members; the last one missed so much that only a snapshot helps. (cluster, leader, straggler)"""
+    """Return (cluster, leader, straggler) for three members, of which the straggler needs a snapshot."""
     chosen = {"snapshot_entries": 6, "keep_entries": 1, "keep_bytes": 1, **settings}
     cluster = await Cluster("abc", **chosen).boot()
     await cluster.propose(b"first")
@@ -88,7 +88,7 @@ async def with_a_straggler(megabytes: int, **settings: Any) -> tuple[Cluster, st
 
 
 async def caught_up(cluster: Cluster, name: str, timeout: float = 30.0) -> None:
-    """Wait until this member holds what the leader holds."""
+    """Wait until this member has the same state as the leader."""
     async with asyncio.timeout(timeout):
         while True:
             leader = cluster.leader()
@@ -104,7 +104,7 @@ def window(cluster: Cluster) -> int:
     return cluster.settings.chunk_bytes * cluster.settings.chunks_in_flight
 
 
-def test_a_large_snapshot_goes_in_pieces_while_hearts_beat_and_writes_go_on() -> None:
+def test_large_snapshot_does_not_block_heartbeats_or_writes() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(24, snapshot_entries=8)
         tap = Tap(cluster, lost)
@@ -136,7 +136,7 @@ def test_a_large_snapshot_goes_in_pieces_while_hearts_beat_and_writes_go_on() ->
 
 
 @pytest.mark.parametrize("part", [0.1, 0.5, 0.95])
-def test_a_broken_connection_resumes_where_it_was_and_floods_nothing(part: float) -> None:
+def test_transfer_resumes_after_disconnect_within_window(part: float) -> None:
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(12)
         tap = Tap(cluster, lost)
@@ -161,7 +161,7 @@ def test_a_broken_connection_resumes_where_it_was_and_floods_nothing(part: float
 
 
 @pytest.mark.parametrize("part", [0.3, 0.9])
-def test_a_receiver_that_dies_half_way_begins_anew(part: float) -> None:
+def test_transfer_restarts_after_receiver_crash(part: float) -> None:
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(8)
         tap = Tap(cluster, lost)
@@ -181,8 +181,8 @@ def test_a_receiver_that_dies_half_way_begins_anew(part: float) -> None:
 
 
 @pytest.mark.parametrize("tear", [False, True])
-def test_a_receiver_that_dies_at_any_disk_operation_of_the_installation(tear: bool) -> None:
-    """What it acknowledged before is there, and the leader brings it up to date again."""
+def test_receiver_crash_at_any_disk_operation_of_install(tear: bool) -> None:
+    """Acknowledged entries survive, and the leader brings the member up to date again."""
 
     async def main(at: int) -> bool:
         cluster, _, lost = await with_a_straggler(1, keep_entries=0)
@@ -193,7 +193,7 @@ def test_a_receiver_that_dies_at_any_disk_operation_of_the_installation(tear: bo
 
         def arm(sent: int) -> None:
             nonlocal armed
-            if not armed and sent > MIB:  # the last piece is on its way
+            if not armed and sent > MIB:  # the last chunk is in flight
                 armed, disk.fail_at = True, disk.operations + at
 
         tap.on_piece = arm
@@ -220,7 +220,7 @@ def test_a_receiver_that_dies_at_any_disk_operation_of_the_installation(tear: bo
     assert died >= 8, "snapshot and journal: write, sync, rename, sync of the folder each; removals"
 
 
-def test_a_newer_snapshot_during_the_transfer_does_not_disturb_it() -> None:
+def test_newer_snapshot_does_not_disturb_transfer() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(8)
         tap = Tap(cluster, lost)
@@ -241,10 +241,10 @@ def test_a_newer_snapshot_during_the_transfer_does_not_disturb_it() -> None:
     run_virtual(main())
 
 
-def test_a_leader_lost_during_the_transfer_is_replaced_by_another_one() -> None:
+def test_new_leader_takes_over_transfer() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(8)
-        # The straggler may not lead (it lacks entries), so two of three suffice only with its vote.
+        # The straggler lacks entries and cannot lead, but its vote is needed for a quorum.
         tap = Tap(cluster, lost)
         half = asyncio.Event()
         tap.on_piece = lambda sent: half.set() if sent > 4 * MIB else None
@@ -261,7 +261,7 @@ def test_a_leader_lost_during_the_transfer_is_replaced_by_another_one() -> None:
     run_virtual(main())
 
 
-def test_a_damaged_piece_is_noticed_and_never_loaded() -> None:
+def test_corrupt_chunk_is_detected_and_never_loaded() -> None:
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(4)
         tap = Tap(cluster, lost)
@@ -292,7 +292,7 @@ def test_a_damaged_piece_is_noticed_and_never_loaded() -> None:
     run_virtual(main())
 
 
-def test_a_joining_member_gets_the_snapshot_and_its_vote() -> None:
+def test_new_member_gets_snapshot_and_becomes_voter() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(16)
         await cluster.start(lost)

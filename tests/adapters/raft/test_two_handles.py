@@ -1,4 +1,4 @@
-"""The daemon's log has two handles on the disk: a slow snapshot delays no commit, and touches nothing of the journal's."""
+"""The log's two disk handles: a slow snapshot neither delays commits nor touches the journal's handle."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
 
 
 class SlowSnapshots:
-    """From now on writing a snapshot takes until `go`."""
+    """Blocks snapshot writes until `go` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.begun = threading.Event()
@@ -85,9 +85,7 @@ async def test_a_slow_snapshot_delays_no_commit(tmp_path: Path, monkeypatch: pyt
         await log.stop()
 
 
-async def test_stopping_waits_for_the_snapshot_that_a_thread_writes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_stop_waits_for_snapshot_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = SlowSnapshots(monkeypatch)
     log = await led(a_log(tmp_path))
     for number in range(10):
@@ -102,8 +100,8 @@ async def test_stopping_waits_for_the_snapshot_that_a_thread_writes(
     assert list(tmp_path.rglob("*.img"))
 
 
-async def test_a_journal_that_is_deleted_after_the_end_gives_its_room_back(tmp_path: Path) -> None:
-    """Of a manager that was demoted it was held open, and kept its room, until the daemon was restarted."""
+async def test_deleting_journal_after_stop_frees_its_space(tmp_path: Path) -> None:
+    """An open descriptor would hold a demoted manager's disk space until the daemon restarts."""
     log = await led(a_log(tmp_path))
     await log.propose(b"x")
     held = {entry.resolve() for entry in Path("/proc/self/fd").iterdir()}
@@ -113,10 +111,8 @@ async def test_a_journal_that_is_deleted_after_the_end_gives_its_room_back(tmp_p
     assert not any(tmp_path in path.parents for path in held)
 
 
-async def test_stopping_waits_for_a_start_that_was_cancelled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its thread went on, and wrote the journal anew after the node had given it up."""
+async def test_stop_waits_for_cancelled_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The start's thread keeps running, and must not rewrite the journal after the node has discarded it."""
     begun, go, written = threading.Event(), threading.Event(), threading.Event()
     read = LogStore.open
 
@@ -138,10 +134,8 @@ async def test_stopping_waits_for_a_start_that_was_cancelled(
     assert written.is_set()
 
 
-async def test_a_log_that_runs_needs_no_further_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """That of the snapshots was begun with the first one: where the machine had none left, the log ended."""
+async def test_running_log_starts_no_new_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the snapshot thread started lazily, a host at its thread limit would stop the log."""
     log = await led(a_log(tmp_path))
     with monkeypatch.context() as machine:
         no_threads(machine)
@@ -151,22 +145,24 @@ async def test_a_log_that_runs_needs_no_further_thread(
     assert list(tmp_path.rglob("*.img"))
 
 
-async def test_a_job_that_found_no_thread_is_refused_and_not_done_later(
+async def test_job_without_thread_fails_and_never_runs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk, done = FileDisk(tmp_path), list[str]()
     with monkeypatch.context() as machine:
         no_threads(machine)
-        with pytest.raises(OSError, match="no thread left"):
+        with pytest.raises(OSError, match="cannot start a thread"):
             await disk.run_blocking(lambda: done.append("refused"))
     await disk.run_blocking(lambda: done.append("taken"))
     disk.close()
     assert done == ["taken"]
 
 
-def test_nobody_else_uses_the_handles_of_the_log(tmp_path: Path) -> None:
-    """A FileDisk closes the file that it appends to when it writes another: shared between threads, the
-    journal's descriptor could be closed, and given to another file, in the middle of an append."""
+def test_log_disk_handles_are_not_shared(tmp_path: Path) -> None:
+    """A `FileDisk` closes its append file when it writes another file.
+
+    If threads shared one, the journal's descriptor could be closed and reused in the middle of an append.
+    """
     tools = SystemDependencies(tmp_path, "unix:///nowhere")
     log = tools.make_log(
         "a",
@@ -198,7 +194,7 @@ def test_saving_a_snapshot_leaves_the_journals_file_open(tmp_path: Path) -> None
     bulk.close()
 
 
-def test_a_snapshot_replaced_while_it_is_read_is_read_again(tmp_path: Path) -> None:
+def test_snapshot_replaced_during_read_is_reread(tmp_path: Path) -> None:
     journal = FileDisk(tmp_path)
 
     class Slow(FileDisk):

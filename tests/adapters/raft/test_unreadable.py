@@ -1,4 +1,4 @@
-"""What some managers cannot read, in the middle of an upgrade: the others go on."""
+"""Mixed versions: when some managers cannot decode newer data, the others make progress."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.adapters.raft.fakes import run_virtual
 from tests.adapters.raft.test_snapshot_transfer import Tap, with_a_straggler
 
 
-def test_managers_that_cannot_read_an_entry_keep_the_log_and_vote() -> None:
+def test_managers_with_unreadable_entry_still_store_and_vote() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -30,7 +30,7 @@ def test_managers_that_cannot_read_an_entry_keep_the_log_and_vote() -> None:
             assert cluster.logs[name].outdated
         await asyncio.sleep(5)
         await leader.propose(b"after", timeout=2.0)
-        for name in old:  # as people do
+        for name in old:  # as an operator would
             await cluster.logs[name].stop()
             await cluster.logs[name].start()
         await leader.propose(b"after that", timeout=5.0)
@@ -42,7 +42,7 @@ def test_managers_that_cannot_read_an_entry_keep_the_log_and_vote() -> None:
     run_virtual(main())
 
 
-def test_a_snapshot_that_a_manager_cannot_read_is_not_sent_without_end() -> None:
+def test_unreadable_snapshot_is_not_resent_in_tight_loop() -> None:
     async def main() -> None:
         cluster, _, lost = await with_a_straggler(4)
         tap = Tap(cluster, lost)
@@ -58,7 +58,7 @@ def test_a_snapshot_that_a_manager_cannot_read_is_not_sent_without_end() -> None
     run_virtual(main())
 
 
-def test_a_message_that_only_later_versions_know_breaks_no_connection() -> None:
+def test_unknown_message_type_keeps_connection() -> None:
     async def main() -> None:
         cluster = await Cluster("abc").boot()
         leader = await cluster.wait_leader()
@@ -74,7 +74,7 @@ def test_a_message_that_only_later_versions_know_breaks_no_connection() -> None:
     run_virtual(main())
 
 
-def test_a_field_that_only_later_versions_know_is_left_out() -> None:
+def test_unknown_field_is_dropped() -> None:
     told = {"type": "timeout_now", "term": 3}
     assert validate({**told, "mood": "fine"}) == told
     assert validate({"type": "timeout_now", "mood": "fine"}) is None

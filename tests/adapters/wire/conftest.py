@@ -1,4 +1,4 @@
-"""A small cluster's trust for the wire's tests: one CA, nodes with real certificates, wires on loopback."""
+"""Fixtures for the RPC transport tests: one CA, real node certificates and transports on loopback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CLUSTER = "c1uster"
 
 
 class WallClock:
-    """The machine's clocks, with an offset that tests may turn."""
+    """The host's clocks, with an adjustable offset."""
 
     def __init__(self) -> None:
         self.offset = 0
@@ -33,7 +33,7 @@ class WallClock:
 
 @dataclass
 class Town:
-    """Everything that a test needs to raise nodes; `close` stops every wire."""
+    """Creates node identities and transports; `close` stops every transport."""
 
     authority: CertificateAuthority
     clock: WallClock = field(default_factory=WallClock)
@@ -56,7 +56,7 @@ class Town:
 
     @staticmethod
     def identity_of(authority: CertificateAuthority) -> NodeIdentity:
-        """A manager of the same name under another CA."""
+        """Return a manager identity with the same name under another CA."""
         return Town(authority).identity("m1")
 
     def transport(
@@ -104,7 +104,7 @@ def at(transport: TlsTransport) -> str:
 
 
 class Relay:
-    """A TCP relay between a client and a server that can be cut or go deaf, as a network does."""
+    """A TCP relay that can reset connections or silently drop traffic."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -114,18 +114,18 @@ class Relay:
         self._open = asyncio.Event()
         self._open.set()
         self.pause = 0.0
-        """Seconds that every 64 KiB take."""
+        """Delay per 64 KiB, in seconds."""
 
     async def start(self) -> str:
         self._server = await asyncio.start_server(self._join, "127.0.0.1", 0)
         return f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
     def deafen(self) -> None:
-        """From now on nothing passes, and nobody is told."""
+        """Silently drop all traffic from now on."""
         self._open.clear()
 
     def lose(self) -> None:
-        """Nothing passes over the connections that there are, and nobody is told; new ones work."""
+        """Silently drop traffic on the existing connections; new ones work."""
         self._open.clear()
         self._open = asyncio.Event()
         self._open.set()

@@ -1,5 +1,7 @@
-"""A real listener on loopback under what strangers and bad nodes send: an honest peer is always answered, nothing
-is held without bound, and the log has no traceback."""
+"""A real loopback listener under abuse from unauthenticated clients and misbehaving nodes.
+
+Legitimate peers are still served, resource use stays bounded, and no traceback is logged.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def descriptors() -> Iterator[None]:
-    """Room for thousands of sockets in this process."""
+    """Raise the descriptor limit to allow thousands of sockets."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 8192)), hard))
     yield
@@ -41,7 +43,7 @@ def descriptors() -> Iterator[None]:
 
 @pytest.fixture
 async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[TlsTransport]:
-    """Serves a few methods; afterwards its log must be clean."""
+    """Serve a few methods, and check afterwards that the log is clean."""
     transport = await town.server()
 
     async def ping(peer, body):
@@ -61,15 +63,15 @@ async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[
     with caplog.at_level(logging.INFO):
         yield transport
         await asyncio.sleep(0)
-    said = caplog.get_records("call")  # `caplog.records` are those of the teardown by now
+    said = caplog.get_records("call")  # `caplog.records` now holds the teardown's records
     assert [record.getMessage() for record in said if record.exc_info] == []
     assert [record.getMessage() for record in said if record.levelno >= logging.ERROR] == []
 
 
-async def test_a_peer_that_goes_while_its_channel_opens(
+async def test_peer_disconnects_while_channel_opens(
     town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An overloaded manager comes to such requests when the agent has given up waiting."""
+    """An overloaded manager can reach a request after the agent has timed out."""
     known, gone = web.WebSocketResponse.can_prepare, []
 
     def can_prepare(socket: web.WebSocketResponse, request: web.BaseRequest) -> object:
@@ -87,7 +89,7 @@ async def test_a_peer_that_goes_while_its_channel_opens(
 
 
 async def answers(town: Town, transport: TlsTransport, seconds: float = 3.0) -> None:
-    """An honest node that dials anew is answered."""
+    """Check that a legitimate node is served on a new connection."""
     await town.transport("m2").call(at(transport), "ping", {}, timeout=seconds)
 
 
@@ -111,7 +113,7 @@ FIRST_BYTES = {
 
 
 @pytest.mark.usefixtures("descriptors")
-async def test_two_thousand_connections_that_never_shake_hands(town: Town, server: TlsTransport) -> None:
+async def test_two_thousand_connections_without_handshake(town: Town, server: TlsTransport) -> None:
     writers = []
     tracemalloc.start()
     try:
@@ -125,12 +127,12 @@ async def test_two_thousand_connections_that_never_shake_hands(town: Town, serve
         tracemalloc.stop()
         for writer in writers:
             writer.transport.abort()
-    # Both ends live in this process: the dialling one alone takes some 20 KiB each.
+    # Both ends run in this process; the client side alone takes about 20 KiB per connection.
     assert held < 150 * MIB
 
 
 @pytest.mark.parametrize("kind", FIRST_BYTES)
-async def test_first_bytes_that_are_no_tls(town: Town, server: TlsTransport, kind: str) -> None:
+async def test_non_tls_first_bytes(town: Town, server: TlsTransport, kind: str) -> None:
     writers = [await plain(server, FIRST_BYTES[kind]) for _ in range(20)]
     await answers(town, server)
     for writer in writers[::2]:
@@ -168,7 +170,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
-async def test_what_a_bad_node_says_instead_of_http(town: Town, server: TlsTransport, kind: str) -> None:
+async def test_malformed_http_from_node(town: Town, server: TlsTransport, kind: str) -> None:
     reader, writer = await as_node(town, server)
     writer.write(REQUESTS[kind])
     await answers(town, server)
@@ -186,7 +188,7 @@ HANDSHAKE = (
 
 
 def frame(data: bytes, head: int = 0x82, length: int | None = None) -> bytes:
-    """A masked websocket frame, with another length than it has if asked."""
+    """Return a masked WebSocket frame, optionally with a false length."""
     told = len(data) if length is None else length
     if told < 126:
         size = bytes([0x80 | told])
@@ -226,8 +228,8 @@ FRAMES = {
 
 
 @pytest.mark.parametrize("kind", FRAMES)
-async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsTransport, kind: str) -> None:
-    """Each in full, and cut off half-way."""
+async def test_malformed_channel_frames_from_node(town: Town, server: TlsTransport, kind: str) -> None:
+    """Each is sent both complete and truncated."""
     tracemalloc.start()
     for data in (FRAMES[kind], FRAMES[kind][: len(FRAMES[kind]) // 2]):
         reader, writer = await as_node(town, server)
@@ -243,7 +245,7 @@ async def test_what_a_bad_node_says_on_a_channel(town: Town, server: TlsTranspor
 
 
 @pytest.mark.virtual_time
-async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: TlsTransport) -> None:
+async def test_slow_request_bodies_do_not_block_others(town: Town, server: TlsTransport) -> None:
     pairs = [await as_node(town, server) for _ in range(50)]
     for _, writer in pairs:
         writer.write(POST + b"Content-Length: 1000\r\n\r\n")
@@ -257,10 +259,8 @@ async def test_bodies_that_trickle_do_not_hold_others_up(town: Town, server: Tls
         writer.transport.abort()
 
 
-async def test_one_node_does_not_take_the_connections_of_all(
-    town: Town, caplog: pytest.LogCaptureFixture
-) -> None:
-    """Newcomers were refused, and the leader handed over to a manager that met the same."""
+async def test_per_node_connection_limit(town: Town, caplog: pytest.LogCaptureFixture) -> None:
+    """Without it, one node could exhaust the connections of each leader in turn."""
     server = await town.server(settings=TransportSettings(max_node_connections=5))
 
     async def ping(peer, body):
@@ -272,7 +272,7 @@ async def test_one_node_does_not_take_the_connections_of_all(
         ].count("m3")
 
     server.on_call("ping", ping)
-    for _ in range(2):  # those that have ended do not count
+    for _ in range(2):  # closed connections do not count
         pairs = [await as_node(town, server) for _ in range(8)]
         async with asyncio.timeout(5):
             for reader, _ in pairs[5:]:
@@ -285,10 +285,10 @@ async def test_one_node_does_not_take_the_connections_of_all(
         while held():
             await asyncio.sleep(0.01)
     said = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-    assert said == ["node m3 has 5 connections: it gets no more"] * 2
+    assert said == ["per-node connection limit reached: node=m3 limit=5"] * 2
 
 
-# ------------------------------------------------------------ callers without a certificate
+# ------------------------------------------------------------ unauthenticated clients
 
 
 @pytest.mark.parametrize(
@@ -296,8 +296,10 @@ async def test_one_node_does_not_take_the_connections_of_all(
     [b"", POST.replace(b"ping", b"join") + b"Content-Length: 100\r\n\r\n"],
     ids=["idle", "half a call"],
 )
-async def test_idle_strangers_do_not_keep_a_join_out(town: Town, server: TlsTransport, said: bytes) -> None:
-    """Neither those who say nothing, nor those who begin a call and never send all of it."""
+async def test_idle_unauthenticated_clients_do_not_block_join(
+    town: Town, server: TlsTransport, said: bytes
+) -> None:
+    """Covers clients that send nothing and clients that never finish a request."""
     context = bootstrap_context(town.authority.cert_pem)
     idle = [
         await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
@@ -311,7 +313,7 @@ async def test_idle_strangers_do_not_keep_a_join_out(town: Town, server: TlsTran
         writer.transport.abort()
 
 
-async def test_a_rack_joins_at_once_from_one_address(town: Town, server: TlsTransport) -> None:
+async def test_many_hosts_join_at_once_from_one_address(town: Town, server: TlsTransport) -> None:
     token = make_token(digest(town.authority.cert_pem), os.urandom)
 
     async def join() -> None:
@@ -321,7 +323,7 @@ async def test_a_rack_joins_at_once_from_one_address(town: Town, server: TlsTran
     await asyncio.gather(*(join() for _ in range(50)))
 
 
-async def test_too_many_strangers_calls_are_told_when_to_come_back(town: Town) -> None:
+async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: Town) -> None:
     settings = TransportSettings(anonymous_rate=Rate(burst=4, per_second=2))
     transport = await town.server(settings=settings)
 
@@ -344,7 +346,7 @@ async def test_too_many_strangers_calls_are_told_when_to_come_back(town: Town) -
             await join()
         assert said.value.code == "Unavailable"
         assert said.value.data["reason"] == authorization.RATE_LIMITED
-        # What the table refuses anyway counts too, so that probing it is no way around.
+        # Unauthorized calls count too, so they cannot be used to bypass the limit.
         with pytest.raises(RemoteError, match="try again"):
             await dialer.post(session, context, at(transport), "ping", {}, 5.0)
         frames, release = await dialer.connect(session, context, at(transport), "raft", settings)
@@ -359,12 +361,14 @@ async def test_too_many_strangers_calls_are_told_when_to_come_back(town: Town) -
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_1, ssl.TLSVersion.TLSv1])
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1:DeprecationWarning")
-async def test_old_tls_is_refused(town: Town, server: TlsTransport, version: ssl.TLSVersion) -> None:
+async def test_old_tls_versions_are_rejected(
+    town: Town, server: TlsTransport, version: ssl.TLSVersion
+) -> None:
     context = IdentityHolder(town.identity("m2")).client_context()
     context.set_ciphers("ALL:@SECLEVEL=0")
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.maximum_version = version
-    # Which of the two it is depends on whether the alert or the reset is read first.
+    # The error depends on whether the alert or the reset is read first.
     with pytest.raises((ssl.SSLError, ConnectionError)):
         await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
     async with dialer.new_session(TransportSettings()) as session:
@@ -373,7 +377,7 @@ async def test_old_tls_is_refused(town: Town, server: TlsTransport, version: ssl
     await answers(town, server)
 
 
-async def test_who_hangs_up_before_the_channel_is_open_leaves_no_traceback(
+async def test_disconnect_before_upgrade_logs_no_traceback(
     town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opening = server._server._open_channel
@@ -394,11 +398,12 @@ async def test_who_hangs_up_before_the_channel_is_open_leaves_no_traceback(
     await answers(town, server)
 
 
-async def test_a_connection_on_which_tls_failed_does_not_keep_the_revoked_connected(
+async def test_failed_tls_connection_does_not_block_revocation(
     town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Asking it for its certificate raised in the middle of the cut: the entry of the log that revoked the node
-    counted as failed, and what came behind in the list stayed connected."""
+    """Reading its certificate raises, which must not fail the revoking log entry or skip other
+    connections.
+    """
     (_, broken), *others = [await as_node(town, server) for _ in range(3)]
     while len(server._inbound_connections()) < 1 + len(others):
         await asyncio.sleep(0.01)
@@ -417,7 +422,7 @@ async def test_a_connection_on_which_tls_failed_does_not_keep_the_revoked_connec
     monkeypatch.setattr(web.RequestHandler, "connection_lost", revoked_meanwhile)
     os.write(
         broken.get_extra_info("socket").fileno(), b"\x17\x03\x03\x00\x20" + bytes(32)
-    )  # a record that nobody sealed
+    )  # an unencrypted record
     for reader, _ in others:
         async with asyncio.timeout(5):
             with contextlib.suppress(ConnectionError, ssl.SSLError):

@@ -1,4 +1,4 @@
-"""Every row of the role table with every kind of credentials, on a real server over loopback."""
+"""Every authorization rule against every kind of credentials, on a real loopback server."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import Town, at
 
 GOOD = {"none": "none", "worker": "worker", "manager": "manager"}
-"""Credentials that pass the gate, and the role they pass it in."""
+"""Credentials that authenticate, and the resulting role."""
 REVOKED = ("removed node", "demoted manager")
 BROKEN = ("expired", "not yet valid", "other CA", "cloned node", "signed by a node", "signed by itself")
-"""Credentials with which there is no connection at all."""
+"""Credentials that fail the TLS handshake."""
 FOREIGN = ("other cluster",)
 EVERY = (*GOOD, *REVOKED, *BROKEN, *FOREIGN)
 
 
 def credentials(town: Town, kind: str, role: str) -> NodeIdentity | None:
-    """The identity of a caller; `role` for the bad ones is one that the row would let in."""
+    """Return a caller's identity. Invalid ones get `role`, which the rule would allow."""
     if kind == "none":
         return None
     if kind in GOOD:
@@ -45,7 +45,7 @@ def credentials(town: Town, kind: str, role: str) -> NodeIdentity | None:
     if kind == "other CA":
         return town.identity("n1", role, authority=CertificateAuthority.create(time.time_ns()))
     if kind == "cloned node":
-        # A stranger's CA with our CA's name and key id, and a certificate that copies a living node's.
+        # A foreign CA with the real CA's name and key ID, and a copy of a live node's certificate.
         return forged(town.identity("n1", role), issuer_of(town.authority.cert_pem), None)
     if kind in ("signed by a node", "signed by itself"):
         signer = town.identity("n1", "manager")
@@ -62,15 +62,18 @@ def credentials(town: Town, kind: str, role: str) -> NodeIdentity | None:
 
 
 def issuer_of(pem: bytes) -> NodeIdentity:
-    """A certificate without a key to copy names from."""
+    """Return a keyless identity to copy issuer names from."""
     return NodeIdentity(pem, b"", b"")
 
 
 def forged(
     model: NodeIdentity, named: NodeIdentity | None, signer: NodeIdentity | None, begins: int = 0
 ) -> NodeIdentity:
-    """A copy of a node's certificate, extensions included, for a fresh key; issued in the name of `named` (its
-    own without one) and signed with the key of `signer` (a fresh one without). `begins`: when, if not as it."""
+    """Copy a node's certificate, including its extensions, for a new key.
+
+    The issuer name comes from `named` (default: unchanged) and the signature from `signer` (default: a new
+    key). `begins` overrides the start of validity.
+    """
     original = x509.load_pem_x509_certificate(model.cert_pem)
     key = ec.generate_private_key(ec.SECP256R1())
     ours = x509.load_pem_x509_certificate(named.cert_pem).subject if named else original.subject
@@ -107,7 +110,7 @@ def context_of(town: Town, identity: NodeIdentity | None) -> ssl.SSLContext:
 
 
 async def use(transport: TlsTransport, context: ssl.SSLContext, method: str, kind: str) -> None:
-    """Call or open `method` as somebody with this context, past all checks of the client's side."""
+    """Call or open `method` with this TLS context, bypassing the client-side checks."""
     async with dialer.new_session(TransportSettings()) as session:
         if kind == "call":
             await dialer.post(session, context, at(transport), method, {}, 5.0)
@@ -143,7 +146,7 @@ async def serving_everything(town: Town) -> TlsTransport:
 
 @pytest.mark.parametrize("method", sorted(authorization.RULES))
 @pytest.mark.parametrize("kind", EVERY)
-async def test_row(town: Town, method: str, kind: str) -> None:
+async def test_rule(town: Town, method: str, kind: str) -> None:
     rule = authorization.RULES[method]
     transport = await serving_everything(town)
     role = "worker" if "worker" in rule.roles else "manager"
@@ -167,7 +170,7 @@ async def test_row(town: Town, method: str, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["none", "worker", "manager"])
 @pytest.mark.parametrize("path", ["/rpc/", "/rpc/raft", "/rpc/nothing", "/", "/rpc/ping/x", "/rpc/%00"])
-async def test_unlisted_is_refused(town: Town, kind: str, path: str) -> None:
+async def test_unlisted_call_is_rejected(town: Town, kind: str, path: str) -> None:
     transport = await serving_everything(town)
     context = context_of(town, credentials(town, kind, ""))
     url = f"https://{at(transport)}{path}"
@@ -181,7 +184,7 @@ async def test_unlisted_is_refused(town: Town, kind: str, path: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["nothing", "ping"])
-async def test_unlisted_channel_is_refused(town: Town, method: str) -> None:
+async def test_unlisted_channel_is_rejected(town: Town, method: str) -> None:
     transport = await serving_everything(town)
     context = context_of(town, town.identity("m2"))
     async with dialer.new_session(TransportSettings()) as session:
@@ -195,7 +198,7 @@ async def test_unlisted_channel_is_refused(town: Town, method: str) -> None:
 @pytest.mark.parametrize(
     "rule", [rule for rule in authorization.RULES.values() if rule.own_node], ids=lambda r: r.method
 )
-async def test_nobody_speaks_for_another_node(town: Town, rule: authorization.Rule) -> None:
+async def test_node_cannot_impersonate_another(town: Town, rule: authorization.Rule) -> None:
     transport = await serving_everything(town)
     for role in rule.roles:
         client = town.transport("n1", role)
@@ -209,7 +212,7 @@ async def test_nobody_speaks_for_another_node(town: Town, rule: authorization.Ru
 @pytest.mark.parametrize(
     "rule", [rule for rule in authorization.RULES.values() if rule.kind == "call"], ids=lambda r: r.method
 )
-async def test_large_bodies_are_refused(town: Town, rule: authorization.Rule) -> None:
+async def test_large_bodies_are_rejected(town: Town, rule: authorization.Rule) -> None:
     transport = await serving_everything(town)
     role = "none" if "none" in rule.roles else "manager"
     context = context_of(town, credentials(town, role, ""))

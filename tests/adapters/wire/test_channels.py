@@ -1,4 +1,4 @@
-"""Channels under slowness, silence, revocation and renewal."""
+"""Channels with slow or unresponsive peers, revocation and certificate renewal."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def until(condition, seconds=5.0):
         await asyncio.sleep(0.01)
 
 
-async def test_a_slow_reader_holds_the_sender_and_stays_connected(town: Town) -> None:
+async def test_slow_reader_applies_backpressure_and_stays_connected(town: Town) -> None:
     server = await town.server(settings=QUICK)
     sent = 0
     taking = asyncio.Event()
@@ -53,10 +53,10 @@ async def test_a_slow_reader_holds_the_sender_and_stays_connected(town: Town) ->
             sent += 1
 
     sending = asyncio.create_task(send())
-    # Longer than any heartbeat would wait, were the slow reader taken for a dead one.
+    # Longer than the keepalive timeout, to show that the slow reader is not considered dead.
     await asyncio.sleep(1.0)
     assert 10 < sent <= 17, "the window is 64 KiB and each message a little over 4"
-    assert not channel.ended
+    assert not channel.closed
     taking.set()
     await sending
     await until(lambda: len(got) == 400)
@@ -82,7 +82,7 @@ async def test_cancelling_recv_loses_nothing(town: Town) -> None:
     assert got == list(range(300))
 
 
-async def test_large_messages_pass_whatever_the_window(town: Town) -> None:
+async def test_messages_larger_than_window_pass(town: Town) -> None:
     server = await town.server()
     server.on_channel("raft", echo)
     channel = await town.transport("m2").open(at(server), "raft", {})
@@ -90,14 +90,14 @@ async def test_large_messages_pass_whatever_the_window(town: Town) -> None:
     for _ in range(2):
         await channel.send(big)
         assert await channel.recv() == big
-    with pytest.raises(ValueError, match="above the limit"):
+    with pytest.raises(ValueError, match="exceeds the limit"):
         await channel.send({"x": bytes(17 * 1024 * 1024)})
     await channel.send({"x": b"still here"})
     assert await channel.recv() == {"x": b"still here"}
 
 
-async def test_a_worker_may_say_less_at_a_time_than_it_is_told(town: Town) -> None:
-    """A leader stands still while it decodes: with 16 MiB of small items a worker held it up for seconds."""
+async def test_worker_send_limit_is_below_receive_limit(town: Town) -> None:
+    """Decoding blocks the leader: 16 MiB of small items from a worker would stall it for seconds."""
     server = await town.server()
     ended = []
 
@@ -111,15 +111,15 @@ async def test_a_worker_may_say_less_at_a_time_than_it_is_told(town: Town) -> No
     server.on_channel("session", session)
     channel = await town.transport("w1", "worker").open(at(server), "session", {})
     assert len((await channel.recv())["x"]) == 15 * MIB
-    with pytest.raises(ValueError, match="above the limit"):
+    with pytest.raises(ValueError, match="exceeds the limit"):
         await channel.send({"x": bytes(5 * MIB)})
-    channel._limit = 16 * MIB  # as that of a node that keeps to no rules
+    channel._limit = 16 * MIB  # simulate a node that ignores the limit
     await channel.send({"x": bytes(5 * MIB)})
     await until(lambda: ended)
-    assert "broke the rules" in ended[0]
+    assert "violated the RPC protocol" in ended[0]
 
 
-async def test_a_message_may_take_longer_than_a_dead_peer_is_waited_for(town: Town, relays) -> None:
+async def test_message_may_take_longer_than_keepalive_timeout(town: Town, relays) -> None:
     settings = TransportSettings(heartbeat=0.6)
     server = await town.server(settings=settings)
     relay, address = await relays(server)
@@ -131,9 +131,8 @@ async def test_a_message_may_take_longer_than_a_dead_peer_is_waited_for(town: To
     assert await channel.recv() == big
 
 
-async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) -> None:
-    """As a leader that plans much, or a machine that is moved. How long a peer was silent was counted so roughly that
-    some channels broke after two thirds of the time that they promise."""
+async def test_peer_paused_for_one_heartbeat_stays_connected(town: Town, relays) -> None:
+    """A busy leader or a migrating VM can pause. Channels must tolerate the full documented timeout."""
     server = await town.server()
     server.on_channel("raft", echo)
     relay, address = await relays(server)
@@ -142,16 +141,16 @@ async def test_who_stands_still_for_a_heartbeat_is_not_dead(town: Town, relays) 
     for _ in range(10):
         channels.append(await client.open(address, "raft", {}))
         await asyncio.sleep(0.1)
-    for channel in channels:  # all are heard at the same moment, and look for life at different ones
+    for channel in channels:  # same last-received time, but different keepalive timer phases
         await channel.send({"n": 1})
         await channel.recv()
     relay.deafen()
     await asyncio.sleep(1.15 * TransportSettings().heartbeat)
-    assert [channel.ended for channel in channels] == [False] * 10
+    assert [channel.closed for channel in channels] == [False] * 10
 
 
 @pytest.mark.virtual_time
-async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None:
+async def test_unresponsive_peer_is_detected_by_both_ends(town: Town, relays) -> None:
     server = await town.server(settings=QUICK)
     relay, address = await relays(server)
     ended = asyncio.Event()
@@ -168,13 +167,13 @@ async def test_a_silent_peer_is_noticed_by_both_ends(town: Town, relays) -> None
     assert await channel.recv() == {"n": 1}
     relay.deafen()
     started = virtual_now()
-    with pytest.raises(TransportError, match="does not answer"):
+    with pytest.raises(TransportError, match="stopped responding"):
         await channel.recv()
     await asyncio.wait_for(ended.wait(), 2)
     assert virtual_now() - started < 1.0
 
 
-async def test_a_sender_into_silence_is_freed(town: Town, relays) -> None:
+async def test_sender_blocked_on_dead_peer_is_released(town: Town, relays) -> None:
     settings = TransportSettings(heartbeat=0.2, window=64 * 1024 * 1024)
     server = await town.server(settings=settings)
     server.on_channel("session", echo)
@@ -190,8 +189,8 @@ async def test_a_sender_into_silence_is_freed(town: Town, relays) -> None:
         await asyncio.wait_for(flood(), 3)
 
 
-async def test_a_channel_is_cut_whose_connection_is_closed_already(town: Town, monkeypatch) -> None:
-    """Seen with Python 3.11.2, whose abort fails there: this is that abort."""
+async def test_abort_on_already_closed_connection(town: Town, monkeypatch) -> None:
+    """Emulates the `abort` of Python 3.11.2, which fails in this case."""
 
     def abort(self) -> None:
         self._closed = True
@@ -203,12 +202,12 @@ async def test_a_channel_is_cut_whose_connection_is_closed_already(town: Town, m
     channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
     for _ in range(2):
         channel._frames.transport.close()
-    channel.cut("enough")
+    channel.abort("enough")
     with pytest.raises(TransportError, match="enough"):
         await channel.recv()
 
 
-async def test_reconnecting_after_a_break(town: Town, relays) -> None:
+async def test_reconnect_after_disconnect(town: Town, relays) -> None:
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
     relay, address = await relays(server)
@@ -224,7 +223,7 @@ async def test_reconnecting_after_a_break(town: Town, relays) -> None:
 
 @pytest.mark.parametrize("by", ["node", "serial", "cut"])
 @pytest.mark.virtual_time
-async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> None:
+async def test_removed_node_is_disconnected_within_a_second(town: Town, by: str) -> None:
     server = await town.server()
     server.on_channel("session", echo)
 
@@ -260,7 +259,7 @@ async def test_a_removed_node_is_cut_within_a_second(town: Town, by: str) -> Non
         await client.call(at(server), "ping", {})
 
 
-async def test_channels_to_a_removed_manager_are_cut_and_not_opened(town: Town) -> None:
+async def test_channels_to_removed_manager_are_closed_and_rejected(town: Town) -> None:
     server = await town.server("m1")
     server.on_channel("raft", echo)
     ours = RevocationList()
@@ -273,7 +272,7 @@ async def test_channels_to_a_removed_manager_are_cut_and_not_opened(town: Town) 
         await client.open(at(server), "raft", {})
 
 
-async def test_renewal_leaves_channels_and_uses_the_new_certificate(town: Town) -> None:
+async def test_renewal_keeps_channels_and_uses_new_certificate(town: Town) -> None:
     server_identity = IdentityHolder(town.identity("m1"))
     client_identity = IdentityHolder(town.identity("w1", "worker"))
     from swarmpy.adapters.wire import TlsTransport
@@ -313,7 +312,7 @@ async def test_an_expired_certificate_ends_its_channels(town: Town) -> None:
         await asyncio.wait_for(channel.recv(), 2)
 
 
-async def test_a_handler_that_waits_accepts_in_time(town: Town) -> None:
+async def test_idle_handler_accepts_after_timeout(town: Town) -> None:
     server = await town.server(settings=TransportSettings(accept_seconds=0.1))
     go = asyncio.Event()
 

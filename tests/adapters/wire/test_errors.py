@@ -1,4 +1,4 @@
-"""What goes wrong when dialling and serving, and the sentences for it."""
+"""Client and server failures, and their error messages."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ async def ping(peer, body):
 async def test_malformed_addresses(town: Town, address: str) -> None:
     client = town.transport("m2")
     for ask in (client.call(address, "ping", {}), client.open(address, "raft", {})):
-        with pytest.raises(TransportError, match=r"address|host name") as caught:
+        with pytest.raises(TransportError, match=r"address|no such host") as caught:
             await ask
         assert "\n" not in str(caught.value)
 
 
-async def test_nobody_there(town: Town) -> None:
+async def test_connection_refused(town: Town) -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{bound.getsockname()[1]}"
@@ -54,29 +54,29 @@ async def test_nobody_there(town: Town) -> None:
             town.transport("m2").call(address, "ping", {}),
             town.transport("m2").open(address, "raft", {}),
         ):
-            with pytest.raises(TransportError, match=f"nothing listens on {address}"):
+            with pytest.raises(TransportError, match=f"connection refused by {address}"):
                 await ask
 
 
 async def test_no_such_host(town: Town) -> None:
-    with pytest.raises(TransportError, match="no such host name"):
+    with pytest.raises(TransportError, match="no such host"):
         await town.transport("m2").call("nowhere.invalid:2377", "ping", {})
 
 
 @pytest.mark.virtual_time
-async def test_silence_is_a_timeout(town: Town, relays) -> None:
+async def test_unresponsive_server_times_out(town: Town, relays) -> None:
     server = await town.server()
     relay, address = await relays(server)
     relay.deafen()
     client = town.transport("m2")
     for ask in (client.call(address, "ping", {}, timeout=0.2), client.open(address, "raft", {}, timeout=0.2)):
         started = virtual_now()
-        with pytest.raises(TransportError, match=r"did not answer within 0\.2 s"):
+        with pytest.raises(TransportError, match=r"did not respond within 0\.2 s"):
             await ask
         assert virtual_now() - started < 1
 
 
-async def test_a_slow_handler_is_a_timeout_and_the_wire_goes_on(town: Town) -> None:
+async def test_slow_handler_times_out_and_transport_still_works(town: Town) -> None:
     server = await town.server()
     slow = asyncio.Event()
 
@@ -87,7 +87,7 @@ async def test_a_slow_handler_is_a_timeout_and_the_wire_goes_on(town: Town) -> N
 
     server.on_call("ping", handler)
     client = town.transport("m2")
-    with pytest.raises(TransportError, match="did not answer"):
+    with pytest.raises(TransportError, match="did not respond"):
         await client.call(at(server), "ping", {"slow": True}, timeout=0.1)
     await client.call(at(server), "ping", {})
     slow.set()
@@ -133,13 +133,13 @@ async def test_dialling_another_cluster(town: Town) -> None:
             await town.transport("m2").call(at(server), "ping", {})
 
 
-async def test_our_expired_certificate_is_said(town: Town) -> None:
+async def test_own_expired_certificate_is_reported(town: Town) -> None:
     server = await town.server()
     server.on_call("ping", ping)
     client = town.transport("m2", identity=town.identity("m2", age=91 * DAY))
-    with pytest.raises(TransportError, match=r"cannot call others.*expired"):
+    with pytest.raises(TransportError, match=r"cannot connect to other nodes.*expired"):
         await client.call(at(server), "ping", {})
-    with pytest.raises(TransportError, match=r"cannot call others.*expired"):
+    with pytest.raises(TransportError, match=r"cannot connect to other nodes.*expired"):
         await client.open(at(server), "raft", {})
 
 
@@ -149,7 +149,7 @@ async def test_our_expired_certificate_is_said(town: Town) -> None:
     (AmbiguousError("lost it"), "Ambiguous", {"reason": "ambiguous"}),
     (NoQuorumError("alone"), "Unavailable", {"reason": "no_quorum"}),
 ])  # fmt: skip
-async def test_meant_exceptions_travel(town: Town, error, code, data) -> None:
+async def test_expected_exceptions_reach_caller(town: Town, error, code, data) -> None:
     server = await town.server()
 
     async def handler(*args):
@@ -165,7 +165,7 @@ async def test_meant_exceptions_travel(town: Town, error, code, data) -> None:
         assert caught.value.data == data
 
 
-async def test_other_exceptions_stay_at_home(town: Town, caplog) -> None:
+async def test_unexpected_exceptions_are_not_leaked(town: Town, caplog) -> None:
     server = await town.server()
 
     async def handler(*args):
@@ -202,22 +202,22 @@ async def test_a_method_without_handler(town: Town) -> None:
             await client.call(at(server), wrong, {})
 
 
-async def test_port_in_use_and_other_listening_troubles(town: Town) -> None:
+async def test_listen_errors(town: Town) -> None:
     server = await town.server()
     for listen, reason in (
         (at(server), "the port is in use"),
-        ("203.0.113.7:0", "no interface of this machine"),
-        ("nowhere.invalid:1", "no such host name"),
-        ("2377", "not an address"),
+        ("203.0.113.7:0", "no interface on this host"),
+        ("nowhere.invalid:1", "no such host"),
+        ("2377", "invalid address"),
     ):
         with pytest.raises(TransportError, match=reason):
             await town.transport("m3").start(listen)
-    with pytest.raises(TransportError, match="listens already"):
+    with pytest.raises(TransportError, match="already listening"):
         await server.start("127.0.0.1:0")
 
 
 @pytest.mark.parametrize("listen", ["localhost:0", "[::1]:0", "0.0.0.0:0", ":0"])
-async def test_listening_forms(town: Town, listen: str) -> None:
+async def test_listen_address_forms(town: Town, listen: str) -> None:
     server = town.transport("m1")
     await server.start(listen)
     server.on_call("ping", ping)
@@ -225,7 +225,7 @@ async def test_listening_forms(town: Town, listen: str) -> None:
     await town.transport("m2").call(f"{host}:{server.port}", "ping", {})
 
 
-async def test_the_port_is_free_again_at_once(town: Town) -> None:
+async def test_port_is_reusable_immediately(town: Town) -> None:
     server = await town.server("m1")
     server.on_call("ping", ping)
     client = town.transport("m2")
@@ -238,7 +238,7 @@ async def test_the_port_is_free_again_at_once(town: Town) -> None:
     await client.call(address, "ping", {})
 
 
-async def test_joining_from_nothing(town: Town) -> None:
+async def test_bootstrap_without_certificate(town: Town) -> None:
     server = await town.server()
     root = town.authority.cert_pem
     asked = []
@@ -262,12 +262,12 @@ async def test_joining_from_nothing(town: Town) -> None:
         await fetch_bundle(at(server), make_token(bytes(32)))
     with pytest.raises(TokenError, match="invalid join token"):
         await fetch_bundle(at(server), "SWMTKN-1-x")
-    with pytest.raises(TransportError, match="nothing listens"):
+    with pytest.raises(TransportError, match="connection refused by"):
         await fetch_bundle("127.0.0.1:1", token)
     foreign = CertificateAuthority.create(time.time_ns()).cert_pem
     with pytest.raises(TransportError, match="not a manager of this cluster"):
         await bootstrap_call(at(server), foreign, "join", {"token": token})
-    with pytest.raises(RemoteError, match="needs a certificate"):
+    with pytest.raises(RemoteError, match="requires a certificate"):
         await bootstrap_call(at(server), fetched, "ping", {})
     worker = town.transport("w1", "worker")
     await worker.start("127.0.0.1:0")
@@ -277,7 +277,7 @@ async def test_joining_from_nothing(town: Town) -> None:
 
 
 @pytest.mark.virtual_time
-async def test_strangers_are_bounded_and_short_lived(town: Town) -> None:
+async def test_unauthenticated_connections_are_limited_and_expire(town: Town) -> None:
     settings = TransportSettings(max_anonymous=3, anonymous_seconds=0.5)
     server = await town.server(settings=settings)
     server.on_call("ping", ping)
@@ -287,7 +287,7 @@ async def test_strangers_are_bounded_and_short_lived(town: Town) -> None:
     writers = [writer, *(pair[1] for pair in idle)]
     with contextlib.suppress(ConnectionError):
         assert await asyncio.wait_for(reader.read(), 1) == b""
-    # Nodes with a certificate are not kept out by them.
+    # They do not block nodes that have a certificate.
     await town.transport("m2").call(at(server), "ping", {})
     started = virtual_now()
     for quiet, _ in idle:
@@ -298,7 +298,7 @@ async def test_strangers_are_bounded_and_short_lived(town: Town) -> None:
         writer.transport.abort()
 
 
-async def test_a_handshake_that_never_comes_holds_nothing(town: Town) -> None:
+async def test_stalled_handshake_times_out(town: Town) -> None:
     settings = TransportSettings(max_handshakes=2, handshake_seconds=0.3)
     server = await town.server(settings=settings)
     server.on_call("ping", ping)
@@ -309,7 +309,7 @@ async def test_a_handshake_that_never_comes_holds_nothing(town: Town) -> None:
     await town.transport("m2").call(at(server), "ping", {})
 
 
-async def test_a_body_that_never_comes_is_refused(town: Town) -> None:
+async def test_stalled_body_is_rejected(town: Town) -> None:
     server = await town.server(settings=TransportSettings(body_seconds=0.2))
     server.on_call("ping", ping)
     context = IdentityHolder(town.identity("m2")).client_context()
@@ -320,7 +320,7 @@ async def test_a_body_that_never_comes_is_refused(town: Town) -> None:
     writer.transport.abort()
 
 
-async def test_compressed_bodies_are_not_unpacked(town: Town) -> None:
+async def test_compressed_bodies_are_not_decompressed(town: Town) -> None:
     import zlib
 
     server = await town.server()
@@ -336,7 +336,7 @@ async def test_compressed_bodies_are_not_unpacked(town: Town) -> None:
     assert error.data == {"reason": "bad_request"}
 
 
-async def test_an_answer_above_the_limit(town: Town, caplog) -> None:
+async def test_reply_above_size_limit(town: Town, caplog) -> None:
     server = await town.server()
 
     async def handler(peer, body):

@@ -1,4 +1,4 @@
-"""Joining over a real wire: whatever a machine asks for, it gets what its token says, or one sentence."""
+"""Joining over a real transport: a host gets the role that its token grants, or a one-line error."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Dice:
 
 
 class Leader:
-    """The certificate service behind a real listener; `commands` are what it had committed."""
+    """The certificate service behind a real listener; `commands` holds what it committed."""
 
     def __init__(self, town: Town, transport: TlsTransport) -> None:
         self.authority = town.authority
@@ -76,7 +76,7 @@ async def leader(town: Town) -> Leader:
 
 
 def greedy_csr() -> bytes:
-    """Asks to be a manager, a CA, another node and the CA's name."""
+    """Return a CSR that claims to be a manager, a CA, another node and the CA's name."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name(
         [
@@ -97,7 +97,7 @@ def greedy_csr() -> bytes:
     )
 
 
-async def test_a_request_decides_nothing_but_the_key(leader: Leader) -> None:
+async def test_only_the_key_is_taken_from_csr(leader: Leader) -> None:
     csr = greedy_csr()
     reply = await leader.join(
         leader.tokens["worker"], csr, role="manager", node_id="m1", cluster_id="x", hostname="h" * 5000
@@ -126,7 +126,7 @@ BAD_TOKENS = {
 
 
 @pytest.mark.parametrize("kind", BAD_TOKENS)
-async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
+async def test_invalid_tokens_are_rejected(leader: Leader, kind: str) -> None:
     form, message = BAD_TOKENS[kind]
     other = make_token(CertificateAuthority.create(time.time_ns()).digest())
     text = form.format(
@@ -143,7 +143,7 @@ async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
     for token in leader.tokens.values():
         assert token.rpartition("-")[2] not in refused.value.message, "a refusal never helps to guess"
     assert leader.commands == []
-    # The machine itself notices the wrong cluster before it sends the secret.
+    # The joining host detects the wrong cluster before it sends the secret.
     if message != "not current":
         with pytest.raises(TokenError) as known:
             await fetch_bundle(leader.at, text)
@@ -152,14 +152,14 @@ async def test_tokens_that_let_nobody_in(leader: Leader, kind: str) -> None:
 
 @pytest.mark.parametrize("field", ["token", "csr", "address", "hostname", "availability", "data_address"])
 @pytest.mark.parametrize("value", [None, 7, b"bytes", ["list"], {"a": 1}])
-async def test_fields_of_other_types(leader: Leader, field: str, value: object) -> None:
+async def test_fields_with_wrong_types(leader: Leader, field: str, value: object) -> None:
     body = {"token": leader.tokens["worker"], "csr": make_key_and_csr()[1].decode(), field: value}
-    with pytest.raises(RemoteError, match=f"{field} must be a text"):
+    with pytest.raises(RemoteError, match=f"{field} must be a string"):
         await bootstrap_call(leader.at, leader.authority.cert_pem, "join", body)
     assert leader.commands == []
 
 
-async def test_the_data_path_address_is_an_address(leader: Leader) -> None:
+async def test_data_path_address_is_validated(leader: Leader) -> None:
     await leader.join(leader.tokens["worker"], make_key_and_csr()[1], data_address="198.51.100.7")
     await leader.join(leader.tokens["worker"], make_key_and_csr()[1])
     assert [command.data_address for command in leader.commands] == ["198.51.100.7", ""]  # type: ignore[union-attr]
@@ -176,11 +176,11 @@ async def test_each_token_grants_its_role_only(leader: Leader) -> None:
         assert load_pem(str(reply["certificate"]).encode()).role == role == reply["role"]
 
 
-async def test_who_was_demoted_is_no_manager_by_asking_again(leader: Leader) -> None:
+async def test_demoted_node_cannot_regain_role_by_rejoining(leader: Leader) -> None:
     csr = make_key_and_csr()[1]
     given = await leader.join(leader.tokens["manager"], csr)
     leader.nodes = [Node(id=str(given["node_id"]), spec="{}", role=Role.MANAGER)]
     assert (await leader.join(leader.tokens["manager"], csr))["node_id"] == given["node_id"]
     leader.nodes = [Node(id=str(given["node_id"]), spec="{}", role=Role.WORKER)]
-    with pytest.raises(RemoteError, match="joined as a manager, and is none any more"):
+    with pytest.raises(RemoteError, match="joined as a manager, but its role has since changed"):
         await leader.join(leader.tokens["manager"], csr)

@@ -1,5 +1,7 @@
-"""Channels with nodes that read and write their websockets by aiohttp, as all did once: it masks what clients say,
-and a server may refuse in the same packet in which it shakes hands."""
+"""Channels with older nodes, which use aiohttp's WebSocket implementation.
+
+It masks client frames, and its server may send a rejection in the same packet as the upgrade response.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ from tests.adapters.wire.conftest import Town, at
 
 
 def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ssl.SSLContext:
-    """That context with OpenSSL's own choice of curves."""
+    """Return the equivalent context with OpenSSL's default curves."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -39,7 +41,7 @@ def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ss
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
-    """Raises SSLError."""
+    """Perform a TLS handshake. Raise `SSLError` on failure."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     left = [client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)]
     for _ in range(4):
@@ -50,14 +52,14 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
     assert not left
 
 
-def test_nodes_agree_on_a_curve_with_those_that_prefer_another(town: Town) -> None:
+def test_curve_negotiation_with_older_nodes(town: Town) -> None:
     one, two = town.identity("m1"), town.identity("m2")
     client, server = client_context(one), server_context(two)
     older_client = as_before(client, one, ssl.PROTOCOL_TLS_CLIENT)
     older_server = as_before(server, two, ssl.PROTOCOL_TLS_SERVER)
     for pair in ((client, server), (older_client, server), (client, older_server)):
         shake_hands(*pair)
-    older_client.set_ecdh_curve("secp384r1")  # alone, which no node ever did
+    older_client.set_ecdh_curve("secp384r1")  # as the only curve, unlike any real node
     with pytest.raises(ssl.SSLError):
         shake_hands(older_client, server)
 
@@ -70,7 +72,7 @@ def older(town: Town, node_id: str) -> ssl.SSLContext:
 
 
 async def heard(socket: aiohttp.ClientWebSocketResponse) -> bytes:
-    """The next frame that is not about credit."""
+    """Return the next frame that is not a credit frame."""
     while codec.unpack_frame(said := await socket.receive_bytes())[0] == codec.CREDIT:
         continue
     return said
@@ -99,14 +101,14 @@ async def test_an_older_client(town: Town) -> None:
             await socket.send_bytes(frame)
             assert await heard(socket) == frame
         hearing = asyncio.create_task(heard(socket))
-        await asyncio.sleep(1.0)  # longer than either would wait for a dead one
+        await asyncio.sleep(1.0)  # longer than either side's keepalive timeout
         await socket.send_bytes(frame)
         assert await hearing == frame
 
 
 @pytest.fixture
 async def older_server(town: Town) -> AsyncIterator[str]:
-    """Refuses workers before it has heard anything, and echoes what managers say."""
+    """Serve a channel that rejects workers before their hello and echoes managers' messages."""
 
     async def serve(request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(heartbeat=0.5, max_msg_size=1 << 24)
@@ -137,7 +139,7 @@ async def test_an_older_server(town: Town, older_server: str) -> None:
         body = {"x": bytes(range(256)) * (size // 256)}
         await channel.send(body)
         assert await channel.recv() == body
-    await asyncio.sleep(1.0)  # longer than either would wait for a dead one
+    await asyncio.sleep(1.0)  # longer than either side's keepalive timeout
     await channel.send({"n": 1})
     assert await channel.recv() == {"n": 1}
     await channel.close()
@@ -145,7 +147,7 @@ async def test_an_older_server(town: Town, older_server: str) -> None:
         await channel.recv()
 
 
-async def test_a_refusal_that_comes_with_the_handshake(town: Town, older_server: str) -> None:
+async def test_rejection_in_same_packet_as_upgrade(town: Town, older_server: str) -> None:
     for _ in range(20):
         with pytest.raises(RemoteError, match="was removed") as refused:
             await town.transport("w1", "worker").open(older_server, "session", {})

@@ -1,4 +1,4 @@
-"""An agent whose manager's machine goes silent finds another one in time, over the real wire."""
+"""An agent fails over in time when its manager's host stops responding, over the real transport."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.adapters.wire.conftest import Town, at
 
 
 class Dice:
-    """Manager addresses are tried as given; pauses are drawn."""
+    """Entropy that keeps the order of manager addresses but randomizes delays."""
 
     def token(self, size: int) -> bytes:
         return bytes(size)
@@ -27,7 +27,7 @@ class Dice:
 
 
 async def leading(town: Town, name: str, started: asyncio.Event) -> str:
-    """A manager that holds sessions."""
+    """Start a manager that serves sessions, and return its address."""
     transport = await town.server(name)
 
     async def serve(channel, hello):
@@ -50,13 +50,13 @@ def session_of(town: Town, addresses: list[str]) -> Session:
 
 
 @pytest.mark.parametrize("hole", ["no answer to SYN", "no answer to TLS"])
-async def test_a_manager_that_is_gone_costs_one_dial(town: Town, hole: str) -> None:
+async def test_dead_manager_costs_one_dial(town: Town, hole: str) -> None:
     started = asyncio.Event()
     with socket.socket() as listening, socket.socket() as filler:
         listening.bind(("127.0.0.1", 0))
         listening.listen(0)
         if hole == "no answer to SYN":
-            # The backlog is full: the kernel drops every further SYN, as a dead machine does.
+            # With a full backlog the kernel drops further SYNs, like a dead host.
             filler.connect(listening.getsockname())
         silent = f"127.0.0.1:{listening.getsockname()[1]}"
         session = session_of(town, [silent, await leading(town, "m2", started)])
@@ -68,7 +68,7 @@ async def test_a_manager_that_is_gone_costs_one_dial(town: Town, hole: str) -> N
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_manager_that_goes_silent_is_left(town: Town, relays) -> None:
+async def test_agent_leaves_unresponsive_manager(town: Town, relays) -> None:
     first, second = asyncio.Event(), asyncio.Event()
     await leading(town, "m1", first)
     relay, address = await relays(town.wires[0])
@@ -77,7 +77,7 @@ async def test_a_manager_that_goes_silent_is_left(town: Town, relays) -> None:
     await asyncio.wait_for(first.wait(), 5)
     session.managers = [("m1", address), ("m2", await leading(town, "m2", second))]
     relay.deafen()
-    # Three beats of silence, one dial to the deaf one at most, and the pause between.
+    # Three missed heartbeats, at most one dial to the unresponsive manager, and the delay between.
     await asyncio.wait_for(
         second.wait(), 3 * 0.2 + 1.0 + agent_session.DIAL_TIMEOUT + agent_session.MAX_RECONNECT_DELAY + 2
     )
@@ -85,9 +85,8 @@ async def test_a_manager_that_goes_silent_is_left(town: Town, relays) -> None:
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_machine_that_has_another_address_is_back_before_it_is_missed(town: Town, relays) -> None:
-    """Its connections are dead, and nothing says so. It waited for the leader's silence to show, then spoke over
-    an old connection again, while its node counted as lost and its containers were replaced."""
+async def test_agent_reconnects_after_address_change_before_marked_down(town: Town, relays) -> None:
+    """Its connections die silently. It must neither wait for the heartbeat timeout nor reuse a pooled one."""
     started = asyncio.Event()
     await leading(town, "m1", started)
     town.wires[0].on_call("ping", lambda peer, body: asyncio.sleep(0, {}))
@@ -97,20 +96,19 @@ async def test_a_machine_that_has_another_address_is_back_before_it_is_missed(to
     session._address = lambda: here[0]
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(started.wait(), 5)
-    await session._transport.call(address, "ping", {})  # leaves a connection for the next call
+    await session._transport.call(address, "ping", {})  # leaves a pooled connection
     started.clear()
     relay.lose()
     here[0] = "10.0.0.33"
-    # The looks, the goodbye that nobody answers, a pause; not a dial over what is dead.
+    # Allow for the address polls, the close timeout and one delay, but not for a dial on a dead connection.
     looks = agent_session.ADDRESS_POLL_INTERVAL * agent_session.ADDRESS_STABLE_POLLS
     await asyncio.wait_for(started.wait(), looks + 1.0 + agent_session.MIN_RECONNECT_DELAY + 1.0)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_a_session_keeps_to_its_own_leaders_pace_from_the_first_beat(town: Town) -> None:
-    """It rested for as long as the leader before had wanted: after the heartbeat was shortened, each node that
-    came back was taken for lost."""
+async def test_new_session_uses_new_leaders_heartbeat_interval(town: Town) -> None:
+    """Using the previous leader's longer interval would get a reconnected node marked down."""
     beats: asyncio.Queue[float] = asyncio.Queue()
     transport = await town.server("m1")
     paces = [60.0, 0.2]
@@ -120,7 +118,7 @@ async def test_a_session_keeps_to_its_own_leaders_pace_from_the_first_beat(town:
             m.to_body(m.Welcome(heartbeat_seconds=paces.pop(0), node_role="worker", managers=()))
         )
         if paces:
-            return  # the first leader goes once it has said its pace
+            return  # the first leader exits after sending its interval
         await channel.recv()
         beats.put_nowait(time.monotonic())
 

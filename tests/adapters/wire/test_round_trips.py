@@ -1,4 +1,4 @@
-"""Calls and channels between two nodes, as they should be."""
+"""Successful calls and channels between two nodes."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ async def test_calls_share_a_connection(town: Town) -> None:
     assert seen == ["127.0.0.1"] * 5, "an address has no port: it is where the peer is, not this connection"
 
 
-async def test_who_asks_whether_it_gets_through_opens_a_connection(town: Town) -> None:
-    """A firewall that lets in nothing new leaves those that are open."""
+async def test_probe_call_opens_new_connection(town: Town) -> None:
+    """A firewall that blocks new connections leaves established ones working."""
     server, client = await town.server("m1"), town.transport("m2")
     connections = []
 
@@ -58,7 +58,7 @@ async def test_who_asks_whether_it_gets_through_opens_a_connection(town: Town) -
     assert len(set(connections)) == 2
 
 
-async def test_refusal_of_a_handler_arrives_whole(town: Town) -> None:
+async def test_handler_error_arrives_intact(town: Town) -> None:
     server = await town.server()
 
     async def ping(peer, body):
@@ -94,7 +94,7 @@ async def test_channel_carries_both_ways_in_order(town: Town) -> None:
         await channel.send({})
 
 
-async def test_what_was_sent_before_the_end_is_still_received(town: Town) -> None:
+async def test_messages_sent_before_close_are_received(town: Town) -> None:
     server = await town.server()
 
     async def session(channel, hello):
@@ -109,7 +109,7 @@ async def test_what_was_sent_before_the_end_is_still_received(town: Town) -> Non
         await channel.recv()
 
 
-async def test_channel_refused_by_its_handler(town: Town) -> None:
+async def test_channel_rejected_by_handler(town: Town) -> None:
     server = await town.server()
 
     async def session(channel, hello):
@@ -121,7 +121,7 @@ async def test_channel_refused_by_its_handler(town: Town) -> None:
     assert caught.value.data == {"leader": "m9"}
 
 
-async def test_channel_refused_after_use_says_why(town: Town) -> None:
+async def test_channel_rejected_after_use_reports_reason(town: Town) -> None:
     server = await town.server()
 
     async def session(channel, hello):

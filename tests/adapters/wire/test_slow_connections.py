@@ -1,4 +1,4 @@
-"""A node whose connection is so slow that what it is told takes longer than a leader may be silent."""
+"""A link so slow that one message takes longer than the leader's heartbeat timeout."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from tests.adapters.wire.conftest import Town
 BEAT = 0.2
 
 
-async def test_an_agent_waits_for_what_is_on_its_way(town: Town, relays) -> None:
-    """It looked for another leader after three seconds, and began anew with that, for ever."""
+async def test_agent_waits_for_partly_received_message(town: Town, relays) -> None:
+    """Otherwise it would switch leaders after three seconds and restart the transfer indefinitely."""
     server = await town.server()
     relay, address = await relays(server)
     sessions = 0
@@ -34,7 +34,7 @@ async def test_an_agent_waits_for_what_is_on_its_way(town: Town, relays) -> None
         "w1", town.transport("w1", "worker"), SystemEntropy(), [("m1", address)], str, NodeDescription,
         lambda message: told.set() if isinstance(message, m.Assignments) else None, list,
     )  # fmt: skip
-    relay.pause = 0.01  # for each 64 KiB: two seconds for all of it
+    relay.pause = 0.01  # per 64 KiB: two seconds in total
     assert MAX_MISSED_HEARTBEATS * BEAT < 1
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(told.wait(), 10)

@@ -1,4 +1,4 @@
-"""Knocking tells a machine that is there from one that says nothing, whatever its programs do."""
+"""A TCP probe distinguishes a live host from an unresponsive one, whatever the state of its daemon."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.adapters.wire.conftest import Town
 
 
 @pytest.mark.parametrize("listens", [True, False])
-async def test_a_kernel_answers_for_a_daemon_that_hangs_or_is_gone(town: Town, listens: bool) -> None:
+async def test_probe_succeeds_for_hung_or_stopped_daemon(town: Town, listens: bool) -> None:
     with socket.socket() as door:
         door.bind(("127.0.0.1", 0))
         if listens:
@@ -18,8 +18,8 @@ async def test_a_kernel_answers_for_a_daemon_that_hangs_or_is_gone(town: Town, l
         assert await town.transport("m1", "manager").tcp_probe(*door.getsockname(), timeout=30)
 
 
-async def test_where_packets_vanish_nobody_is_there(town: Town) -> None:
-    """The kernel drops what comes for a listener whose backlog is full."""
+async def test_probe_fails_when_packets_are_dropped(town: Town) -> None:
+    """The kernel drops SYNs for a listener whose backlog is full."""
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as door,
         socket.create_connection(door.getsockname()),
@@ -28,5 +28,5 @@ async def test_where_packets_vanish_nobody_is_there(town: Town) -> None:
 
 
 @pytest.mark.parametrize("host", ["", "localhost"])
-async def test_what_is_no_address_is_not_taken_for_this_machine(town: Town, host: str) -> None:
+async def test_invalid_address_is_not_treated_as_localhost(town: Town, host: str) -> None:
     assert not await town.transport("m1", "manager").tcp_probe(host, 2377, timeout=30)

@@ -1,10 +1,11 @@
-"""The Raft core: SyncObj with the defects that tests/adapters/raft/stock shows overridden, driven one turn at a time.
+"""The Raft core: message dispatch, the tick, proposals, the apply step and leadership transfer.
 
-What belongs here: the dispatch of messages, the tick, proposals, applying, transfer. What does not:
-any I/O, any waiting: results go to the outbox, and adapters/raft/driver.py makes them wait for the disk.
+`SyncObj` provides terms and roles, the start of a campaign, the commit rule, check-quorum and the order of
+the steps in a tick. The apply step is overridden here; tests/adapters/raft/stock shows the defects that the
+overrides fix.
 
-SyncObj keeps: terms and votes, the campaign, the commit rule, check-quorum, the apply loop. All calls
-happen inside `with core.surroundings:`.
+The core does no I/O and never waits. Its results go to the outbox, which the driver releases after the
+iteration's disk write. All calls must be made inside `with core.env:`.
 """
 
 from __future__ import annotations
@@ -35,15 +36,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ApplyFailed:
-    """The result of an entry on which the machine raised: it is applied, with no effect we know of."""
+    """The result of an entry on which the state machine raised. The entry still counts as applied."""
 
     reason: str
 
 
 @dataclass(slots=True)
 class Proposal:
-    """An entry that wants to be appended. `done(index, result, reason)` is called behind the barrier;
-    `reason` is a FAIL_REASON."""
+    """An entry waiting to be appended.
+
+    `done(index, result, reason)` is called after the iteration's disk write; `reason` is a `FAIL_REASON`.
+    """
 
     entry: bytes
     done: Callable[[int, Any, int], None]
@@ -52,8 +55,8 @@ class Proposal:
 class Core(ReadIndexing):
     """One member's Raft core.
 
-    `on_unreadable` is called with the reason, after the turn's disk write, when the member stops applying
-    entries because it cannot decode one.
+    `on_unreadable` is called with the reason, after the iteration's disk write, when the member stops
+    applying entries because it cannot decode one.
     """
 
     def __init__(self, *args: Any, on_unreadable: Callable[[str], None]) -> None:
@@ -63,7 +66,7 @@ class Core(ReadIndexing):
         self.removed = False
         self.notified_removed: set[str] = set()
         self.transfer_failed_at: dict[str, float] = {}
-        """When members last did not take over the leadership that they were offered."""
+        """When a leadership transfer to each member last failed."""
         self.last_contact: dict[str, float] = {}
         self._on_unreadable = on_unreadable
         super().__init__(*args)
@@ -71,10 +74,10 @@ class Core(ReadIndexing):
     # -------------------------------------------------- messages
 
     def receive(self, sender: str, message: dict[str, Any]) -> None:
-        """A checked message from an authenticated member, or from one that we do not know yet.
+        """Handle a validated message from an authenticated peer.
 
-        Unknown senders are heard: after a long absence our membership may be older than the leader. Those
-        that a committed membership removed are only told so.
+        Unknown senders are accepted, because after a long absence the local membership may not include the
+        leader. A sender that a committed membership removed only gets a `removed` reply.
         """
         node = raft_node(sender)
         if sender in self.committed_membership.removed:
@@ -83,21 +86,23 @@ class Core(ReadIndexing):
         self.last_contact[sender] = self.now
         kind = message["type"]
         if kind == "removed":
-            # Ids are never used again, so this stays true whatever the terms are.
+            # Member IDs are never reused, so this holds regardless of the term.
             self.removed = True
-        elif not self.removed:  # a voice that does not count any more keeps nobody in office
+        elif not self.removed:  # a removed member must not count toward a leader's quorum
             handlers[kind](self, node, message)
 
-    def _SyncObj__onMessageReceived(self, node: Any, message: Any) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """SyncObj's own handler is never used: see `receive`."""
-        raise AssertionError("messages go through Core.receive")
+    def _SyncObj__onMessageReceived(self, node: Any, message: Any) -> None:  # noqa: N802  pysyncobj's name
+        """Disable `SyncObj`'s own message handler; `receive` replaces it."""
+        raise AssertionError("messages must go through Core.receive")
 
     def record_contact(self, peer: str) -> None:
-        """Its machine answers, though its log does not run: a full disk must not make it look dead."""
+        """Record that the peer's host is up although its log is stopped, so that a full disk does not look
+        like a dead node.
+        """
         self.last_contact[peer] = self.now
 
     def connection_up(self, peer: str) -> None:
-        """A connection to this peer works: what was on its way before is lost."""
+        """Handle a new connection to `peer`. Messages that were in flight before it count as lost."""
         node = raft_node(peer)
         self._SyncObj__onNodeConnected(node)
         if self.raft_state == LEADER and peer in self.progress:
@@ -105,8 +110,10 @@ class Core(ReadIndexing):
             self.send_heartbeat(node)
 
     def connection_down(self, peer: str) -> None:
-        """The last connection to this peer broke. A snapshot that was on its way begins anew with the
-        next one, and takes no memory until then."""
+        """Handle the loss of the last connection to `peer`.
+
+        A snapshot in flight is dropped to free its memory; the transfer restarts on the next connection.
+        """
         node = raft_node(peer)
         if peer in self.progress:
             self.progress[peer].snapshot = None
@@ -117,9 +124,9 @@ class Core(ReadIndexing):
     # -------------------------------------------------- the tick
 
     def tick(self) -> None:
-        """One turn of SyncObj: campaign, commit, check the quorum, apply, append; then reads."""
+        """Run one `SyncObj` tick (campaign, commit, check-quorum, apply, append), then resolve reads."""
         if self.removed:
-            self._reject_proposals()  # who waits here would wait for ever, and the loop would turn for them
+            self._reject_proposals()  # otherwise they would hang and keep the driver spinning
             return
         old_commit = self.commit_index
         self.doTick(0.0)
@@ -136,9 +143,11 @@ class Core(ReadIndexing):
         self.resolve_reads()
 
     def stall_heartbeats(self) -> list[Send]:
-        """Heartbeats that need not wait for the disk: they promise nothing that is not durable. They keep
-        a leader in office whose disk is slow, or whose followers' disks are; the node sends them while a
-        write takes long."""
+        """Return keepalives that may be sent while a disk write is in progress.
+
+        They promise nothing that is not durable. They preserve the leadership when the leader's disk or its
+        followers' disks are slow.
+        """
         if self.raft_state != LEADER:
             if self.leader is None or self.removed:
                 return []
@@ -152,7 +161,7 @@ class Core(ReadIndexing):
         return heartbeats
 
     def next_deadline(self) -> float:
-        """When the next tick has something to do by itself, on the injected clock."""
+        """Return when the next timer is due, on the injected clock."""
         if self.removed:
             return DISTANT_FUTURE
         if self.raft_state == LEADER:
@@ -162,16 +171,18 @@ class Core(ReadIndexing):
             return deadline
         return self.election_deadline
 
-    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """Snapshots are the node's business: it has the disk."""
+    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802  pysyncobj's name
+        """Do nothing: the driver takes snapshots."""
 
     # -------------------------------------------------- proposals
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802 - pysyncobj's name
-        """Append what was proposed: at most one disk write's worth a turn, and replicate it at once.
+        """Append proposals, up to `step_bytes` per iteration, and replicate them immediately.
 
-        Defects fixed: SyncObj forwards to a leader that may never answer; here the proposer is told who
-        leads. During a transfer nothing is appended: it waits, or learns that we do not lead any more.
+        Proposals are held during a leadership transfer, and rejected if it succeeds.
+
+        Defect fixed: `SyncObj` forwards proposals to a leader that may never reply. Here a follower rejects
+        them and the proposer gets the leader's ID.
         """
         if self.raft_state != LEADER:
             self._reject_proposals()
@@ -187,7 +198,7 @@ class Core(ReadIndexing):
             self._SyncObj__sendAppendEntries()
 
     def _reject_proposals(self) -> None:
-        """Tell all proposers that this member does not lead."""
+        """Fail all queued proposals with `NOT_LEADER`."""
         while self.proposals:
             proposal = self.proposals.popleft()
             self.defer(partial(proposal.done, 0, None, FAIL_REASON.NOT_LEADER))
@@ -196,9 +207,12 @@ class Core(ReadIndexing):
         self.defer(partial(proposal.done, index, result, reason))
 
     def change_membership(self, membership: Membership, done: Callable[[int, Any, int], None]) -> bool:
-        """Append a membership; False while another change, or the no-op of our term, is not committed.
+        """Append a membership entry.
 
-        Defect fixed: SyncObj's guard of one change at a time was never set.
+        Return False on a non-leader, during a leadership transfer, or while the previous change or this
+        term's no-op is uncommitted.
+
+        Defect fixed: `SyncObj` never set the flag that limits it to one change at a time.
         """
         if self.raft_state != LEADER or self.transfer_to is not None or not self.can_change_membership():
             return False
@@ -212,16 +226,16 @@ class Core(ReadIndexing):
         return True
 
     def can_change_membership(self) -> bool:
-        """Whether the last change and our no-op are committed."""
+        """Return whether the last membership change and this term's no-op are committed."""
         return self.commit_index >= max(self.membership_index, self.noop_index or 0)
 
     # -------------------------------------------------- applying
 
-    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802  the overridden name is pysyncobj's
-        """Apply committed entries, as many as fit a turn; the rest follows in the next ones.
+    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802  pysyncobj's name
+        """Apply committed entries, up to `apply_entries` and `apply_seconds` per iteration.
 
-        Defect fixed: SyncObj applies all of them at once. After a restart these may be thousands, and
-        meanwhile nothing else runs and no heart beats.
+        Defect fixed: `SyncObj` applies all of them at once. After a restart there may be thousands, which
+        would block heartbeats and the event loop.
         """
         deadline = self.now + self.settings.apply_seconds
         last = min(self.commit_index, self.applied_index + self.settings.apply_entries)
@@ -242,25 +256,28 @@ class Core(ReadIndexing):
         return False
 
     def _halt_on_unreadable(self, reason: str) -> None:
-        """Apply nothing more, and let another one lead."""
+        """Stop applying entries, and step down if this member is the leader."""
         self.apply_halted = True
         if self.raft_state == LEADER:
             self._SyncObj__setState(FOLLOWER)
             self.leader = None
-        self.defer(partial(self._on_unreadable, f"the log stopped: {reason}"))
+        self.defer(partial(self._on_unreadable, f"the Raft log stopped: {reason}"))
 
-    def _SyncObj__doApplyCommand(self, command: bytes) -> Any:  # noqa: N802  the overridden name is pysyncobj's
-        """Apply one committed entry. Defects fixed: no pickle; an exception is a result, so no entry is
-        poison, applied twice or stuck; there are no version entries."""
+    def _SyncObj__doApplyCommand(self, command: bytes) -> Any:  # noqa: N802  pysyncobj's name
+        """Apply one committed entry.
+
+        Defects fixed: no pickle and no version entries. An exception becomes the entry's result, so no entry
+        blocks the log or is applied twice.
+        """
         index = self.applied_index + 1
         kind = command[:1]
         if kind == REGULAR:
             try:
                 return self.state_machine.apply(index, command[1:])
-            except (MemoryError, UnreadableEntryError):  # only here: the others have applied the entry
+            except (MemoryError, UnreadableEntryError):  # local failures: other members apply the entry
                 raise
             except Exception as error:
-                logger.exception("the machine raised on entry %d", index)
+                logger.exception("state machine failed to apply entry: index=%d", index)
                 return ApplyFailed(f"{type(error).__name__}: {error}")
         if kind != NO_OP:
             membership = Membership.from_entry(command)
@@ -269,20 +286,20 @@ class Core(ReadIndexing):
         return None
 
     def has_unapplied(self) -> bool:
-        """Whether the next turn goes on applying what this one did not come to."""
+        """Return whether committed entries remain for the next iteration to apply."""
         return not self.removed and not self.apply_halted and self.applied_index < self.commit_index
 
     def _notify_removed(self) -> None:
-        """Tell those that a committed entry removed; they may still be connected."""
+        """Notify connected peers that a committed entry removed them."""
         for peer in sorted(self.committed_membership.removed - self.notified_removed):
             self.notified_removed.add(peer)
             if raft_node(peer) in self.connected:
                 self.outbox.append(Send(peer, {"type": "removed", "term": self.term}))
 
-    # -------------------------------------------------- what this member is, and knows of the others
+    # -------------------------------------------------- role and peer status
 
     def role(self) -> RaftRole:
-        """What this member is at the moment."""
+        """Return this member's current role."""
         if self.removed:
             return RaftRole.REMOVED
         if self.raft_state == LEADER:
@@ -291,10 +308,12 @@ class Core(ReadIndexing):
             return RaftRole.LEARNER
         return RaftRole.CANDIDATE if self.raft_state == CANDIDATE or self.prevotes else RaftRole.FOLLOWER
 
-    def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """Followers hear nobody but the leader, so the silence of all others begins now. That of the leader
-        before goes on, but counts for no more than an election takes: after a pause of all machines it would
-        be lost for being the last to go on."""
+    def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  pysyncobj's name
+        """Reset the last-contact times, because a follower receives messages only from the leader.
+
+        The previous leader keeps its time, but at most two election timeouts back. Otherwise it would be
+        declared down just for resuming last after a pause of all hosts.
+        """
         earliest = self.now - 2 * self.settings.election_max
         for one, at in self.last_contact.items():
             self.last_contact[one] = max(at, earliest) if one == self.last_leader else self.now
@@ -302,22 +321,29 @@ class Core(ReadIndexing):
         super()._SyncObj__onBecomeLeader()
 
     def seconds_since_contact(self) -> dict[str, float]:
-        """For how many seconds nothing came from the machine of each other member that was ever heard. For
-        the leader before this one it does not begin anew with the term, as SyncObj's time of the last answer
-        does."""
+        """Return the seconds since the last contact with each other member that has made contact.
+
+        Unlike `SyncObj`'s last response time, the previous leader's value does not reset with a new term.
+        """
         others = (member.id for member in self.membership.members if member.id in self.last_contact)
         return {member_id: self.now - self.last_contact[member_id] for member_id in others}
 
     def is_caught_up(self, member_id: str) -> bool:
-        """Whether this member is reachable and its log is nearly as long as ours. The entry that names it has
-        to be there: a voter that dies without it would not know whom it votes with when it is back."""
+        """Return whether the member is reachable and within `promote_lag` entries of the leader.
+
+        It must also have the latest membership entry: a voter that crashes without it would not know its
+        peers after a restart.
+        """
         match = self.match_index.get(raft_node(member_id), 0)
         within_lag = match >= max(self.membership_index, self.last_index - self.settings.promote_lag)
         return match > 0 and within_lag and member_id in self.reachable()
 
     def best_transfer_target(self) -> str | None:
-        """The reachable voter with the longest log, of those that never declined, or did so longest ago: one
-        that cannot read the log stores it as well as any, and never takes over."""
+        """Return the reachable voter with the longest log, preferring those whose last failed transfer is
+        oldest.
+
+        A member that cannot decode the log stores it like any other, but never takes over.
+        """
         candidates = self.reachable().intersection(str(node.id) for node in self.voters)
         return max(
             candidates,
@@ -329,10 +355,10 @@ class Core(ReadIndexing):
             default=None,
         )
 
-    # -------------------------------------------------- handing over
+    # -------------------------------------------------- leadership transfer
 
     def _advance_transfer(self) -> None:
-        """Ask the chosen member to campaign, as soon as it has everything."""
+        """Send `timeout_now` to the transfer target once it has the whole log."""
         if self.transfer_to is None:
             return
         node = raft_node(self.transfer_to)

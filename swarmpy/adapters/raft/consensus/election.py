@@ -1,10 +1,7 @@
-"""Elections: pre-vote, leader stickiness, votes that are counted once, check-quorum.
+"""Leader election: pre-vote, leader stickiness, vote counting and stepping down.
 
-What belongs here: everything that decides who leads and when leadership ends. What does not: the log's
-content (replication.py).
-
-Sources: D. Ongaro, "Consensus: Bridging Theory and Practice" (2014), 4.2.3 (disruptive servers), 6.2
-(check-quorum), 9.6 (pre-vote), 3.10 (transfer).
+See D. Ongaro, "Consensus: Bridging Theory and Practice" (2014): 4.2.3 (disruptive servers), 6.2
+(check-quorum), 9.6 (pre-vote) and 3.10 (leadership transfer).
 """
 
 from __future__ import annotations
@@ -26,7 +23,7 @@ from swarmpy.adapters.raft.consensus.state import (
 
 
 class Election(CoreState):
-    """SyncObj's elections with the defects that tests/adapters/raft/stock shows fixed."""
+    """`SyncObj`'s elections, with fixes for the defects shown in tests/adapters/raft/stock."""
 
     def __init__(self, *args: Any) -> None:
         self.votes: set[str] = set()
@@ -34,27 +31,28 @@ class Election(CoreState):
         self.prevote_won = False
         self.leader_contact_at = self.voted_at = DISTANT_PAST
         self.last_leader: str | None = None
-        """The leader that was heard last, since this member led itself."""
+        """The most recent leader seen since this member was last the leader."""
         self.apply_halted = False
-        """Whether a committed entry means nothing to the machine: such a member votes and keeps the log, so
-        that the others can go on, and never leads."""
+        """Whether the state machine cannot decode a committed entry. The member never leads, but still votes
+        and stores entries so that the others can make progress.
+        """
         super().__init__(*args)
         if self.membership.voters() == (self.me.id,):
             self.election_deadline = DISTANT_PAST
 
-    # -------------------------------------------------- leading and not leading
+    # -------------------------------------------------- role changes
 
     def has_live_leader(self) -> bool:
-        """Whether a leader was heard within the least election time-out (stickiness)."""
+        """Return whether a leader made contact within the minimum election timeout (leader stickiness)."""
         if self.raft_state == LEADER:
             return True
         fresh = self.now - self.leader_contact_at < self.settings.election_min
         return self.leader is not None and fresh
 
     def become_follower(self, node: Node, term: int) -> None:
-        """A message of the leader of `term` (which is not older than ours) arrived."""
+        """Follow `node`, the leader of `term`, which must not be older than the current term."""
         if self.raft_state == LEADER and term == self.term:
-            raise SafetyError(f"{node.id} and {self.me.id} both lead term {term}")
+            raise SafetyError(f"{node.id} and {self.me.id} are both leader in term {term}")
         if term > self.term:
             self._SyncObj__setCurrentTerm(term, None)
             self.transfer_pending = False
@@ -68,7 +66,10 @@ class Election(CoreState):
             self.reset_election_timer()
 
     def step_down(self, term: int) -> None:
-        """A later term exists. Defect fixed: replies carry terms, so a stale leader learns of it."""
+        """Become a follower in the later `term`.
+
+        Defect fixed: replies carry a term, so a stale leader finds out.
+        """
         self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(FOLLOWER)
         self.leader = None
@@ -76,43 +77,50 @@ class Election(CoreState):
         self.prevote_won = False
 
     def reset_election_timer(self) -> None:
-        """Draw a new election deadline."""
+        """Pick a new random election deadline."""
         self.election_deadline = self.now + self._SyncObj__generateRaftTimeout()
 
     def leader_connection_lost(self) -> None:
-        """The leader's process may be gone: stop protecting it and ask for pre-votes soon."""
+        """End leader stickiness and shorten the election timeout: the leader's process may be dead."""
         self.leader_contact_at = self.voted_at = DISTANT_PAST
         spread = self.settings.fast_election_max - self.settings.fast_election_min
         wait = self.settings.fast_election_min + spread * self.env.random()
         self.election_deadline = min(self.election_deadline, self.now + wait)
 
-    def _SyncObj__setState(self, new_state: int) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """Defect fixed: waiters of a leader that steps down hang for ever; here all fail, as ambiguous."""
+    def _SyncObj__setState(self, new_state: int) -> None:  # noqa: N802  pysyncobj's name
+        """Change the role, failing pending proposals as ambiguous when a leader steps down.
+
+        Defect fixed: in `SyncObj` they hang indefinitely.
+        """
         if self.raft_state == LEADER and new_state != LEADER:
             self.fail_waiters()
             self.reset_election_timer()
         super()._SyncObj__setState(new_state)
 
     def fail_waiters(self) -> None:
-        """Tell every waiting proposer that the outcome of its entry is unknown."""
+        """Fail every uncommitted proposal with `UNKNOWN_OUTCOME`."""
         waiting, self.commit_waiters = self.commit_waiters, defaultdict(list)
         for index in sorted(waiting):
             for _, callback in waiting[index]:
                 callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
 
-    def _SyncObj__setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """Defect fixed: votes were a counter; they are a set of voters, empty in each new term."""
+    def _SyncObj__setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802  pysyncobj's name
+        """Set the term and vote, and reset the votes received.
+
+        Defect fixed: `SyncObj` keeps a counter instead of a set of voters.
+        """
         self.votes = {self.me.id} if voted_for == self.me.id else set()
         super()._SyncObj__setCurrentTerm(term, voted_for)
 
     # -------------------------------------------------- campaigning
 
-    def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802  the overridden name is pysyncobj's
-        """SyncObj asks this when the election deadline has passed: may the campaign begin?
+    def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802  pysyncobj's name
+        """Return whether a campaign may start. `SyncObj` calls this when the election deadline passes.
 
-        Defect fixed: without pre-vote a member that cannot be heard drives the term up for ever. Here the
-        first answer is no, and pre-votes are asked for; when a majority would vote, it is yes. Learners
-        and removed members never campaign.
+        The first call requests pre-votes and returns False. Once a majority has granted them, it returns
+        True. Learners and removed members never campaign.
+
+        Defect fixed: without pre-vote, a partitioned member raises the term indefinitely.
         """
         if self.apply_halted or not self.is_voter():
             self.reset_election_timer()
@@ -139,13 +147,13 @@ class Election(CoreState):
         return False
 
     def campaign_now(self) -> None:
-        """Let the next tick begin a real election."""
+        """Start a real election on the next tick."""
         self.prevotes = set()
         self.prevote_won = True
         self.election_deadline = DISTANT_PAST
 
     def on_timeout_now(self, node: Node, message: dict[str, Any]) -> None:
-        """The leader hands over to us."""
+        """Handle a leadership transfer to this member."""
         if message["term"] == self.term and node == self.leader and self.is_voter():
             self.force_election = True
             self.transfer_pending = True
@@ -154,11 +162,11 @@ class Election(CoreState):
     # -------------------------------------------------- voting
 
     def on_request_vote(self, node: Node, message: dict[str, Any]) -> None:
-        """Answer a candidate.
+        """Handle a vote or pre-vote request.
 
-        Defects fixed: refusals are answered with our term; a member that hears a leader protects it (the
-        term does not move either), unless that leader asked for the election; the same candidate asking
-        twice gets the same vote twice.
+        Defects fixed: a rejection is sent, with the local term. A member with a live leader rejects the
+        request without changing its term, unless that leader initiated the election. A repeated request gets
+        the same vote.
         """
         term, pre = message["term"], message["pre"]
         if self.has_live_leader() and not message["force"]:
@@ -181,19 +189,25 @@ class Election(CoreState):
         self._send_vote_response(node, term if granted else self.term, pre=pre, granted=granted)
 
     def _on_vote_sent(self) -> None:
-        """Called when our vote is durable and on its way."""
+        """Record when the vote became durable and was sent."""
         self.voted_at = self.now
 
     def _voted_recently(self) -> bool:
-        """Whether our vote left just now: who got it may lead, and needs a moment to say so. Where disks are
-        slow, those who lost have asked for the next term meanwhile, and would end each reign at once."""
+        """Return whether this member has just voted, so that the winner may not have announced itself yet.
+
+        With slow disks the losers are already requesting pre-votes for the next term, and would depose each
+        winner immediately.
+        """
         return self.now - self.voted_at < self.settings.election_min / 2
 
     def _send_vote_response(self, node: Node, term: int, *, pre: bool, granted: bool) -> None:
         self.send(node, "response_vote", term=term, pre=pre, granted=granted)
 
     def on_response_vote(self, node: Node, message: dict[str, Any]) -> None:
-        """Count a vote. Defect fixed: votes have a voter, and only those of voters count."""
+        """Count a vote or pre-vote.
+
+        Defect fixed: each vote counts once, and only if it comes from a voter.
+        """
         term = message["term"]
         if not message["granted"]:
             if term > self.term:
@@ -210,5 +224,5 @@ class Election(CoreState):
         if self.raft_state == CANDIDATE and term == self.term:
             self.votes.add(node.id)
             if self.has_majority(self.votes):
-                self.prevotes, self.prevote_won = set(), False  # asked for a term that it needs no more
+                self.prevotes, self.prevote_won = set(), False  # cancel any pre-vote for the next term
                 self._SyncObj__onBecomeLeader()

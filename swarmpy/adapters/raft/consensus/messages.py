@@ -1,11 +1,9 @@
-"""What members say to each other, and the check of what others say to us.
+"""Raft message schemas and validation.
 
-What belongs here: the fields, types and ranges of each message. What does not: their meaning (core.py) and
-who said them (adapters/raft/transport.py: identity comes from the channel, never from the body).
+The sender's identity comes from the channel, never from the body. Terms and indexes are below 2**62.
 
-Terms and indexes are below 2**62. The other member may run a later version. A type that this one does not
-know is as good as lost on the way (`is_new`), and so is a field: a later version may say new things, but must
-not need them to be heard.
+The peer may run a newer version. Unknown message types (`is_unknown_type`) and unknown fields are dropped, so
+a newer version may add them but must not depend on their delivery.
 """
 
 from __future__ import annotations
@@ -51,8 +49,8 @@ def _is_str_list(value: Any) -> bool:
 
 
 SCHEMAS: Mapping[str, Mapping[str, Validator]] = {
-    # A candidate asks for a vote. `pre`: would you vote for me in this term? Nothing is promised by it.
-    # `force`: the old leader asked for this election, so its followers need not protect it.
+    # RequestVote. `pre`: a pre-vote, which promises nothing. `force`: the old leader initiated this election,
+    # so leader stickiness does not apply.
     "request_vote": {
         "term": _is_uint,
         "last_log_index": _is_uint,
@@ -60,10 +58,10 @@ SCHEMAS: Mapping[str, Mapping[str, Validator]] = {
         "pre": _is_bool,
         "force": _is_bool,
     },
-    # The answer. `term` is the term asked for when granted, the answerer's own when refused.
+    # The reply. `term` is the requested term if granted, and the voter's own term otherwise.
     "response_vote": {"term": _is_uint, "pre": _is_bool, "granted": _is_bool},
-    # Entries after (prevLogIdx, prevLogTerm), each [bytes, term]. `seq` counts the leader's messages; one
-    # with 0 is answered only by who disagrees.
+    # AppendEntries: the entries after (prevLogIdx, prevLogTerm), each as [bytes, term]. `seq` numbers the
+    # leader's messages; a message with seq 0 gets a reply only if it is rejected.
     "append_entries": {
         "term": _is_uint,
         "commit_index": _is_uint,
@@ -72,15 +70,15 @@ SCHEMAS: Mapping[str, Mapping[str, Validator]] = {
         "entries": _is_entry_list,
         "seq": _is_uint,
     },
-    # The answer. With `success`, everything below `next_node_idx` is proved equal to the leader's log by
-    # the very message that is answered; without, the leader should go on from there.
+    # The reply. With `success`, the acknowledged message itself proves that the log matches the leader's
+    # below `next_node_idx`. Otherwise the leader should retry from there.
     "next_node_idx": {
         "term": _is_uint,
         "next_node_idx": _is_uint,
         "success": _is_bool,
         "seq": _is_uint,
     },
-    # A piece of a snapshot: `data` at `offset` of `total` bytes whose CRC32C is `crc`.
+    # A snapshot chunk: `data` at `offset`, out of `total` bytes whose CRC-32C is `crc`.
     "install": {
         "term": _is_uint,
         "index": _is_uint,
@@ -90,22 +88,22 @@ SCHEMAS: Mapping[str, Mapping[str, Validator]] = {
         "data": _is_bytes,
         "seq": _is_uint,
     },
-    # The answer: how much of that snapshot has arrived in order.
+    # The reply: how many contiguous bytes of that snapshot have arrived.
     "installed": {"term": _is_uint, "index": _is_uint, "offset": _is_uint, "seq": _is_uint},
-    # A member has readers. It names its term after they came, so that asking proves as much as an answer to
-    # the leader would. `number` counts its questions.
+    # A follower's ReadIndex request. `term` is taken after the reads arrived, so the request also counts as a
+    # leadership confirmation. `number` numbers the requests.
     "ask_index": {"term": _is_uint, "number": _is_uint},
-    # The answer: how far they must read, and whom the leader reaches.
+    # The reply: the read index, and the members that the leader can reach.
     "index": {"number": _is_uint, "index": _is_uint, "reachable": _is_str_list},
-    # The leader hands over: campaign at once.
+    # Leadership transfer: campaign immediately.
     "timeout_now": {"term": _is_uint},
-    # You are no longer a member, as a committed entry says.
+    # A committed entry has removed the recipient.
     "removed": {"term": _is_uint},
 }
 
 
 def validate(body: Mapping[str, Any]) -> dict[str, Any] | None:
-    """The message when it is well-formed, without what only a later version knows; else None."""
+    """Return the message without unknown fields, or None if it is malformed."""
     kind = body.get("type")
     fields = SCHEMAS.get(kind) if isinstance(kind, str) else None
     if fields is None:
@@ -119,6 +117,6 @@ def validate(body: Mapping[str, Any]) -> dict[str, Any] | None:
 
 
 def is_unknown_type(body: Mapping[str, Any]) -> bool:
-    """Whether only a later version knows this type of message."""
+    """Return whether the message's type is unknown to this version."""
     kind = body.get("type")
     return isinstance(kind, str) and kind not in SCHEMAS

@@ -1,11 +1,7 @@
-"""The pinned core: pysyncobj's SyncObj from a private copy of its module, with injected surroundings.
+"""A private copy of pysyncobj's `syncobj` module, pinned by hash, with injected dependencies.
 
-What belongs here: loading exactly the source that was audited (by hash) into a module of our own, and
-replacing what that module reaches for (clock, chance, pickle, journal, poller). What does not: any change
-of Raft's behaviour; that is the subclass in core.py.
-
-Why a private copy: our overrides are bound to name-mangled methods of one exact source file, and the
-replaced globals (clock, pickle, …) must not change the library for anybody else in the process.
+The overrides depend on name-mangled methods of one exact source file. The replaced globals (clock, random,
+pickle, journal, poller) must not affect other users of the library in the process.
 """
 
 from __future__ import annotations
@@ -27,12 +23,16 @@ CORE_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
 
 
 class CoreVersionError(ImportError):
-    """The installed pysyncobj is not the audited one: its private methods cannot be overridden safely."""
+    """The installed pysyncobj is not the audited version, so its private methods cannot be overridden
+    safely.
+    """
 
 
 class CoreEnvironment:
-    """What a core sees of the world: its clock (seconds), its chance ([0, 1)), its journal. Calls into a core
-    happen inside `with surroundings:`, so that many cores can live in one process."""
+    """A core's dependencies: a clock (seconds), a random source (in [0, 1)) and a journal.
+
+    Calls into a core are made inside `with env:`, so that one process can run many cores.
+    """
 
     def __init__(self, now: Callable[[], float], random: Callable[[], float], journal: Any) -> None:
         self.now = now
@@ -54,7 +54,7 @@ def _now() -> float:
 
 
 class _InjectedRandom:
-    """Stands where the core imports `random`."""
+    """Replacement for the core's `random` module."""
 
     @staticmethod
     def random() -> float:
@@ -62,7 +62,7 @@ class _InjectedRandom:
 
 
 class _NoPickle:
-    """Stands where the core imports `pickle`: every use is a bug."""
+    """Replacement for the core's `pickle` module; any use is a bug."""
 
     @staticmethod
     def dumps(*_: Any) -> bytes:
@@ -74,14 +74,14 @@ class _NoPickle:
 
 
 class _NoPoller:
-    """Stands where the core makes a socket poller: it has no sockets."""
+    """Replacement for the core's socket poller; the core has no sockets."""
 
     def poll(self, timeout: float) -> None:
-        """Nothing to wait for: the core is driven by events."""
+        """Return immediately: the core is event-driven."""
 
 
 def load_core(source_hash: str = CORE_SHA256) -> ModuleType:
-    """A private copy of pysyncobj.syncobj. Raises WrongCoreError when the file's hash differs."""
+    """Load a private copy of `pysyncobj.syncobj`. Raise `CoreVersionError` if the file's hash differs."""
     path = pysyncobj.__path__[0] + "/syncobj.py"
     with open(path, "rb") as file:
         source = file.read()
@@ -98,7 +98,7 @@ def load_core(source_hash: str = CORE_SHA256) -> ModuleType:
     module.__dict__["__package__"] = "pysyncobj"
     module.__dict__["__file__"] = path
     sys.modules[name] = module
-    exec(compile(source, path, "exec"), module.__dict__)  # noqa: S102 - the very bytes just checked
+    exec(compile(source, path, "exec"), module.__dict__)  # noqa: S102 - the bytes verified above
     module.__dict__.update(
         monotonicTime=_now,
         random=_InjectedRandom,
@@ -117,12 +117,13 @@ RAFT_STATE: Any = core_module._RAFT_STATE
 
 
 class RaftNode(Node):  # type: ignore[misc]  # pysyncobj has no types
-    """A member as the core names it: made by `raft_node`. The hash does not depend on PYTHONHASHSEED, so sets
-    of nodes are walked in the same order in every run of the same seed."""
+    """A member as a pysyncobj `Node`; create it with `raft_node`.
 
-    id = property(
-        attrgetter("_id")
-    )  # a turn asks for it dozens of times, and this needs no frame of Python's
+    The hash does not depend on PYTHONHASHSEED, so sets of nodes iterate in the same order in every run of a
+    seed.
+    """
+
+    id = property(attrgetter("_id"))  # hot path: avoids a Python frame
 
     def __init__(self, node_id: str) -> None:
         super().__init__(node_id)
@@ -134,6 +135,8 @@ class RaftNode(Node):  # type: ignore[misc]  # pysyncobj has no types
 
 @lru_cache(maxsize=4096)
 def raft_node(node_id: str) -> RaftNode:
-    """The member with this id. Always the same object where that is possible: a turn looks members up some
-    hundred times, and what is identical need not be compared."""
+    """Return the cached node for `node_id`.
+
+    An iteration does hundreds of member lookups, and identical objects skip the equality check.
+    """
     return RaftNode(node_id)

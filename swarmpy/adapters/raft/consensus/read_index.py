@@ -1,9 +1,7 @@
-"""Reading: how far a member must have applied to have all that was acknowledged before somebody asked.
+"""Linearizable reads with ReadIndex, on the leader and on followers.
 
-What belongs here: the proof that the leader leads, for readers on any member. What does not: waiting until
-that much is applied (adapters/raft/log.py).
-
-Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), 6.4: ReadIndex, also for followers.
+The read index covers every write that was acknowledged before the read arrived. `RaftLog` waits until it is
+applied. See Ongaro, "Consensus: Bridging Theory and Practice" (2014), 6.4.
 """
 
 from __future__ import annotations
@@ -22,46 +20,56 @@ from swarmpy.ports import ReadIndex
 
 @dataclass(slots=True)
 class PendingRead:
-    """Waits on the leader for proof of its leadership: a majority has to answer message `seq` or a later one.
-    `done(index)` may only queue; None means not the leader any more."""
+    """A read that waits on the leader until a majority acknowledges message `seq` or a later one.
+
+    `done(index)` may only queue work. It gets None if leadership was lost.
+    """
 
     seq: int
     index: int
     done: Callable[[int | None], None]
     requester: Node | None = None
-    """The member that asks: it named our term after its readers came, which is all that an answer proves."""
+    """The follower that forwarded the read. Its request carried the current term, so it counts as an
+    acknowledgement.
+    """
 
 
 @dataclass(slots=True)
 class ForwardedRead:
-    """Waits on another member for the leader's answer to message `number` or a later one."""
+    """A read that waits on a follower for the leader's reply to request `number` or a later one."""
 
     number: int
     done: Callable[[ReadIndex | None], None]
 
 
 class ReadIndexing(SnapshotTransfer):
-    """Defect fixed: SyncObj offers only the leader's own opinion that it leads."""
+    """The ReadIndex protocol.
+
+    Defect fixed: `SyncObj` serves reads without confirming its leadership.
+    """
 
     def __init__(self, *args: Any) -> None:
         self.reads: list[PendingRead] = []
         self.confirm_seq, self.read_sent_at = 0, DISTANT_PAST
-        """The number of the first message that asked for reads last, and when any did."""
+        """The first sequence number of the latest confirmation round, and when a read was last sent."""
         self.forwarded_reads: list[ForwardedRead] = []
         super().__init__(*args)
-        # Answers to what this member asked in an earlier life mean none of its present questions.
+        # Start at random, so that replies to an earlier process run match no current request.
         self.last_request = int(self.env.random() * 2**48)
-        """The number of our last question to a leader."""
+        """The number of the last `ask_index` request."""
 
     def defer(self, callback: Callable[[], None]) -> None:
-        """Call this behind the barrier."""
+        """Queue `callback` to run after the iteration's disk write."""
         self.outbox.append(callback)
 
-    # -------------------------------------------------- the leader's side
+    # -------------------------------------------------- leader
 
     def read(self, done: Callable[[int | None], None]) -> None:
-        """Ask for an index at or after everything acknowledged before this call (ReadIndex). `done(index)` is
-        called behind the barrier, when it is applied here; None means that this member does not lead."""
+        """Request an index that covers every write acknowledged before this call.
+
+        `done(index)` is called after the iteration's disk write, once the index is applied locally. It gets
+        None if this member is not the leader.
+        """
         self._queue_read(lambda index: self.defer(partial(done, index)))
 
     def _queue_read(self, done: Callable[[int | None], None], requester: Node | None = None) -> None:
@@ -73,7 +81,7 @@ class ReadIndexing(SnapshotTransfer):
             done(None)
 
     def on_ask_index(self, node: Node, message: dict[str, Any]) -> None:
-        """Another member has readers. One that does not know yet who leads will ask again."""
+        """Handle a follower's ReadIndex request. One from another term is ignored; the follower retries."""
         if message["term"] == self.term:
             self._queue_read(partial(self._send_read_index, node, message["number"]), requester=node)
 
@@ -82,8 +90,10 @@ class ReadIndexing(SnapshotTransfer):
             self.send(node, "index", number=number, index=index, reachable=sorted(self.reachable()))
 
     def confirm_reads(self) -> None:
-        """Have our leadership proved where readers came since we last asked: by the members that answer
-        soonest, as many as it takes; by everyone where these keep us waiting."""
+        """Start a leadership confirmation round for new reads, or forward them to the leader.
+
+        The round goes to the fastest quorum first, and to all members after `read_hedge_delay`.
+        """
         if self.forwarded_reads:
             self._forward_reads()
         if self.raft_state != LEADER or not self.reads_await_broadcast():
@@ -97,18 +107,18 @@ class ReadIndexing(SnapshotTransfer):
             self._SyncObj__sendAppendEntries()
 
     def reads_await_broadcast(self) -> bool:
-        """Whether there are readers since whose coming not everyone was spoken to."""
+        """Return whether any pending read arrived after the last broadcast."""
         return bool(self.reads) and self.reads[-1].seq > self.broadcast_seq + 1
 
     def _fastest_quorum(self) -> list[Node]:
-        """The voters that make a majority with us soonest."""
+        """Return the fastest voters that form a majority together with this member."""
         ready = sorted(
             self.connected & self.voters, key=lambda n: (self.progress[n.id].expected_rtt(self.now), n.id)
         )
         return ready[: len(self.membership.voters()) // 2]
 
     def resolve_reads(self) -> None:
-        """Settle what was proved; all, where we lead no more."""
+        """Complete the reads that are confirmed and applied, or fail all reads if leadership was lost."""
         if not self.reads:
             return
         reads, self.reads = self.reads, []
@@ -127,7 +137,9 @@ class ReadIndexing(SnapshotTransfer):
                 self.reads.append(read)
 
     def _quorum_acked_seq(self, requester: Node | None) -> float:
-        """The last message that a majority answered, for a reader of that member."""
+        """Return the highest sequence number acknowledged by a majority, counting `requester` as
+        acknowledged.
+        """
         needed = len(self.membership.voters()) // 2
         if needed == 0:
             return DISTANT_FUTURE
@@ -139,18 +151,21 @@ class ReadIndexing(SnapshotTransfer):
         )[-needed]
 
     def reachable(self) -> frozenset[str]:
-        """Ids heard from within the last election time-out; meaningful on the leader."""
+        """Return the IDs of connected members that responded within `election_min`; empty on a non-leader."""
         if self.raft_state != LEADER:
             return frozenset()
         since = self.now - self.settings.election_min
         recent = {str(node.id) for node, at in self.last_response_at.items() if at > since}
         return frozenset(recent & {str(n.id) for n in self.connected}) | {self.me.id}
 
-    # -------------------------------------------------- the others' side
+    # -------------------------------------------------- follower
 
     def request_read_index(self, done: Callable[[ReadIndex | None], None]) -> None:
-        """As `read`, of whoever leads; what is told may not be applied here yet. None: nobody leads, or not
-        any more."""
+        """Request a read index from the leader, whichever member that is.
+
+        The index may not be applied locally yet. `done` gets None if there is no leader or leadership was
+        lost.
+        """
         if self.raft_state == LEADER:
             self.read(lambda index: done(None if index is None else self._make_read_index(index)))
         else:
@@ -160,7 +175,9 @@ class ReadIndexing(SnapshotTransfer):
         return ReadIndex(index, self.me.id, self.reachable())
 
     def _forward_reads(self) -> None:
-        """One message for all that came since the last; again while no answer comes."""
+        """Send one request for all new reads, and resend it every heartbeat interval until a reply
+        arrives.
+        """
         if self.leader in (None, self.me) or self.removed:
             self._resolve_forwarded(DISTANT_FUTURE, None)
             return
@@ -171,7 +188,7 @@ class ReadIndexing(SnapshotTransfer):
             self.send(self.leader, "ask_index", term=self.term, number=self.last_request)
 
     def on_index(self, node: Node, message: dict[str, Any]) -> None:
-        """The leader's answer. It stays true, whoever leads by now."""
+        """Handle the leader's ReadIndex reply, which stays valid even if the leader has since changed."""
         if message["number"] <= self.last_request:
             result = ReadIndex(message["index"], str(node.id), frozenset(message["reachable"]))
             self._resolve_forwarded(message["number"], result)

@@ -1,10 +1,7 @@
-"""Replication: the leader's feeding of its followers, and the followers' keeping of what they proved.
+"""Log replication: AppendEntries, its replies and flow control.
 
-What belongs here: append_entries, its answers, and the pace of both. What does not: snapshots
-(snapshot_transfer.py), elections (election.py).
-
-Sources: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), 5.3 and 5.4;
-flow control after etcd's raft (probe, replicate, snapshot).
+See Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), 5.3 and 5.4. Flow
+control follows etcd's raft (probe, replicate, snapshot).
 """
 
 from __future__ import annotations
@@ -23,46 +20,48 @@ _MAX_BATCH_ENTRIES = 4096
 
 
 def keepalive_message(term: int) -> dict[str, Any]:
-    """What a follower says while its disk writes: an answer to no message (their numbers begin at 1), which
-    proves nothing but that the leader is heard."""
+    """Return the keepalive that a follower sends during a disk write.
+
+    It has seq 0, so it acknowledges no message and only shows that the follower is alive.
+    """
     return {"type": "next_node_idx", "term": term, "next_node_idx": 1, "success": True, "seq": 0}
 
 
 class Replication(Election):
-    """SyncObj's replication with the defects that tests/adapters/raft/stock shows fixed."""
+    """Log replication, replacing `SyncObj`'s, whose defects are shown in tests/adapters/raft/stock."""
 
     def __init__(self, *args: Any) -> None:
         self.seq = 0
         self.broadcast_seq = 0
-        """The number of the last message before those that went to everyone."""
+        """The last sequence number used before the latest broadcast."""
         self.announced_commit = 0
-        """The commit index that everyone was told last."""
+        """The commit index that was last broadcast."""
         self.announce_at = DISTANT_FUTURE
-        """When the others are told of a commit, unless there is something else to say before."""
+        """When to announce the commit index, unless another broadcast carries it first."""
         super().__init__(*args)
 
-    # -------------------------------------------------- the leader's side
+    # -------------------------------------------------- leader
 
-    def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """A new leader knows nothing of its followers' logs; then SyncObj appends the no-op."""
+    def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802  pysyncobj's name
+        """Reset every follower's progress, then let `SyncObj` append the no-op."""
         for node in self.peers():
             self.progress[node.id].reset(self.seq + 1)
         super()._SyncObj__onBecomeLeader()
 
     def peers(self) -> list[Node]:
-        """The other voters and the learners, in order of id."""
+        """Return the other voters and the learners, sorted by ID."""
         return sorted(self.voters | self.learners, key=lambda n: str(n.id))
 
     def next_seq(self) -> int:
-        """The number of the next message to a follower; its answer repeats it."""
+        """Return the next message sequence number, which the follower echoes in its reply."""
         self.seq += 1
         return self.seq
 
-    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802  the overridden name is pysyncobj's
-        """Speak to everyone: entries where there are any, a heartbeat where not.
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802  pysyncobj's name
+        """Send each connected peer its pending entries, or else a heartbeat.
 
-        Defects fixed: SyncObj floods (no window), cuts large entries into pickles, and pushes snapshots as
-        fast as it can.
+        Defects fixed: `SyncObj` has no flow control for entries or snapshots, and splits large entries into
+        pickles.
         """
         self._SyncObj__newAppendEntriesTime = self.now + self.settings.heartbeat
         self.announced_commit = self.commit_index
@@ -74,15 +73,17 @@ class Replication(Election):
                     self.send_heartbeat(node)
 
     def announce_commit(self) -> None:
-        """Tell everyone how far the log is committed. Nobody answers that: each answer would cost the leader
-        a turn, and prove nothing that is not known."""
+        """Broadcast the commit index without requesting replies.
+
+        Each reply would cost the leader an iteration and carry no new information.
+        """
         self.announced_commit, self.announce_at = self.commit_index, DISTANT_FUTURE
         for node in self.peers():
             if node in self.connected:
                 self.send_heartbeat(node, expect_reply=False)
 
     def replicate_to(self, node: Node) -> bool:
-        """Send what the window allows; whether anything was sent."""
+        """Send as much as the window allows, and return whether anything was sent."""
         progress = self.progress[node.id]
         if self.needs_snapshot(node):
             return self.send_snapshot(node)
@@ -98,11 +99,11 @@ class Replication(Election):
         return sent
 
     def needs_snapshot(self, node: Node) -> bool:
-        """Whether it is being sent one, or lacks entries that are in the log no more."""
+        """Return whether `node` is receiving a snapshot or lacks entries that were compacted."""
         return self.progress[node.id].snapshot is not None or self.next_index[node] <= self.base_index
 
     def send_snapshot(self, node: Node) -> bool:
-        """See snapshot_transfer.py."""
+        """Send snapshot chunks; implemented by `SnapshotTransfer`."""
         raise NotImplementedError
 
     def _is_window_open(self, node: Node) -> bool:
@@ -114,7 +115,9 @@ class Replication(Election):
         return sum(item[1] for item in progress.inflight) < self.settings.window_bytes
 
     def send_heartbeat(self, node: Node, *, expect_reply: bool = True) -> None:
-        """An append without entries: at the end of what was sent, so that its answer also proves it."""
+        """Send an empty AppendEntries after the last entry sent, so that its reply also acknowledges that
+        entry.
+        """
         progress = self.progress[node.id]
         prev = self.match_index[node] if progress.snapshot else self.next_index[node] - 1
         self._send_append(node, max(prev, self.base_index), [], expect_reply=expect_reply)
@@ -123,7 +126,7 @@ class Replication(Election):
         self, node: Node, prev: int, entries: list[list[Any]], *, expect_reply: bool = True
     ) -> None:
         prev_term = self.log.term_at(prev)
-        assert prev_term is not None, "the entry before is held"
+        assert prev_term is not None, "the previous entry must be in the log"
         seq, progress = self.next_seq() if expect_reply else 0, self.progress[node.id]
         if progress.rtt_probe is None and expect_reply:
             progress.rtt_probe = (seq, self.now)
@@ -139,9 +142,11 @@ class Replication(Election):
         )
 
     def resend_if_lost(self, node: Node) -> None:
-        """Entries that stay unanswered are sent again from what is known to match, once something that was
-        said after them is answered: until then they may be on their way, and over a slow connection each
-        repetition would make the next one later."""
+        """Resend from the match index if entries timed out and a later message was acknowledged.
+
+        Without that acknowledgement they may still be in flight, and on a slow link each retransmission would
+        delay the next.
+        """
         progress = self.progress[node.id]
         if not progress.inflight:
             return
@@ -150,17 +155,17 @@ class Replication(Election):
             self.rewind(node, self.match_index[node] + 1)
 
     def rewind(self, node: Node, index: int) -> None:
-        """Go on from `index`, carefully; refusals of what was sent before are ignored."""
+        """Resume from `index` in probe mode, ignoring rejections of earlier messages."""
         self.next_index[node] = index
         self.progress[node.id].reset(self.seq + 1)
 
     def on_next_node_idx(self, node: Node, message: dict[str, Any]) -> None:
-        """A follower's answer.
+        """Handle an AppendEntries reply.
 
-        Defects fixed: an answer of another term proves nothing; `match` never passes our own log; a
-        refusal rewinds once, not once for each message that was on its way.
+        Defects fixed: replies from other terms are not counted, the match index never exceeds the leader's
+        log, and a rejection rewinds once instead of once per message in flight.
         """
-        if not self.accept_response(node, message) or message["seq"] == 0:  # see sign_of_life
+        if not self.accept_response(node, message) or message["seq"] == 0:  # a keepalive
             return
         progress = self.progress[node.id]
         next_index = message["next_node_idx"]
@@ -176,14 +181,14 @@ class Replication(Election):
         lowest = self.match_index[node] + 1
         self.rewind(node, max(lowest, min(next_index, self.next_index[node])))
         if next_index < lowest:
-            logger.error("%s lost entries that it had acknowledged: replace it", node.id)
+            logger.error("raft member lost acknowledged entries and must be replaced: member=%s", node.id)
         else:
             self.replicate_to(node)
 
     def advance_match(self, node: Node, index: int) -> None:
-        """The follower's log equals ours up to `index`, and is on its disk."""
+        """Record that the follower's log is durable and matches the leader's up to `index`."""
         if index > self.last_index:
-            raise SafetyError(f"{node.id} acknowledged entry {index} of {self.last_index}")
+            raise SafetyError(f"{node.id} acknowledged entry {index}, but the log ends at {self.last_index}")
         progress = self.progress[node.id]
         progress.probing = False
         self.match_index[node] = max(self.match_index[node], index)
@@ -192,7 +197,7 @@ class Replication(Election):
             progress.inflight.popleft()
 
     def accept_response(self, node: Node, message: dict[str, Any]) -> bool:
-        """Whether this answers us as the leader of this term; then the follower was heard."""
+        """Return whether the reply is for this leader and term, and if so record the contact."""
         if message["term"] > self.term:
             self.step_down(message["term"])
             return False
@@ -200,25 +205,27 @@ class Replication(Election):
         if self.raft_state != LEADER or message["term"] != self.term or progress is None:
             return False
         if message["seq"] > self.seq:
-            raise SafetyError(f"{node.id} answered message {message['seq']} of {self.seq}")
+            raise SafetyError(
+                f"{node.id} replied to message {message['seq']}, but the last one sent is {self.seq}"
+            )
         progress.record_response(message["seq"], self.now)
         self.last_response_at[node] = self.now
         return True
 
-    # -------------------------------------------------- the follower's side
+    # -------------------------------------------------- follower
 
     def on_append_entries(self, node: Node, message: dict[str, Any]) -> None:
-        """Keep what the leader sent.
+        """Handle AppendEntries.
 
-        Defects fixed: entries that match are kept (SyncObj cut the log at prevLogIdx always, and lost what
-        it had acknowledged); only a real conflict cuts, never below the commit index; the answer claims no
-        more than this message proves; the commit index follows only what it proves.
+        Defects fixed: matching entries are kept (`SyncObj` always truncates at prevLogIdx and loses
+        acknowledged entries). Only a real conflict truncates, and never committed entries. Neither the reply
+        nor the commit index goes beyond what this message verifies.
         """
         if not self.accept_leader(node, message):
             return
         prev, entries = message["prevLogIdx"], message["entries"]
         if prev < self.base_index:
-            # What is below our base was committed before: it matches. Go on behind it.
+            # Entries up to the base index are committed, so they match. Skip them.
             entries = entries[self.base_index - prev :]
             verified = prev + len(message["entries"])
             prev = min(verified, self.base_index)
@@ -232,7 +239,9 @@ class Replication(Election):
             self._send_append_response(node, message, verified + 1, success=True)
 
     def accept_leader(self, node: Node, message: dict[str, Any]) -> bool:
-        """Whether the sender leads our term or a later one; if not, it is told our term."""
+        """Follow the sender if its term is current or later. Otherwise reject the message and return
+        False.
+        """
         if message["term"] < self.term:
             self._send_append_response(node, message, self.last_index + 1, success=False)
             return False
@@ -240,7 +249,7 @@ class Replication(Election):
         return True
 
     def _find_conflict(self, prev: int, prev_term: int) -> int | None:
-        """Where the leader should go on, when our log does not have its entry `prev`; None when it has."""
+        """Return the index from which the leader should retry, or None if the log matches at `prev`."""
         local_term = self.log.term_at(prev)
         if local_term == prev_term:
             return None
@@ -267,7 +276,9 @@ class Replication(Election):
 
     def _truncate_from(self, index: int) -> None:
         if index <= self.commit_index:
-            raise SafetyError(f"the leader {self.leader} contradicts entry {index}, which was committed here")
+            raise SafetyError(
+                f"leader {self.leader} sent an entry that conflicts with committed entry {index}"
+            )
         self._SyncObj__deleteEntriesFrom(index)
 
     def _send_append_response(

@@ -1,7 +1,6 @@
-"""Snapshots between members: sent in pieces at the receiver's pace, installed whole or not at all.
+"""InstallSnapshot: chunked, flow-controlled transfer and atomic installation.
 
-What belongs here: the pieces, their answers, and taking over a received snapshot. What does not: making,
-decoding and storing snapshots (adapters/raft/driver.py, adapters/raft/storage/store.py), which takes long and so happens beside the turns.
+Creating, decoding and storing a snapshot is slow, so the driver does that in the background.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ logger = logging.getLogger(__name__)
 
 
 SnapshotKey = tuple[int, int, int]
-"""Which snapshot it is: its index, size and checksum."""
+"""A snapshot's identity: index, size and checksum."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedSnapshot:
-    """A snapshot that arrived whole, with the message that brought the last piece."""
+    """A fully received snapshot, with the message that carried its last chunk."""
 
     node: Node
     message: dict[str, Any]
@@ -35,32 +34,35 @@ class ReceivedSnapshot:
     blob: SnapshotData
 
     def decode(self) -> Snapshot:
-        """Checked and taken apart. Raises ValueError."""
+        """Verify and decode the snapshot. Raise `ValueError` if it is invalid."""
         if checksum(self.blob) != self.message["crc"]:
-            raise ValueError("its checksum does not match")
+            raise ValueError("checksum mismatch")
         snapshot = Snapshot.from_blob(self.blob)
         if snapshot.index != self.message["index"]:
-            raise ValueError(f"it is that of index {snapshot.index}")
+            raise ValueError(f"unexpected snapshot index {snapshot.index}")
         return snapshot
 
 
 class SnapshotTransfer(Replication):
-    """Defects fixed: SyncObj's pieces have no offset and no checksum; a snapshot that failed to load was
-    acknowledged; and while one arrived, the follower's own, different entries were taken as committed."""
+    """Snapshot sending and receiving.
+
+    Defects fixed: `SyncObj`'s chunks have no offset or checksum, it acknowledges a snapshot that failed to
+    load, and during a transfer it treats the follower's conflicting entries as committed.
+    """
 
     def __init__(self, *args: Any) -> None:
         self.snapshot_blob: tuple[int, SnapshotData, int] | None = None
-        """The newest snapshot that is durable here: its index, itself, its checksum."""
+        """The newest durable snapshot, as (index, data, checksum)."""
         self.blob_wanted = False
         self._incoming_key: SnapshotKey | None = None
         self._receive_buffer = bytearray()
         self.received_snapshots: list[ReceivedSnapshot] = []
-        """To be made ready for `install` by the driver."""
+        """Snapshots for the driver to prepare and pass to `install`."""
         self._preparing_key: SnapshotKey | None = None
         super().__init__(*args)
 
     def release_snapshots(self) -> None:
-        """Keep none in memory that is on its way no more: it may have a hundred megabytes."""
+        """Free snapshots that are no longer in transfer; one can be 100 MB."""
         if self.raft_state != LEADER:
             self.snapshot_blob = None
             for progress in self.progress.values():
@@ -72,20 +74,20 @@ class SnapshotTransfer(Replication):
         if self._incoming_key is not None and self._incoming_key[0] <= self.commit_index:
             self._incoming_key, self._receive_buffer = None, bytearray()
 
-    # -------------------------------------------------- the leader's side
+    # -------------------------------------------------- leader
 
     def oldest_transfer_index(self) -> int | None:
-        """The least index of the snapshots that are on their way to a member."""
+        """Return the lowest index of any snapshot being sent."""
         indexes = [p.snapshot.index for p in self.progress.values() if p.snapshot is not None]
         return min(indexes, default=None)
 
     def set_snapshot_blob(self, index: int, blob: SnapshotData, crc: int) -> None:
-        """The node read the newest snapshot from disk, because `blob_wanted`."""
+        """Accept the newest snapshot, which the driver read from disk because `blob_wanted` was set."""
         self.snapshot_blob = (index, blob, crc)
         self.blob_wanted = False
 
     def send_snapshot(self, node: Node) -> bool:
-        """Send the pieces that the window allows; whether any was sent."""
+        """Send the chunks that the window allows, and return whether any was sent."""
         progress = self.progress[node.id]
         if progress.snapshot is None and not self._start_transfer(node):
             return False
@@ -122,7 +124,9 @@ class SnapshotTransfer(Replication):
         return True
 
     def on_installed(self, node: Node, message: dict[str, Any]) -> None:
-        """The follower has this much of the snapshot; all of it means installed and on its disk."""
+        """Handle a chunk acknowledgement. The full length means that the snapshot is installed and
+        durable.
+        """
         if not self.accept_response(node, message):
             return
         progress = self.progress[node.id]
@@ -138,17 +142,17 @@ class SnapshotTransfer(Replication):
             self.rewind(node, max(transfer.index, self.match_index[node]) + 1)
         elif offset > transfer.acked:
             transfer.acked, transfer.progress_at = offset, self.now
-            # A member that had a part from before a broken connection says so: go on from there.
+            # The follower may have kept data from before a reconnect: resume from there.
             transfer.sent = max(transfer.sent, offset)
-        elif offset < transfer.acked:  # it began anew, and no connection was seen to break: so do we
+        elif offset < transfer.acked:  # the follower started over without a visible disconnect
             transfer.acked = transfer.sent = offset
             transfer.progress_at = self.now
         self.replicate_to(node)
 
-    # -------------------------------------------------- the follower's side
+    # -------------------------------------------------- follower
 
     def on_install(self, node: Node, message: dict[str, Any]) -> None:
-        """Take a piece. The last one is acknowledged only when the snapshot is installed."""
+        """Handle a snapshot chunk. The last one is acknowledged only after installation."""
         if not self.accept_leader(node, message):
             return
         total = message["total"]
@@ -157,13 +161,13 @@ class SnapshotTransfer(Replication):
             return
         key = (message["index"], total, message["crc"])
         if self._preparing_key == key:
-            return  # answered when that is done
+            return  # acknowledged after installation
         if self._incoming_key != key:
             self._incoming_key = key
             self._receive_buffer = bytearray()
         fits = len(message["data"]) <= total - message["offset"]
         if total > self.settings.max_snapshot or not fits:
-            self._reject_snapshot(node, "its size is out of bounds")
+            self._reject_snapshot(node, "size out of bounds")
             return
         if message["offset"] == len(self._receive_buffer):
             self._receive_buffer += message["data"]
@@ -174,12 +178,14 @@ class SnapshotTransfer(Replication):
         self._incoming_key, self._receive_buffer, self._preparing_key = None, bytearray(), key
 
     def is_still_needed(self, received: ReceivedSnapshot) -> bool:
-        """Whether what arrived is still of use: no later snapshot did, nor the entries."""
+        """Return whether `received` has not been superseded by a later snapshot or by committed entries."""
         return self._preparing_key == received.key and received.key[0] > self.commit_index
 
     def install(self, received: ReceivedSnapshot, snapshot: Snapshot, restore: Callable[[], None]) -> None:
-        """Take over what arrived, now that it is checked, decoded and durable. The log may have come as far
-        without it; and who leads by now has all that was ever committed."""
+        """Install a snapshot that is verified, decoded and durable.
+
+        Nothing is installed if the log has caught up or this member has become the leader in the meantime.
+        """
         if self._preparing_key == received.key:
             self._preparing_key = None
         if self.raft_state == LEADER:
@@ -190,17 +196,17 @@ class SnapshotTransfer(Replication):
             self.commit_index = self.applied_index = snapshot.index
             self.memberships = [(snapshot.index, snapshot.membership)]
             self.scan_memberships(snapshot.index + 1)
-        if received.message["term"] == self.term:  # a later leader asks anew: it has not sent this message
+        if received.message["term"] == self.term:  # a later leader did not send this message
             self._send_install_response(received.node, received.message, len(received.blob))
 
     def reject_install(self, received: ReceivedSnapshot, reason: str) -> None:
-        """What arrived is no snapshot: nothing of it is kept."""
+        """Discard a received snapshot that is invalid."""
         if self._preparing_key == received.key:
             self._preparing_key = None
         self._reject_snapshot(received.node, reason)
 
     def _reject_snapshot(self, node: Node, reason: str) -> None:
-        logger.error("a snapshot from %s was not installed: %s", node.id, reason)
+        logger.error("snapshot rejected: member=%s reason=%s", node.id, reason)
         self._incoming_key, self._receive_buffer = None, bytearray()
         self.outbox.append(Disconnect(node.id))
 

@@ -1,10 +1,7 @@
-"""The core's state under readable names, its outbox, and its membership.
+"""The core's base class: readable names for `SyncObj`'s private fields, the outbox and the membership.
 
-What belongs here: access to pysyncobj's name-mangled fields, what leaves the core (outbox), who takes part.
-What does not: elections (election.py), replication (replication.py).
-
-pysyncobj's `otherNodes` are the other voters (they make its quorums) and its `readonlyNodes` are the
-learners (it replicates to them and never counts them).
+pysyncobj's `otherNodes` are the other voters, which count toward a quorum. Its `readonlyNodes` are the
+learners, which receive entries but do not count.
 """
 
 from __future__ import annotations
@@ -39,12 +36,12 @@ DISTANT_PAST, DISTANT_FUTURE = float("-inf"), float("inf")
 
 
 class SafetyError(RuntimeError):
-    """A promise of Raft is broken (a bug, or a disk that lies): the member stops before it does harm."""
+    """A Raft invariant was violated, by a bug or a faulty disk. The member stops to avoid further damage."""
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """A message that waits for the barrier."""
+    """A message to send after the iteration's disk write."""
 
     to: str
     body: dict[str, Any]
@@ -52,18 +49,18 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Disconnect:
-    """The connection to this member has to be broken."""
+    """A request to close the connection to a member."""
 
     to: str
 
 
 Outgoing = Send | Disconnect | Callable[[], None]
-"""What waits for the barrier: messages, broken connections and callbacks, in order."""
+"""An outbox item. Items are released in order after the iteration's disk write."""
 
 
 @dataclass(slots=True)
 class OutgoingSnapshot:
-    """A snapshot on its way to one member."""
+    """A snapshot being sent to one member."""
 
     index: int
     blob: SnapshotData
@@ -75,24 +72,24 @@ class OutgoingSnapshot:
 
 @dataclass(slots=True)
 class Progress:
-    """What the leader knows of one member, beyond pysyncobj's next and match indexes."""
+    """The leader's replication state for one member, in addition to pysyncobj's next and match indexes."""
 
     probing: bool = True
-    """Not known where the logs agree: one message at a time until it is."""
+    """Whether the match point is unknown. While it is, only one message is in flight."""
     inflight: deque[tuple[int, int, float, int]] = field(default_factory=deque)
-    """Unanswered entries: (last index, bytes, when sent, number of the message)."""
+    """Unacknowledged messages with entries: (last index, bytes, time sent, sequence number)."""
     reset_seq: int = 0
-    """Refusals of messages before this one are old news."""
+    """Rejections of messages with a lower sequence number are stale."""
     acked_seq: int = 0
-    """The newest of our messages that was answered."""
+    """The highest sequence number acknowledged."""
     snapshot: OutgoingSnapshot | None = None
     rtt: float = 0.0
-    """About how many seconds it takes to answer."""
+    """Smoothed round-trip time, in seconds."""
     rtt_probe: tuple[int, float] | None = None
-    """The message (its number, and when it was sent) whose answer is timed."""
+    """The message being timed: (sequence number, time sent)."""
 
     def reset(self, seq: int) -> None:
-        """Forget what is on its way."""
+        """Drop everything in flight and return to probe mode."""
         self.probing = True
         self.inflight.clear()
         self.snapshot = None
@@ -100,20 +97,21 @@ class Progress:
         self.reset_seq = seq
 
     def record_response(self, seq: int, now: float) -> None:
-        """It answered the message with this number."""
+        """Record the reply to message `seq` and update the round-trip time."""
         self.acked_seq = max(self.acked_seq, seq)
         if self.rtt_probe is not None and seq >= self.rtt_probe[0]:
             self.rtt += (now - self.rtt_probe[1] - self.rtt) / 4
             self.rtt_probe = None
 
     def expected_rtt(self, now: float) -> float:
-        """After how many seconds it can be expected to answer: as usual, or no sooner than it keeps us
-        waiting by now."""
+        """Return the expected round-trip time in seconds: `rtt`, or the age of the timed message if
+        greater.
+        """
         return self.rtt if self.rtt_probe is None else max(self.rtt, now - self.rtt_probe[1])
 
 
 class _OutboxTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
-    """pysyncobj's transport: nothing leaves before the barrier."""
+    """A pysyncobj transport that queues messages in the outbox."""
 
     ready = True
 
@@ -122,17 +120,17 @@ class _OutboxTransport(Transport):  # type: ignore[misc]  # pysyncobj has no typ
         self._core = core
 
     def send(self, node: Node, message: dict[str, Any]) -> None:
-        """Queue. pysyncobj's own request_vote gets the fields it does not know."""
+        """Queue a message, adding `pre` and `force` to pysyncobj's own `request_vote`."""
         if message["type"] == "request_vote" and "pre" not in message:
             message = {**message, "pre": False, "force": self._core.force_election}
         self._core.outbox.append(Send(node.id, message))
 
     def destroy(self) -> None:
-        """Nothing is open."""
+        """Do nothing: there is nothing to close."""
 
 
 def _syncobj_field(name: str) -> Any:
-    """A readable name for a private field of SyncObj."""
+    """Return a property that aliases a private field of `SyncObj`."""
     mangled = f"_SyncObj__{name}"
 
     def setter(self: Any, value: Any) -> None:
@@ -142,7 +140,7 @@ def _syncobj_field(name: str) -> Any:
 
 
 class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
-    """SyncObj with its fields named, an outbox for a transport, and the membership from the log."""
+    """`SyncObj` with named fields, an outbox as its transport, and the membership taken from the log."""
 
     conf: SyncObjConf = _syncobj_field("conf")
     term: int = _syncobj_field("raftCurrentTerm")
@@ -185,7 +183,7 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         if snapshot is not None:
             start = (snapshot.index, snapshot.membership)
         self.memberships: list[tuple[int, Membership]] = [start]
-        self.commit_waiters = {}  # SyncObj looks at every attribute before it makes its own of this
+        self.commit_waiters = {}  # SyncObj reads every attribute before it initializes this one
         conf = SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=True,
@@ -202,7 +200,7 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             self.commit_index = self.applied_index = snapshot.index
         self.scan_memberships(start[0] + 1)
 
-    # -------------------------------------------------- short words
+    # -------------------------------------------------- accessors
 
     @property
     def now(self) -> float:
@@ -225,11 +223,11 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         return self.log[0][1]
 
     def send(self, node: Node, kind: str, **fields: Any) -> None:
-        """Queue a message behind the barrier."""
+        """Queue a message, to be sent after the iteration's disk write."""
         self.outbox.append(Send(node.id, {"type": kind, **fields}))
 
     def entries_from(self, index: int, count: int, size: int) -> list[tuple[bytes, int, int]]:
-        """Up to `count` entries from `index` on, up to about `size` bytes."""
+        """Return up to `count` entries starting at `index`, limited to about `size` bytes."""
         found: list[tuple[bytes, int, int]] = self._SyncObj__getEntries(index, count, size)
         return found
 
@@ -237,21 +235,21 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def membership(self) -> Membership:
-        """The membership in force: the latest in the log, committed or not."""
+        """The effective membership: the latest in the log, committed or not."""
         return self.memberships[-1][1]
 
     @property
     def membership_index(self) -> int:
-        """Where the membership in force stands in the log."""
+        """The log index of the effective membership."""
         return self.memberships[-1][0]
 
     @property
     def committed_membership(self) -> Membership:
-        """The latest membership that cannot be taken back."""
+        """The latest committed membership."""
         return self.membership_at(self.commit_index)
 
     def membership_at(self, index: int) -> Membership:
-        """The membership in force after the entry at `index`."""
+        """Return the membership in effect after the entry at `index`."""
         for at, membership in reversed(self.memberships):
             if at <= index:
                 return membership
@@ -259,24 +257,22 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def epoch(self) -> int | None:
-        """See ports.Log."""
-        membership = (
-            self.membership
-        )  # a newcomer reads old history first, and knows whose it is when it finds itself
+        """The log epoch; see `ReplicatedLog.epoch`."""
+        membership = self.membership  # None while a new member replays history that predates it
         return membership.epoch if membership.find(self.me.id) or self.me.id in membership.removed else None
 
     def is_voter(self) -> bool:
-        """Whether this member votes."""
+        """Return whether this member is a voter."""
         found = self.membership.find(self.me.id)
         return found is not None and found.voter
 
     def has_majority(self, ids: set[str]) -> bool:
-        """Whether these voters (others are not counted) are a majority."""
+        """Return whether `ids` includes a majority of the voters."""
         voters = self.membership.voters()
         return len(ids.intersection(voters)) * 2 > len(voters)
 
     def scan_memberships(self, index: int) -> None:
-        """Find memberships in the log from `index` on, and let the last one take effect."""
+        """Rescan the log for membership entries from `index` on, and apply the last one."""
         self.memberships = [self.memberships[0], *(m for m in self.memberships[1:] if m[0] < index)]
         for command, at, _ in self.log[max(0, index - self.base_index) :]:
             found = Membership.from_entry(command)
@@ -285,12 +281,12 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self.apply_membership()
 
     def compact_memberships(self, index: int) -> None:
-        """A snapshot at `index` carries the membership then: older ones are not needed."""
+        """Drop the memberships that a snapshot at `index` supersedes."""
         newer = [m for m in self.memberships if m[0] > index]
         self.memberships = [(index, self.membership_at(index)), *newer]
 
     def apply_membership(self) -> None:
-        """Let the membership in force take effect on voters, learners and progress."""
+        """Update `voters`, `learners` and `progress` from the effective membership."""
         others = [m for m in self.membership.members if m.id != self.me.id]
         self.voters = {raft_node(m.id) for m in others if m.voter}
         self.learners = {raft_node(m.id) for m in others if not m.voter}

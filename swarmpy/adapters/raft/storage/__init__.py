@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Durable storage for the Raft log: the journal, snapshots and their encrypted, checksummed frames."""

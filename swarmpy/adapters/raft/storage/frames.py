@@ -1,16 +1,13 @@
-"""Frames: how bytes are laid out in a journal or snapshot file, and how damage is told from a torn tail.
+"""The frame format of journal and snapshot files, and torn-write detection.
 
-What belongs here: building and reading frames of one file. What does not: files and their meaning
-(store.py).
+A frame is a header (magic, length, sequence number, CRC-32C of the body, CRC-32C of the header) and an
+encrypted body. Each body's CRC continues the previous one, and the sequence number and CRC chain are
+authenticated data, so a lost, repeated or moved frame is detected like a flipped bit.
 
-A frame is a header (magic, length, number, CRC32C of the body, CRC32C of the header) and a body, sealed.
-The body's CRC continues the one of the frame before, and number and chain are bound into the seal, so a
-frame that is lost, repeated or moved is noticed as surely as a flipped bit.
-
-One frame is one append followed by one sync, so only the last frame can be torn. Frames fill whole sectors,
-padded with ones: the last frame counts as torn when the file ends before it does, or when one of its sectors
-was never written (reads as zeros, which no written sector does but by the content's chance). Anything else
-that does not add up was once whole, perhaps acknowledged: it is refused, never cut off.
+One frame is one append and one sync, so only the last frame can be torn. Frames are padded with 0xff to whole
+sectors. The last frame counts as torn if the file ends inside it or one of its sectors reads as zeros, which
+a written sector does only by coincidence. Any other damage may affect acknowledged data, so it is an error
+and is never truncated away.
 """
 
 from __future__ import annotations
@@ -32,11 +29,11 @@ _PADDING = b"\xff"
 
 
 class CorruptError(ValueError):
-    """A file of the log is damaged; the message is a sentence for the operator."""
+    """A Raft log file is corrupt; the message is meant for the operator."""
 
 
 def crc32c(data: bytes, start: int = 0) -> int:
-    """CRC-32C (Castagnoli) of `data`, continuing from `start`."""
+    """Return the CRC-32C (Castagnoli) of `data`, continuing from `start`."""
     value: int = google_crc32c.extend(start, data)
     return value
 
@@ -51,7 +48,7 @@ class FrameWriter:
         self._chain = crc32c(context)
 
     def frame(self, payload: bytes) -> bytes:
-        """The next frame."""
+        """Return the next frame, containing `payload`."""
         body = self._encryptor.encrypt(payload, _aad(self._context, self._number, self._chain))
         chain = crc32c(body, self._chain)
         header = _HEADER.pack(MAGIC, len(body), self._number, chain)
@@ -64,9 +61,9 @@ class FrameWriter:
 def read_frames(
     data: bytes, encryptor: Encryptor, context: bytes, *, file_name: str
 ) -> Iterator[tuple[int, bytes, int]]:
-    """The (number, payload, end in the file) of each whole frame; a torn last frame ends the file.
+    """Yield (number, payload, end offset) for each complete frame, stopping at a torn last frame.
 
-    Raises CorruptError naming `what`.
+    Raise `CorruptError`, naming `file_name`, for any other damage.
     """
     position, number, chain = 0, 0, crc32c(context)
     while position < len(data):
@@ -78,43 +75,43 @@ def read_frames(
         if crc32c(body, chain) != stored_crc:
             if end == len(data) and _has_zero_sector(data, position):
                 return
-            reason = "its checksum does not match"
+            reason = "checksum mismatch"
             if number == 0:
-                reason += ", or it is the file of another manager, or of another name"
+                reason += ", or the file was renamed or belongs to another manager"
             raise CorruptError(_corruption_message(file_name, number, position, reason))
         try:
             payload = encryptor.decrypt(body, _aad(context, number, chain))
         except LockedError:
             raise
-        except UnknownKeyError as error:  # the checksum is right, so it is the key that is wrong
+        except UnknownKeyError as error:  # the checksum matches, so the key is wrong
             raise CorruptError(
-                f"{file_name} cannot be opened: {error}; put back the file with the data keys that belongs to "
-                "this state directory, or remove this manager from the cluster and join it again as a new "
-                "manager with an empty directory"
+                f"cannot decrypt {file_name}: {error}; restore the data key file that belongs to this "
+                "state directory, or remove this manager from the cluster and rejoin it as a new "
+                "manager with an empty state directory"
             ) from error
         except EncryptionError as error:
             raise CorruptError(_corruption_message(file_name, number, position, str(error))) from error
         if data[position + HEADER_SIZE + len(body) : end].strip(_PADDING):
             if end == len(data) and _has_zero_sector(data, position):
                 return
-            raise CorruptError(_corruption_message(file_name, number, position, "its padding was changed"))
+            raise CorruptError(_corruption_message(file_name, number, position, "invalid padding"))
         yield number, payload, end
         position, number, chain = end, number + 1, stored_crc
 
 
 def _read_body(data: bytes, position: int, number: int, file_name: str) -> bytes | None:
-    """The body of the frame at `position`; None when it is the torn end of the file."""
+    """Return the body of the frame at `position`, or None if it is a torn tail."""
     header = data[position : position + HEADER_SIZE]
     if len(header) < HEADER_SIZE:
         return None
     if not _is_header_valid(header):
         if _has_zero_sector(data, position) and not _has_frame_after(data, position + 1):
             return None
-        raise CorruptError(_corruption_message(file_name, number, position, "its header is damaged"))
+        raise CorruptError(_corruption_message(file_name, number, position, "invalid header"))
     _, length, stored_number, _ = _HEADER.unpack_from(header)
     if stored_number != number:
         raise CorruptError(
-            _corruption_message(file_name, number, position, f"frame {stored_number} stands in its place")
+            _corruption_message(file_name, number, position, f"found frame {stored_number} instead")
         )
     start = position + HEADER_SIZE
     if position + _padded_size(HEADER_SIZE + length) > len(data):
@@ -128,13 +125,13 @@ def _is_header_valid(header: bytes) -> bool:
 
 
 def _has_frame_after(data: bytes, position: int) -> bool:
-    """Whether any frame begins at or after `position`: then what is before it was synced once."""
+    """Return whether a frame starts at or after `position`, which proves that the earlier data was synced."""
     starts = range(_padded_size(position), len(data) - HEADER_SIZE + 1, _SECTOR)
     return any(_is_header_valid(data[start : start + HEADER_SIZE]) for start in starts)
 
 
 def _has_zero_sector(data: bytes, start: int) -> bool:
-    """Whether some sector from `start` on is all zeros."""
+    """Return whether any sector from `start` on is all zeros."""
     sectors = range(start, len(data), _SECTOR)
     return any(not any(data[at : at + _SECTOR]) for at in sectors)
 
@@ -149,6 +146,6 @@ def _aad(context: bytes, number: int, chain: int) -> bytes:
 
 def _corruption_message(file_name: str, number: int, position: int, reason: str) -> str:
     return (
-        f"{file_name} is damaged at byte {position} (frame {number}): {reason}; this manager cannot trust its "
-        "disk: remove it from the cluster and join it again as a new manager with an empty directory"
+        f"{file_name} is corrupt at byte {position} (frame {number}): {reason}; remove this manager "
+        "from the cluster and rejoin it as a new manager with an empty state directory"
     )

@@ -1,10 +1,7 @@
-"""Snapshots as bytes: what is on the disk, and what goes to members that are far behind.
+"""The snapshot encoding, used on disk and for transfer to other members.
 
-What belongs here: the layout of a snapshot, its checksum, reading it. What does not: files (store.py), pieces
-on their way (adapters/raft/consensus/snapshot_transfer.py), what the image means (the machine).
-
-A snapshot may have a hundred megabytes. Copying those in one call takes as long as a loop may stand still, so
-everything here goes by pieces, and what is read is looked at where it lies.
+A snapshot can be 100 MB, and copying that in one call would stall the event loop. Data is therefore copied in
+chunks and read through memory views.
 """
 
 from __future__ import annotations
@@ -21,16 +18,16 @@ from swarmpy.ports import SnapshotData
 
 _FORMAT_VERSION = 1
 CHUNK_SIZE = 1024 * 1024
-"""Bytes that are copied in one call."""
+"""Bytes copied per call."""
 _MAX_HEADER_SIZE = 1024 * 1024
-"""What comes before the image is shorter."""
+"""Upper bound on the bytes before the state image."""
 _BIN_LENGTH_FORMATS = {0xC4: struct.Struct(">B"), 0xC5: struct.Struct(">H"), 0xC6: struct.Struct(">I")}
-"""How msgpack says the length of bytes, by the byte before it."""
+"""Length formats of msgpack's bin types, by type byte."""
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The machine's state after the entry at `index`, and the membership then."""
+    """The state machine's state and the membership after the entry at `index`."""
 
     index: int
     term: int
@@ -38,8 +35,7 @@ class Snapshot:
     data: SnapshotData
 
     def to_blob(self) -> bytearray:
-        """As bytes, for the disk and for other members: msgpack of [format, index, term, membership,
-        image]."""
+        """Encode the snapshot as the msgpack array [format, index, term, membership, state image]."""
         header = [_FORMAT_VERSION, self.index, self.term, self.membership.to_wire()]
         blob = bytearray(b"\x95" + b"".join(map(msgpack.packb, header)))
         blob += b"\xc6" + _BIN_LENGTH_FORMATS[0xC6].pack(len(self.data))
@@ -49,7 +45,9 @@ class Snapshot:
 
     @staticmethod
     def from_blob(blob: SnapshotData) -> Snapshot:
-        """From `to_blob`; the image is a view of the blob. Raises ValueError."""
+        """Decode the result of `to_blob`; `data` is a view into `blob`. Raise `ValueError` if it is
+        invalid.
+        """
         view = memoryview(blob)
         unpacker = msgpack.Unpacker(max_buffer_size=_MAX_HEADER_SIZE)
         unpacker.feed(view[:_MAX_HEADER_SIZE])
@@ -57,31 +55,31 @@ class Snapshot:
             if unpacker.read_array_header() != 5:
                 raise ValueError("not a snapshot")
             version, index, term, membership = (unpacker.unpack() for _ in range(4))
-        except Exception as error:  # msgpack raises half a dozen unrelated classes
+        except Exception as error:  # msgpack raises several unrelated exception types
             raise ValueError("not a snapshot") from error
         if version != _FORMAT_VERSION or type(index) is not int or type(term) is not int:
-            raise ValueError("not a snapshot of a known format")
+            raise ValueError("unknown snapshot format")
         return Snapshot(index, term, Membership.from_wire(membership), _read_data(view[unpacker.tell() :]))
 
 
 def _read_data(view: memoryview) -> memoryview:
     size = _BIN_LENGTH_FORMATS.get(view[0]) if view else None
     if size is None or len(view) < 1 + size.size:
-        raise ValueError("not a snapshot: the image is missing")
+        raise ValueError("not a snapshot: the state image is missing")
     data = view[1 + size.size :]
     if size.unpack_from(view, 1)[0] != len(data):
-        raise ValueError("not a snapshot: its length is wrong")
+        raise ValueError("not a snapshot: length mismatch")
     return data
 
 
 def iter_chunks(data: SnapshotData) -> Iterator[bytes]:
-    """The data in pieces."""
+    """Yield `data` in chunks of `CHUNK_SIZE`."""
     view = memoryview(data)
     return (bytes(view[at : at + CHUNK_SIZE]) for at in range(0, len(view), CHUNK_SIZE))
 
 
 def checksum(blob: SnapshotData) -> int:
-    """CRC-32C of all of it."""
+    """Return the CRC-32C of `blob`."""
     crc = 0
     for chunk in iter_chunks(blob):
         crc = crc32c(chunk, crc)

@@ -1,15 +1,15 @@
-"""The log on disk: generations of the journal, and snapshots.
+"""The Raft log on disk: journal generations, snapshots and recovery.
 
-What belongs here: files, their names, their order of becoming durable, recovery. What does not: when to
-write (adapters/raft/driver.py) and what (journal.py). Everything here blocks: it runs inside `Disk.work`.
+Everything here blocks and runs inside `Disk.run_blocking`.
 
-A journal file is one generation, `journal/<number>.log`: a base (a whole log) and then appended records.
-It is only ever appended to. Starting, trimming and installing a snapshot write a new generation beside it
-(`Disk.replace`: aside, synced, renamed, folder synced) and then remove the old one. Each start does it too,
-so that nothing is ever appended behind a torn tail, or to pages whose sync failed before the restart. So a
-start takes as much room as the journal has, though a log that runs goes on with less.
+A journal file, `journal/<number>.log`, is one append-only generation: a base (a complete log) followed by
+records. Compaction and snapshot installation write a new generation with `Disk.replace` (write, sync, rename,
+sync the directory) and then remove the old one. So does every startup, so that nothing is appended after a
+torn tail or to pages whose sync failed before the restart. Startup therefore needs free space equal to the
+journal's size, although a running log needs less.
 
-Snapshots are `snapshot/<index>.img`; a generation names the snapshot it relies on, which is durable first.
+Snapshots are stored as `snapshot/<index>.img`. A generation names the snapshot that it depends on, which is
+made durable first.
 """
 
 from __future__ import annotations
@@ -43,23 +43,23 @@ logger = logging.getLogger(__name__)
 
 _FORMAT_VERSION = 1
 _BASE_FRAME_SIZE = 1024 * 1024
-"""The base of a generation is written in frames of about this size."""
+"""Approximate size of the frames in a generation's base, in bytes."""
 _JOURNAL_NAME = re.compile(r"([0-9a-f]{16})\.log")
 _SNAPSHOT_NAME = re.compile(r"([0-9a-f]{16})\.img")
 _TEMP_SUFFIX = ".tmp"
-"""How the name ends of a file that a `Disk.replace` left behind when its process was killed."""
+"""Suffix of the file that an interrupted `Disk.replace` leaves behind."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveredLog:
-    """What the disk holds: `fresh` when it held nothing."""
+    """The log and snapshot found on disk; `fresh` is True if there were none."""
 
     image: LogImage
     snapshot: Snapshot | None
     fresh: bool
 
     def with_only(self, me: RaftMember, entropy: Entropy) -> LogImage:
-        """The same log with one more entry: see Membership.alone."""
+        """Return the log plus an entry that makes `me` the only member; see `Membership.with_only`."""
         base = self.snapshot.membership if self.snapshot else Membership()
         membership = base.replay(command for command, _, _ in self.image.entries).with_only(me, entropy)
         term = self.image.term + 1
@@ -68,7 +68,7 @@ class RecoveredLog:
 
 
 def initial_image(bootstrap_members: Sequence[RaftMember]) -> LogImage:
-    """What a new log begins with; a member that joins has no founders and waits to be told."""
+    """Return the initial content of a log. A joining member has no `bootstrap_members`."""
     if not bootstrap_members:
         return LogImage(0, None, (BASE_ENTRY,))
     entry = (Membership.from_members(bootstrap_members).to_entry(), 2, 1)
@@ -76,10 +76,10 @@ def initial_image(bootstrap_members: Sequence[RaftMember]) -> LogImage:
 
 
 class LogStore:
-    """One member's files in `folder` of `disk`. Its methods block and raise OSError or CorruptError.
+    """One member's files in `folder` on `disk`. Methods block, and raise `OSError` or `CorruptError`.
 
-    `bulk` is a second handle on the same files, for one other thread: `save_snapshot` and `read_blob` use it
-    and nothing of the journal's, so they may run while `write` does.
+    `snapshot_disk` is a second handle on the same files, for one other thread. `save_snapshot` and
+    `read_blob` use only that handle and no journal state, so they may run concurrently with `write`.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class LogStore:
     # -------------------------------------------------- recovery
 
     def open(self) -> RecoveredLog:
-        """Read everything, refuse damage, and start a new generation with what was found."""
+        """Read and verify the log, then rewrite it as a new generation."""
         for directory in (self._journal_dir, self._snapshot_dir):
             self._disk.mkdir(directory)
             self._remove_temp_files(directory)
@@ -106,31 +106,34 @@ class LogStore:
         if not generations:
             if snapshot is not None:
                 raise CorruptError(
-                    f"the journal in {self._journal_dir} is missing although there is a snapshot: this "
-                    "manager's votes are forgotten; remove it and join again with an empty directory"
+                    f"the journal in {self._journal_dir} is missing although a snapshot exists, so "
+                    "this manager's votes are lost; remove this manager and rejoin it with an empty "
+                    "state directory"
                 )
             return RecoveredLog(LogImage(0, None, (BASE_ENTRY,)), None, fresh=True)
         self._generation = generations[-1]
         image = self._replay(generations[-1])
         if image.snapshot_index and (snapshot is None or snapshot.index < image.snapshot_index):
             raise CorruptError(
-                f"the snapshot {image.snapshot_index} that the journal relies on is missing from "
-                f"{self._snapshot_dir}; remove this manager and join it again with an empty directory"
+                f"snapshot {image.snapshot_index}, which the journal depends on, is missing from "
+                f"{self._snapshot_dir}; remove this manager and rejoin it with an empty state directory"
             )
         image = _merge_snapshot(image, snapshot)
         self._rewrite(image)
         return RecoveredLog(image, snapshot, fresh=False)
 
     def _remove_temp_files(self, directory: str) -> None:
-        """Remove what a killed process left half written, and make the names that are there durable: it
-        may have died between the rename of a snapshot and the sync of its folder."""
+        """Remove temporary files and sync the directory.
+
+        The previous process may have died between renaming a snapshot and syncing its directory.
+        """
         for name in self._disk.list(directory):
             if name.endswith(_TEMP_SUFFIX):
                 self._disk.unlink(f"{directory}/{name}")
         self._disk.sync_dir(directory)
 
     def load_snapshot(self) -> Snapshot | None:
-        """The newest snapshot. Raises CorruptError."""
+        """Return the newest snapshot, if any. Raise `CorruptError` if it is damaged."""
         found = self._read_blob(self._disk)
         if found is None:
             return None
@@ -139,18 +142,18 @@ class LogStore:
         try:
             snapshot = Snapshot.from_blob(blob)
         except ValueError as error:
-            raise CorruptError(f"the snapshot {name} is damaged: {error}") from error
+            raise CorruptError(f"snapshot {name} is corrupt: {error}") from error
         if snapshot.index != index:
-            raise CorruptError(f"the snapshot {name} is really that of index {snapshot.index}")
+            raise CorruptError(f"snapshot {name} has the unexpected index {snapshot.index}")
         return snapshot
 
     def read_blob(self) -> tuple[int, bytearray] | None:
-        """Index and content of the newest snapshot. Raises CorruptError."""
+        """Return the index and content of the newest snapshot. Raise `CorruptError` if it is damaged."""
         while True:
             try:
                 return self._read_blob(self._snapshot_disk)
             except FileNotFoundError:
-                # An installed snapshot replaced it meanwhile; that one is durable, so this ends.
+                # An installed snapshot replaced it. That one is durable, so the retry will find it.
                 continue
 
     def _read_blob(self, disk: Disk) -> tuple[int, bytearray] | None:
@@ -182,8 +185,7 @@ class LogStore:
         image = replay(name, self._node_id, frames())
         if valid_bytes < len(data):
             logger.warning(
-                "the journal %s ends in a write that was not finished: its last %d bytes are left out; "
-                "nothing in them was acknowledged",
+                "discarding torn, unacknowledged write at end of journal: file=%s bytes=%d",
                 name,
                 len(data) - valid_bytes,
             )
@@ -197,7 +199,7 @@ class LogStore:
     # -------------------------------------------------- writing
 
     def write(self, batch: WriteBatch) -> None:
-        """Make a turn's batch durable."""
+        """Make one iteration's batch durable."""
         if batch.image is not None:
             self._rewrite(batch.image)
             return
@@ -208,8 +210,7 @@ class LogStore:
         self._disk.sync(name)
 
     def save_snapshot(self, index: int, blob: SnapshotData) -> None:
-        """Make a snapshot durable, our own or a received one; the ones before it go when the next generation
-        is written."""
+        """Make a local or received snapshot durable. Older ones are removed with the next generation."""
         writer = FrameWriter(self._encryptor, self._snapshot_context(index))
         data = bytearray()
         for chunk in iter_chunks(blob):
@@ -217,11 +218,11 @@ class LogStore:
         self._snapshot_disk.replace(self._snapshot_name(index), data)
 
     def create(self, image: LogImage) -> None:
-        """Start the journal of a new member."""
+        """Write a new journal that starts with `image`."""
         self._rewrite(image)
 
     def _rewrite(self, image: LogImage) -> None:
-        """A new generation that begins with `image`; what it makes useless is removed."""
+        """Write a new generation that starts with `image`, and remove the files it supersedes."""
         generation = self._generation + 1
         writer = FrameWriter(self._encryptor, self._journal_context(generation))
         groups = _group_by_frame(image.entries)
@@ -235,9 +236,9 @@ class LogStore:
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
-            needed_mb = 1 + (len(data) >> 20)  # a disk with a few megabytes left does not look full
+            needed_mb = 1 + (len(data) >> 20)  # reported because the disk may not look full
             raise OSError(
-                error.errno, f"{error.strerror} for a new copy of its journal: {needed_mb} MB"
+                error.errno, f"{error.strerror}: rewriting the journal needs {needed_mb} MB"
             ) from error
         self._generation, self._writer = generation, writer
         for old in self._list_numbers(self._disk, self._journal_dir, _JOURNAL_NAME):
@@ -247,7 +248,7 @@ class LogStore:
             if index < image.snapshot_index:
                 self._disk.unlink(self._snapshot_name(index))
 
-    # -------------------------------------------------- names
+    # -------------------------------------------------- file names
 
     def _journal_name(self, generation: int) -> str:
         return f"{self._journal_dir}/{generation:016x}.log"
@@ -263,7 +264,7 @@ class LogStore:
 
 
 def replay(name: str, node_id: str, frames: Iterable[tuple[int, bytes]]) -> LogImage:
-    """The log that the (number, payload) of a journal's frames tell. Raises CorruptError."""
+    """Rebuild a log from a journal's (number, payload) frames. Raise `CorruptError` if they are invalid."""
     replayer: _Replayer | None = None
     for number, payload in frames:
         records = _decode_records(name, payload)
@@ -274,66 +275,66 @@ def replay(name: str, node_id: str, frames: Iterable[tuple[int, bytes]]) -> LogI
         replayer.frames = number + 1
     if replayer is None or replayer.frames < replayer.base_frames:
         raise CorruptError(
-            f"the journal {name} is cut short inside its base; remove this manager and join it "
-            "again with an empty directory"
+            f"journal {name} is truncated inside its base; remove this manager and rejoin it with an "
+            "empty state directory"
         )
     return replayer.image()
 
 
 class _Replayer:
-    """Rebuilds a log from the records of one generation, refusing what cannot follow."""
+    """Rebuilds a log from the records of one generation, rejecting invalid sequences."""
 
     def __init__(self, name: str, node_id: str, base: Any) -> None:
         try:
             version, owner, self.base_frames, self._term, self._vote, self._snapshot_index = base
         except (TypeError, ValueError) as error:
-            raise CorruptError(f"the journal {name} does not begin with a base") from error
+            raise CorruptError(f"journal {name} does not begin with a base") from error
         numbers = (self.base_frames, self._term, self._snapshot_index)
         if not all(map(_is_uint, numbers)) or not _is_optional_str(self._vote):
-            raise CorruptError(f"the journal {name} does not begin with a base")
+            raise CorruptError(f"journal {name} does not begin with a base")
         if version != _FORMAT_VERSION:
-            raise CorruptError(f"the journal {name} has the unknown format {version}")
+            raise CorruptError(f"journal {name} has unknown format version {version}")
         if owner != node_id:
-            raise CorruptError(f"the journal {name} belongs to manager {owner}, not to {node_id}")
+            raise CorruptError(f"journal {name} belongs to manager {owner}, not to {node_id}")
         self._file_name = name
         self._entries: list[Entry] = []
         self.frames = 0
 
     def feed(self, record: Record) -> None:
-        """Apply one record. Raises CorruptError when it cannot follow the ones before."""
+        """Apply one record. Raise `CorruptError` if it is inconsistent with the previous ones."""
         if not _is_record(record):
-            raise CorruptError(f"the journal {self._file_name} has a record of unknown kind")
+            raise CorruptError(f"journal {self._file_name} has a record of unknown kind")
         kind = record[0]
         if kind == ENTRY:
             _, index, term, command = record
             last = self._entries[-1] if self._entries else None
             if last is not None and (index != last[1] + 1 or term < last[2]):
-                raise CorruptError(f"the journal {self._file_name} has a gap before entry {index}")
+                raise CorruptError(f"journal {self._file_name} has a gap before entry {index}")
             self._entries.append((command, index, term))
         elif kind == TRUNCATE:
             position = record[1] - self._entries[0][1] if self._entries else 0
             if not 0 < position <= len(self._entries):
-                raise CorruptError(f"the journal {self._file_name} cuts at {record[1]}, which it lacks")
+                raise CorruptError(f"journal {self._file_name} truncates at missing entry {record[1]}")
             del self._entries[position:]
         elif kind == TERM:
             if record[1] < self._term:
-                raise CorruptError(f"the journal {self._file_name} goes back to term {record[1]}")
+                raise CorruptError(f"journal {self._file_name} regresses to term {record[1]}")
             self._term, self._vote = record[1], record[2]
 
     def image(self) -> LogImage:
-        """The log."""
+        """Return the rebuilt log."""
         if not self._entries:
-            raise CorruptError(f"the journal {self._file_name} has no entries")
+            raise CorruptError(f"journal {self._file_name} has no entries")
         return LogImage(self._term, self._vote, tuple(self._entries), self._snapshot_index)
 
 
 def _decode_records(name: str, payload: bytes) -> list[Any]:
     try:
         records = msgpack.unpackb(payload, max_bin_len=len(payload))
-    except Exception as error:  # msgpack raises half a dozen unrelated classes
-        raise CorruptError(f"the journal {name} holds what are no records") from error
+    except Exception as error:  # msgpack raises several unrelated exception types
+        raise CorruptError(f"journal {name} contains malformed records") from error
     if type(records) is not list:
-        raise CorruptError(f"the journal {name} holds what are no records")
+        raise CorruptError(f"journal {name} contains malformed records")
     return records
 
 
@@ -362,7 +363,7 @@ def _is_record(record: Any) -> bool:
 
 
 def _merge_snapshot(image: LogImage, snapshot: Snapshot | None) -> LogImage:
-    """The log after a snapshot that is newer than the journal knows (a crash came between the two)."""
+    """Reconcile the log with a newer snapshot, left by a crash before the journal was rewritten."""
     if snapshot is None or snapshot.index == image.snapshot_index:
         return image
     first = image.entries[0][1]
@@ -376,7 +377,7 @@ def _merge_snapshot(image: LogImage, snapshot: Snapshot | None) -> LogImage:
 
 
 def _group_by_frame(entries: tuple[Entry, ...]) -> list[list[Record]]:
-    """Entries as records, in groups of about one frame."""
+    """Convert entries to records, grouped into frames of about `_BASE_FRAME_SIZE`."""
     groups: list[list[Record]] = [[]]
     size = 0
     for command, index, term in entries:

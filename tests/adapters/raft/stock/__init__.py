@@ -1,6 +1,6 @@
-"""Each defect of stock pysyncobj 0.3.17, shown on stock pysyncobj and absent from ours by the same script.
+"""Defects of stock pysyncobj 0.3.17, each reproduced on it and shown to be absent from swarmpy's core.
 
-`harness.py` is the stage: a clock, chance and FIFO links that a script moves by hand. `stock.py` and `ours.py`
-are the two casts. Every scenario has two tests: the one on the stock library asserts that the defect is
-there, so that it documents why our core differs and fails the day the premise is wrong.
+`harness.py` provides a scripted clock, random source and FIFO links. `stock.py` and `ours.py` adapt the two
+implementations. Every scenario has two tests. The stock one asserts that the defect exists, so it documents
+the override and fails if the premise becomes false.
 """

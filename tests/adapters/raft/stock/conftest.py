@@ -1,4 +1,4 @@
-"""The two casts as fixtures: `stock` may unpickle and sees the world's clock, `ours` may not."""
+"""Fixtures for the two implementations. Only `stock` may unpickle, and its clock is patched."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.adapters.raft.stock.ours import OurCast
 from tests.adapters.raft.stock.stock import StockCast, patches
 
 Stage = Callable[..., World]
-"""Makes a world: the founders' names, and knobs."""
+"""Creates a cluster from the initial members' names and options."""
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def stock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pickle_allowed: None)
         return made[-1]
 
     with warnings.catch_warnings():
-        # It never closes the file of its term and vote.
+        # pysyncobj never closes its term and vote file.
         warnings.simplefilter("ignore", ResourceWarning)
         yield stage
         for state in made:

@@ -1,4 +1,4 @@
-"""The stage: time, links and members that a scenario moves by hand. No threads, no sockets, no real clock."""
+"""A scripted harness for time, links and members, without threads, sockets or a real clock."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Any, Protocol
 Message = dict[str, Any]
 
 CHANCE = {name: number / 10 for number, name in enumerate("abcdefgh")}
-"""What members draw, always: `a` is the first to lose patience, then `b`, …"""
+"""Each member's fixed random value: `a` times out first, then `b`, and so on."""
 
 
 class Actor(Protocol):
-    """A member of either cast."""
+    """A member of either implementation."""
 
     name: str
     failure: Exception | None
@@ -26,14 +26,14 @@ class Actor(Protocol):
     def down(self, peer: str) -> None: ...
     def die(self) -> None: ...
 
-    # what clients do
+    # client operations
     def propose(self, value: bytes, done: Callable[[str], None]) -> None: ...
     def read(self, done: Callable[[list[bytes] | None], None]) -> None: ...
     def add(self, name: str) -> None: ...
     def remove(self, name: str) -> None: ...
     def compact(self) -> None: ...
 
-    # what is seen
+    # observations
     @property
     def values(self) -> list[bytes]: ...
     @property
@@ -52,7 +52,7 @@ class Actor(Protocol):
 
 
 class Cast(Protocol):
-    """How members are made, and how messages of one meaning look in this implementation."""
+    """An implementation under test: creates its members and builds its messages."""
 
     def make(self, state: World, name: str, founders: str, *, joins: bool) -> Actor: ...
     def is_snapshot(self, message: Message) -> bool: ...
@@ -63,7 +63,7 @@ class Cast(Protocol):
 
 
 class World:
-    """A cluster of founders that may also gain members. Knobs are read by the casts."""
+    """A cluster of initial members that can gain more. `knobs` are options for the implementation."""
 
     STEP = 0.02
 
@@ -95,7 +95,7 @@ class World:
         return member
 
     def crash(self, name: str) -> None:
-        """kill -9."""
+        """Simulate kill -9."""
         for other in sorted(self.members):
             self.disconnect(name, other)
         self.members.pop(name).die()
@@ -121,7 +121,7 @@ class World:
             self.connect(name, other)
 
     def disconnect(self, one: str, other: str) -> None:
-        """What is on its way is lost."""
+        """Close the link, dropping the messages in flight."""
         pair = frozenset((one, other))
         if pair in self.connected:
             self.connected.discard(pair)
@@ -130,7 +130,7 @@ class World:
                 self.members[me].down(peer)
 
     def block(self, sources: str, targets: str, *, one_way: bool = False) -> None:
-        """Messages vanish; the connections seem to work."""
+        """Drop messages while the connections appear to be up."""
         for source in sources:
             for target in targets:
                 self.blocked.add((source, target))
@@ -138,14 +138,14 @@ class World:
                     self.blocked.add((target, source))
 
     def hold(self, source: str, target: str) -> None:
-        """Messages queue until `pass_on`."""
+        """Queue messages until `pass_on` is called."""
         self.held.add((source, target))
 
     def release(self) -> None:
         self.held.clear()
 
     def send(self, source: str, target: str, message: Message) -> None:
-        """From a member's transport."""
+        """Accept a message from a member's transport."""
         if frozenset((source, target)) not in self.connected or (source, target) in self.blocked:
             return
         seen = self.tap(source, target, message)
@@ -154,7 +154,7 @@ class World:
             self.links.setdefault((source, target), deque()).append(seen)
 
     def pass_on(self, source: str, target: str, count: int = 1) -> int:
-        """Deliver messages of one link, the oldest first; how many there were."""
+        """Deliver up to `count` of a link's messages, oldest first, and return how many were delivered."""
         queue = self.links.get((source, target), deque())
         done = 0
         while queue and done < count:
@@ -183,7 +183,7 @@ class World:
             self.step()
 
     def leader(self, among: str = "") -> str:
-        """Wait for a leader of the newest term among these members that has committed its first entry."""
+        """Wait until one of `among` leads the latest term and has committed its first entry."""
         names = among or "".join(sorted(self.members))
 
         def leaders() -> list[str]:
@@ -203,21 +203,21 @@ class World:
             self[name].propose(value, heard.append)
 
     def commit(self, name: str, *values: bytes) -> None:
-        """Propose, and wait until all are acknowledged."""
+        """Propose `values` and wait until all are acknowledged."""
         self.propose(name, *values)
         self.until(lambda: all("SUCCESS" in self.outcomes[value] for value in values))
 
     @property
     def acked(self) -> list[bytes]:
-        """What clients believe to be stored."""
+        """The values acknowledged to clients."""
         return [value for value, heard in self.outcomes.items() if "SUCCESS" in heard]
 
     def lost(self, name: str) -> list[bytes]:
-        """What was acknowledged and is not in the state of this member."""
+        """Return the acknowledged values that are missing from this member's state."""
         return [value for value in self.acked if value not in self[name].values]
 
     def read(self, name: str) -> list[list[bytes] | None]:
-        """A read; what it answers is in the list, if it answers."""
+        """Start a read, and return a list that receives its result, if any."""
         answers: list[list[bytes] | None] = []
         self[name].read(answers.append)
         return answers

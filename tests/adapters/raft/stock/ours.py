@@ -1,4 +1,4 @@
-"""Our cast: the daemon's own driver, core and store, with turns taken when the script says so."""
+"""swarmpy's driver, core and store under the harness, which triggers each iteration."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NEVER = 10**9
 
 
 class InlineDisk(MemDisk):
-    """A disk in memory that works at once."""
+    """An in-memory disk that runs jobs inline."""
 
     async def run_blocking(self, job: Callable[[], Any]) -> Any:
         return job()
@@ -46,7 +46,7 @@ class LinkTransport:
         self.state.disconnect(self.name, peer)
 
     def set_members(self, addresses: Mapping[str, str]) -> None:
-        """The script dials."""
+        """Do nothing: the scenario makes the connections."""
 
 
 class OurMember:
@@ -73,7 +73,7 @@ class OurMember:
             chunk_bytes=state.knobs.get("chunk", 2**16),
             snapshot_entries=NEVER,
             keep_entries=0,
-            snapshot_retry=0.01,  # the driver sleeps for it in real time, which the script does not count
+            snapshot_retry=0.01,  # the driver sleeps in real time, not in harness time
         )
         with surroundings:
             self.core = Core(
@@ -84,7 +84,7 @@ class OurMember:
         self.joining: list[str] = []
 
     def tick(self) -> None:
-        """A turn of the driver, and what it left to be done in the background."""
+        """Run one driver iteration and its background work."""
         if self.failure is not None:
             return
         self._add()
@@ -93,7 +93,7 @@ class OurMember:
             while self.driver._background:
                 self.loop.run_until_complete(asyncio.gather(*self.driver._background))
         except Exception as error:
-            # The daemon stops its log here.
+            # The daemon would stop its log here.
             self.failure = error
 
     def receive(self, source: str, message: Message) -> None:
@@ -111,7 +111,7 @@ class OurMember:
         self.driver.on_disconnected(peer)
 
     def die(self) -> None:
-        """kill -9 and power loss at once."""
+        """Simulate kill -9 plus power loss."""
         self.disk.crash()
 
     def propose(self, value: bytes, done: Callable[[str], None]) -> None:
@@ -127,7 +127,7 @@ class OurMember:
         self.driver.post(lambda: self.core.read(told))
 
     def add(self, name: str) -> None:
-        """As RaftLog.add_member: a learner first, a voter when it has caught up."""
+        """Add a learner and promote it once it has caught up, like `RaftLog.add_member`."""
         self.joining.append(name)
         self.driver.change_membership(
             (lambda m: m.with_member(RaftMember(name, name, voter=False)), lambda *_: None)

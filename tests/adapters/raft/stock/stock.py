@@ -1,4 +1,4 @@
-"""The stock cast: pysyncobj.SyncObj as it is installed, on the world's clock, chance and links."""
+"""Unmodified `pysyncobj.SyncObj` on the harness's clock, random source and links."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REASONS = {getattr(FAIL_REASON, name): name for name in dir(FAIL_REASON) if name
 
 
 class Surroundings:
-    """What stands where the stock module reaches for its clock, its chance and its poller."""
+    """Replacements for the stock module's clock, random source and poller."""
 
     now: Callable[[], float] = staticmethod(lambda: 1000.0)
     name = "a"
@@ -39,7 +39,7 @@ class NoPoller:
 
 
 class LinkTransport(Transport):
-    """pysyncobj's transport over the world's links: known peers only, like its TCP transport."""
+    """A pysyncobj transport over the harness's links. Like the TCP transport, it accepts only known peers."""
 
     ready = True
 
@@ -115,7 +115,7 @@ class StockMember:
         return getattr(self.obj, f"_SyncObj__{field}")
 
     def tick(self) -> None:
-        """As pysyncobj's own thread does it: what a turn raises is noted, and the next turn comes."""
+        """Tick like pysyncobj's own thread, which logs an exception and continues."""
         self._enter()
         try:
             self.obj.doTick(0.0)
@@ -127,7 +127,7 @@ class StockMember:
             self.deliver(source, message)
 
     def deliver(self, source: str, message: Message) -> None:
-        """What was already read from the connection when the peer was dropped."""
+        """Deliver a message that was already read from the connection when the peer was dropped."""
         self._enter()
         try:
             self.transport._onMessageReceived(RaftNode(source), message)
@@ -142,14 +142,14 @@ class StockMember:
         self.transport._onNodeDisconnected(RaftNode(peer))
 
     def die(self) -> None:
-        """What it wrote stays, as after kill -9: the kernel has it."""
+        """Simulate kill -9: written data survives in the page cache."""
         self._get("raftLog")._destroy()
 
     def propose(self, value: bytes, done: Callable[[str], None]) -> None:
         self.obj.put(value, callback=lambda _result, reason: done(REASONS[reason]))
 
     def read(self, done: Callable[[list[bytes] | None], None]) -> None:
-        """All that stock pysyncobj offers: ask whether it leads, and read."""
+        """Read in the only way that stock pysyncobj offers: check for leadership, then read local state."""
         done(list(self.obj.values) if self.obj._isLeader() else None)
 
     def add(self, name: str) -> None:
@@ -208,7 +208,7 @@ class StockCast:
         return {**message, "serialized": (bytes(len(data)), first, last)}
 
     def answer(self, term: int, next_index: int) -> Message:
-        """There is no place for the term."""
+        """Build a reply. The stock format has no term field."""
         return {"type": "next_node_idx", "next_node_idx": next_index, "reset": False, "success": True}
 
     def vote_request(self, term: int, last_index: int, last_term: int) -> Message:
@@ -224,7 +224,7 @@ class StockCast:
 
 
 def patches() -> dict[str, Any]:
-    """What to replace in pysyncobj.syncobj, and nothing else of it."""
+    """Return the only globals of `pysyncobj.syncobj` that are patched."""
     assert Path(pysyncobj.syncobj.__file__).name == "syncobj.py"
     return {
         "monotonicTime": Surroundings.clock,

@@ -1,4 +1,4 @@
-"""What becomes of a command: applied once, answered once."""
+"""Each command is applied once and gets one reply."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_stock_applies_twice(stock: Stage) -> None:
 def test_ours_applies_once(ours: Stage) -> None:
     state = a_callback_that_raises(ours("abc"))
     assert state["a"].values == [b"once"]
-    # No callback of the log raises; if one did, the member would stop, and come back with everything once.
+    # The log's callbacks never raise. If one did, the member would stop and recover with no duplicates.
     state.crash("a")
     state.leader("bc")
     state.start("a")
@@ -42,7 +42,7 @@ def test_ours_applies_once(ours: Stage) -> None:
     assert all(member.values == [b"once"] for member in state.members.values())
 
 
-# ---------------------------------------------------------------- a machine that raises
+# ---------------------------------------------------------------- a state machine that raises
 
 
 def a_poisonous_entry(state: World) -> World:
@@ -54,7 +54,7 @@ def a_poisonous_entry(state: World) -> World:
     return state
 
 
-def test_stock_is_stuck_on_every_member(stock: Stage) -> None:
+def test_stock_poison_entry_blocks_every_member(stock: Stage) -> None:
     state = a_poisonous_entry(stock("abc"))
     assert b"after" not in state.acked
     assert all(member.applied_index < member.commit_index for member in state.members.values())
@@ -62,7 +62,7 @@ def test_stock_is_stuck_on_every_member(stock: Stage) -> None:
     assert all(isinstance(member.failure, RuntimeError) for member in state.members.values())
 
 
-def test_ours_answers_it_and_goes_on(ours: Stage) -> None:
+def test_ours_poison_entry_fails_and_log_continues(ours: Stage) -> None:
     state = a_poisonous_entry(ours("abc"))
     assert state.outcomes[b"raise"] == ["FAILED"]
     assert all(member.values == [b"before", b"raise", b"after"] for member in state.members.values())
@@ -72,7 +72,7 @@ def test_ours_answers_it_and_goes_on(ours: Stage) -> None:
 
 
 def a_command_to_a_follower(state: World) -> World:
-    """The connection to the leader breaks and comes back while the command is on its way."""
+    """The connection to the leader drops and recovers while the command is in flight."""
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"x")
@@ -88,13 +88,13 @@ def a_command_to_a_follower(state: World) -> World:
     return state
 
 
-def test_stock_never_answers(stock: Stage) -> None:
+def test_stock_forwarded_command_hangs(stock: Stage) -> None:
     state = a_command_to_a_follower(stock("abc"))
     assert state.outcomes[b"forwarded"] == []
     assert b"forwarded" not in state["a"].values
 
 
-def test_ours_says_at_once_that_it_does_not_lead(ours: Stage) -> None:
+def test_ours_follower_rejects_command_immediately(ours: Stage) -> None:
     state = a_command_to_a_follower(ours("abc"))
     assert state.outcomes[b"forwarded"] == ["NOT_LEADER"]
 
@@ -103,7 +103,7 @@ def test_ours_says_at_once_that_it_does_not_lead(ours: Stage) -> None:
 
 
 def a_snapshot_passes_a_waiter(state: World) -> World:
-    """a's own write is committed by b's leadership while a is away: a learns of it by a snapshot."""
+    """A write by a is committed under b while a is partitioned, and reaches a in a snapshot."""
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"common")
@@ -126,11 +126,11 @@ def a_snapshot_passes_a_waiter(state: World) -> World:
     return state
 
 
-def test_stock_never_answers_the_waiter(stock: Stage) -> None:
+def test_stock_waiter_skipped_by_snapshot_hangs(stock: Stage) -> None:
     state = a_snapshot_passes_a_waiter(stock("abc"))
     assert state.outcomes[b"mine"] == []
 
 
-def test_ours_answers_the_waiter(ours: Stage) -> None:
+def test_ours_waiter_skipped_by_snapshot_completes(ours: Stage) -> None:
     state = a_snapshot_passes_a_waiter(ours("abc"))
     assert len(state.outcomes[b"mine"]) == 1

@@ -1,4 +1,4 @@
-"""What a crash, a power cut or a damaged file does to what was acknowledged and promised."""
+"""Durability of entries and votes across crashes, power loss and file corruption."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.adapters.raft.stock.harness import World, numbered
 
 
 class InlineFiles(FileDisk):
-    """Real files and real syncs, in the thread of the test."""
+    """Real files and syncs, run in the test's thread."""
 
     async def run_blocking(self, job: Callable[[], Any]) -> Any:
         return job()
@@ -39,7 +39,7 @@ class InlineFiles(FileDisk):
 
 @pytest.fixture
 def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What reaches the disk, in order: "write" and "sync"."""
+    """Record disk operations in order, as "write" and "sync"."""
     seen: list[str] = []
 
     class Map(mmap.mmap):
@@ -72,11 +72,11 @@ def sixty_writes_and_an_election(state: World) -> World:
     return state
 
 
-def test_stock_syncs_nothing_at_all(stock: Stage, steps: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stock_never_syncs(stock: Stage, steps: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     real = FileJournal._destroy
 
     def close(self: FileJournal) -> None:
-        # The only flush there is. A process that is killed does not come here.
+        # This is the only flush, and a killed process never reaches it.
         before = len(steps)
         real(self)
         assert steps[before:] == ["sync"]
@@ -89,20 +89,22 @@ def test_stock_syncs_nothing_at_all(stock: Stage, steps: list[str], monkeypatch:
 
 
 def on_disk(root: Path, name: str) -> LogImage:
-    """What a member would find if it started now."""
+    """Return the log that a member would recover if it started now."""
     store = LogStore(FileDisk(root / name), "raft", PlaintextEncryptor(), name)
     newest = max((root / name / "raft" / "journal").glob("*.log"))
     return store._replay(int(newest.stem, 16))
 
 
-def test_ours_syncs_before_it_speaks(ours: Stage, steps: list[str], tmp_path: Path) -> None:
+def test_ours_syncs_before_sending(ours: Stage, steps: list[str], tmp_path: Path) -> None:
     state = ours("abc", disks={name: InlineFiles(tmp_path / name) for name in "abc"})
     promises: list[str] = []
     broken: list[str] = []
 
     def watch(source: str, target: str, message: dict[str, Any]) -> dict[str, Any]:
-        """Whatever a message promises is in the sender's file, and nothing of the file is unsynced. A leader's
-        entries promise nothing of its own disk but the term, and that what they call committed is there."""
+        """Check that everything a message promises is synced in the sender's journal.
+
+        A leader's AppendEntries promises only its term and the entries up to its commit index.
+        """
         kept, ahead = True, message["type"] == "append_entries"
         found = on_disk(tmp_path, source)
         if message["type"] == "next_node_idx" and message["success"]:
@@ -129,11 +131,13 @@ def test_ours_syncs_before_it_speaks(ours: Stage, steps: list[str], tmp_path: Pa
     state.close()
 
 
-# ---------------------------------------------------------------- a damaged file of term and vote
+# ---------------------------------------------------------------- a corrupt term and vote file
 
 
 def voting_twice(state: World, damage: Callable[[], None]) -> list[str]:
-    """c votes for b in term 5; its file is damaged while it is down; a asks for the same term. Who got a vote."""
+    """Return the candidates that c votes for in term 5: b requests, c's file is damaged offline, a
+    requests.
+    """
     state.boot()
     state["c"].receive("b", state.cast.vote_request(5, 100, 4))
     state.crash("c")
@@ -151,7 +155,7 @@ def test_stock_votes_twice_in_a_term(stock: Stage, tmp_path: Path) -> None:
     assert voting_twice(stock("abc", files=True), damage) == ["b", "a"]
 
 
-def test_stock_votes_once_with_a_whole_file(stock: Stage) -> None:
+def test_stock_votes_once_with_intact_file(stock: Stage) -> None:
     assert voting_twice(stock("abc", files=True), lambda: None) == ["b"]
 
 
@@ -160,26 +164,28 @@ def test_ours_votes_once(ours: Stage) -> None:
 
 
 @pytest.mark.parametrize("place", [0.001, 0.5, 0.999])
-def test_ours_does_not_start_with_a_damaged_journal(ours: Stage, place: float) -> None:
+def test_ours_does_not_start_with_corrupt_journal(ours: Stage, place: float) -> None:
     state = ours("abc")
     with pytest.raises(CorruptError, match="remove"):
         voting_twice(state, lambda: flip(state.knobs["disks"]["c"], ".log", place))
 
 
 def flip(disk: MemDisk, suffix: str, place: float) -> None:
-    """One bit, somewhere in the newest file of this kind."""
+    """Flip one bit in the newest file with this suffix."""
     name = max(name for name in disk.names if name.endswith(suffix))
     data = bytearray(disk.read(name))
     data[int(len(data) * place)] ^= 1
     disk.replace(name, bytes(data))
 
 
-# ---------------------------------------------------------------- a commit index from before the power cut
+# ---------------------------------------------------------------- a stale commit index after power loss
 
 
 def everybody_loses_the_tail(state: World, save: Callable[[], None], restore: Callable[[], None]) -> World:
-    """The newest pages of every journal are lost in a power cut, the small file beside it is not. Then a leads
-    again, alone, and gets writes."""
+    """Every journal loses its newest pages in a power loss, but its metadata file does not.
+
+    Then a becomes the leader again, is isolated, and receives writes.
+    """
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"first")
@@ -200,7 +206,7 @@ def everybody_loses_the_tail(state: World, save: Callable[[], None], restore: Ca
     return state
 
 
-def test_stock_commits_what_nobody_else_has(stock: Stage, tmp_path: Path) -> None:
+def test_stock_commits_unreplicated_entries(stock: Stage, tmp_path: Path) -> None:
     def each(source: str, target: str) -> None:
         for name in "abc":
             shutil.copy(tmp_path / name / source, tmp_path / name / target)
@@ -211,7 +217,7 @@ def test_stock_commits_what_nobody_else_has(stock: Stage, tmp_path: Path) -> Non
     assert state.acked == numbered("alone", 3)
 
 
-def test_ours_believes_no_commit_index_from_before(ours: Stage) -> None:
+def test_ours_ignores_commit_index_from_before_restart(ours: Stage) -> None:
     state = ours("abc")
     kept: dict[str, bytes] = {}
 
@@ -232,10 +238,10 @@ def journal_of(disk: MemDisk) -> str:
     return max(name for name in disk.names if name.endswith(".log"))
 
 
-# ---------------------------------------------------------------- a crash while the journal is trimmed
+# ---------------------------------------------------------------- a crash during compaction
 
 
-def test_stock_loses_the_tail_in_the_middle_of_a_trim(
+def test_stock_loses_tail_on_crash_during_compaction(
     stock: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal = FileJournal(str(tmp_path / "journal"))
@@ -257,7 +263,7 @@ def test_stock_loses_the_tail_in_the_middle_of_a_trim(
     again._destroy()
 
 
-def test_ours_keeps_the_tail_whichever_operation_is_the_last() -> None:
+def test_ours_keeps_tail_at_every_crash_point() -> None:
     entries = tuple((b"\x00%d" % index, index, 1) for index in range(2, 101))
     operations = 0
     while True:
@@ -279,11 +285,11 @@ def test_ours_keeps_the_tail_whichever_operation_is_the_last() -> None:
     assert operations >= 4
 
 
-# ---------------------------------------------------------------- a crash between the snapshot and the trim
+# ---------------------------------------------------------------- a crash between snapshot and compaction
 
 
 def a_crash_before_the_trim(state: World, snapshot: Callable[[], None]) -> World:
-    """The snapshot lies on the disk, the journal is not trimmed yet, writes go on; then the process is killed."""
+    """Kill the process after a snapshot and further writes, but before the journal is compacted."""
     state.boot()
     assert state.leader() == "a"
     state.commit("a", *numbered("before", 10))
@@ -296,14 +302,14 @@ def a_crash_before_the_trim(state: World, snapshot: Callable[[], None]) -> World
     return state
 
 
-def test_stock_throws_the_journal_away(stock: Stage, tmp_path: Path) -> None:
+def test_stock_discards_journal(stock: Stage, tmp_path: Path) -> None:
     state = SERIALIZER_STATE.NOT_SERIALIZING
     cluster_state = stock("a", files=True, serialize_checker=lambda: state)
 
     def snapshot() -> None:
         nonlocal state
         cluster_state["a"].compact()
-        # As with a forked child that has renamed its file and was not waited for yet.
+        # Simulate a forked child that has renamed its file but has not been reaped.
         state = SERIALIZER_STATE.SERIALIZING
 
     a_crash_before_the_trim(cluster_state, snapshot)
@@ -311,7 +317,7 @@ def test_stock_throws_the_journal_away(stock: Stage, tmp_path: Path) -> None:
     assert cluster_state.lost("a") == numbered("after", 20)
 
 
-def test_ours_joins_the_snapshot_and_the_journal(ours: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ours_merges_snapshot_and_journal(ours: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     state = ours("a")
 
     def snapshot() -> None:
@@ -324,7 +330,7 @@ def test_ours_joins_the_snapshot_and_the_journal(ours: Stage, monkeypatch: pytes
     assert state["a"].values == numbered("before", 10) + numbered("after", 20)
 
 
-# ---------------------------------------------------------------- damaged records and snapshots
+# ---------------------------------------------------------------- corrupt records and snapshots
 
 
 def restarted(state: World, damage: Callable[[], None]) -> World:
@@ -352,7 +358,7 @@ def test_stock_applies_a_record_with_a_flipped_bit(stock: Stage, tmp_path: Path)
     assert state["a"].values.count(b"v6") == 2
 
 
-def test_ours_refuses_a_record_with_a_flipped_bit(ours: Stage) -> None:
+def test_ours_rejects_record_with_flipped_bit(ours: Stage) -> None:
     state = ours("a")
 
     def damage() -> None:
@@ -365,8 +371,8 @@ def test_ours_refuses_a_record_with_a_flipped_bit(ours: Stage) -> None:
         restarted(state, damage)
 
 
-def test_ours_refuses_a_bit_flipped_anywhere(ours: Stage) -> None:
-    """Term and vote, entries, frames and their padding: what was synced once is found whole or refused."""
+def test_ours_rejects_flipped_bit_anywhere(ours: Stage) -> None:
+    """Synced data (term, vote, entries, frames, padding) is either recovered intact or rejected."""
     state = ours("abc").boot()
     state.leader()
     for value in numbered("v", 5):
@@ -389,7 +395,7 @@ def test_ours_refuses_a_bit_flipped_anywhere(ours: Stage) -> None:
     assert refused == len(range(0, len(data), 11)) > 200
 
 
-def test_stock_leads_with_an_empty_state_when_the_snapshot_is_damaged(stock: Stage, tmp_path: Path) -> None:
+def test_stock_leads_with_empty_state_after_corrupt_snapshot(stock: Stage, tmp_path: Path) -> None:
     state = restarted(
         stock("a", files=True, compacted=True),
         lambda: (tmp_path / "a" / "dump").write_bytes(b"\x00" * 100) and None,
@@ -399,7 +405,7 @@ def test_stock_leads_with_an_empty_state_when_the_snapshot_is_damaged(stock: Sta
 
 
 @pytest.mark.parametrize("place", [0.01, 0.3, 0.5, 0.7, 0.99])
-def test_ours_refuses_a_damaged_snapshot(ours: Stage, place: float) -> None:
+def test_ours_rejects_corrupt_snapshot(ours: Stage, place: float) -> None:
     state = ours("a", compacted=True)
     with pytest.raises(CorruptError, match="remove"):
         restarted(state, lambda: flip(state.knobs["disks"]["a"], ".img", place))

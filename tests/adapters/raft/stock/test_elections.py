@@ -1,4 +1,4 @@
-"""Who leads, and what a leader that is none any more may still say."""
+"""Elections, and stale reads from a deposed leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.adapters.raft.stock.harness import World
 
 
 def a_deaf_member(state: World) -> int:
-    """c can be heard and hears nothing, for 30 seconds. By how much the terms grow."""
+    """Return how much the term grows when c can send but not receive for 30 seconds."""
     state.boot()
     state.leader()
     state.commit("a", b"x")
@@ -21,21 +21,21 @@ def a_deaf_member(state: World) -> int:
     return max(member.term for member in state.members.values()) - before
 
 
-def test_stock_a_deaf_member_drives_the_term_up(stock: Stage) -> None:
+def test_stock_one_way_partition_raises_term(stock: Stage) -> None:
     assert a_deaf_member(stock("abc")) > 10
 
 
-def test_ours_a_deaf_member_moves_no_term(ours: Stage) -> None:
+def test_ours_one_way_partition_keeps_term(ours: Stage) -> None:
     state = ours("abc")
     assert a_deaf_member(state) == 0
     assert state["a"].leads
 
 
-# ---------------------------------------------------------------- votes without a voter
+# ---------------------------------------------------------------- duplicate votes
 
 
 def the_same_vote_three_times(state: World) -> World:
-    """Of five members, b alone hears the candidate a, and its answers arrive three times."""
+    """Of five members only b receives a's vote request, and b's replies are delivered three times."""
     state.boot()
     state.block("a", "cde")
 
@@ -45,13 +45,13 @@ def the_same_vote_three_times(state: World) -> World:
         return message
 
     state.tap = thrice
-    # The others would elect one of themselves; here nobody but a and b speaks.
+    # Silence the others, or they would elect a leader of their own.
     state.block("cde", "bcde")
     state.run(1.3)
     return state
 
 
-def test_stock_two_of_five_make_a_leader(stock: Stage) -> None:
+def test_stock_two_of_five_elect_a_leader(stock: Stage) -> None:
     assert the_same_vote_three_times(stock("abcde"))["a"].leads
 
 
@@ -83,7 +83,7 @@ def test_stock_an_isolated_leader_serves_stale_reads_for_half_a_minute(stock: St
     assert state.now - begin > 25
 
 
-def test_ours_an_isolated_leader_answers_no_read(ours: Stage) -> None:
+def test_ours_isolated_leader_serves_no_reads(ours: Stage) -> None:
     state = ours("abc").boot()
     state.leader()
     state.commit("a", b"old")
@@ -97,8 +97,8 @@ def test_ours_an_isolated_leader_answers_no_read(ours: Stage) -> None:
     assert answers == [None]
 
 
-def test_ours_a_read_through_the_majority_is_answered(ours: Stage) -> None:
-    """The test above can fail: without the cut the same read is answered."""
+def test_ours_read_with_quorum_succeeds(ours: Stage) -> None:
+    """Control for the previous test: without the partition, the same read succeeds."""
     state = ours("abc").boot()
     state.leader()
     state.commit("a", b"old")

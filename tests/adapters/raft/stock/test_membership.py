@@ -1,4 +1,4 @@
-"""Changing who takes part."""
+"""Membership changes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.adapters.raft.stock.harness import World
 
 
 def a_partitioned_leader_adds_two(state: World) -> World:
-    """a is cut off from b and c, and adds d and e, which only it can reach. Both sides try to write."""
+    """a is partitioned from b and c, and adds d and e, which only it can reach. Both sides try to write."""
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"x")
@@ -45,8 +45,8 @@ def test_ours_one_side_acknowledges(ours: Stage) -> None:
     assert b"left" not in state.acked
 
 
-def test_ours_two_changes_in_a_row_are_both_made(ours: Stage) -> None:
-    """The test above can fail: with a majority the same two changes go through, one after the other."""
+def test_ours_consecutive_changes_both_succeed(ours: Stage) -> None:
+    """Control for the previous test: with a quorum, the same two changes succeed in sequence."""
     state = ours("abc").boot()
     state.leader()
     for name in "de":
@@ -56,11 +56,11 @@ def test_ours_two_changes_in_a_row_are_both_made(ours: Stage) -> None:
     state.until(lambda: state["d"].voters == state["e"].voters == set("abcde"))
 
 
-# ---------------------------------------------------------------- the base of the membership
+# ---------------------------------------------------------------- membership after a restart
 
 
 def a_member_restarts_with_old_arguments(state: World) -> World:
-    """d was added long ago; b restarts, alone, with the arguments of its first start."""
+    """Long after d was added, b restarts in isolation with its original arguments."""
     state.boot()
     assert state.leader() == "a"
     state.start("d", joins=True)
@@ -74,13 +74,13 @@ def a_member_restarts_with_old_arguments(state: World) -> World:
     return state
 
 
-def test_stock_forgets_who_takes_part(stock: Stage) -> None:
+def test_stock_forgets_membership(stock: Stage) -> None:
     state = a_member_restarts_with_old_arguments(stock("abc", files=True, arguments={"d": "abc"}))
     assert state["b"].last_index >= 4
     assert state["b"].voters == set("abc")
 
 
-def test_ours_knows_it_from_the_log(ours: Stage) -> None:
+def test_ours_restores_membership_from_log(ours: Stage) -> None:
     state = a_member_restarts_with_old_arguments(ours("abc"))
     assert state["b"].voters == set("abcd")
 
@@ -99,13 +99,13 @@ def a_lone_leader_adds_somebody_unreachable(state: World) -> World:
     return state
 
 
-def test_stock_is_leaderless_for_ever(stock: Stage) -> None:
+def test_stock_loses_quorum_permanently(stock: Stage) -> None:
     state = a_lone_leader_adds_somebody_unreachable(stock("a"))
     assert not state["a"].leads
     assert b"after" not in state.acked
 
 
-def test_ours_leads_on(ours: Stage) -> None:
+def test_ours_keeps_leadership(ours: Stage) -> None:
     state = a_lone_leader_adds_somebody_unreachable(ours("a"))
     assert state["a"].leads
     assert b"after" in state.acked
@@ -115,7 +115,7 @@ def test_ours_leads_on(ours: Stage) -> None:
     state.until(lambda: state["b"].voters == {"a", "b"})
 
 
-# ---------------------------------------------------------------- what a removed member still says
+# ---------------------------------------------------------------- a late reply from a removed member
 
 
 def a_late_answer_of_a_removed_member(state: World) -> World:
@@ -128,12 +128,12 @@ def a_late_answer_of_a_removed_member(state: World) -> World:
     return state
 
 
-def test_stock_stumbles_over_it(stock: Stage) -> None:
+def test_stock_fails_on_reply_from_removed_member(stock: Stage) -> None:
     state = a_late_answer_of_a_removed_member(stock("abc"))
     assert isinstance(state["a"].failure, KeyError)
 
 
-def test_ours_does_not(ours: Stage) -> None:
+def test_ours_ignores_reply_from_removed_member(ours: Stage) -> None:
     state = a_late_answer_of_a_removed_member(ours("abc"))
     assert state["a"].failure is None
     state.commit("a", b"y")

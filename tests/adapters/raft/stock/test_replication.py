@@ -12,8 +12,10 @@ from tests.adapters.raft.stock.harness import Message, World, numbered
 
 
 def a_deposed_leader_gets_a_snapshot(state: World) -> set[bytes]:
-    """a is cut off with five writes that nobody else has; b leads on and compacts; a returns slowly. Whatever
-    was in a's state in the meantime."""
+    """Return every value that appears in a's state while it slowly catches up by snapshot.
+
+    a was partitioned with five unreplicated writes while b took over and compacted its log.
+    """
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"common")
@@ -46,7 +48,7 @@ def test_stock_acknowledges_writes_that_the_snapshot_erases(stock: Stage) -> Non
     assert state.lost("a") == state.lost("b") == numbered("orphan", 5)
 
 
-def test_ours_acknowledges_nothing_that_is_lost(ours: Stage) -> None:
+def test_ours_acknowledges_no_erased_writes(ours: Stage) -> None:
     state = ours("abc", chunk_bytes=64)
     assert not a_deposed_leader_gets_a_snapshot(state) & set(numbered("orphan", 5))
     assert any(state.cast.is_snapshot(message) for _, _, message in state.log)
@@ -54,12 +56,14 @@ def test_ours_acknowledges_nothing_that_is_lost(ours: Stage) -> None:
     assert not any("SUCCESS" in state.outcomes[value] for value in numbered("orphan", 5))
 
 
-# ---------------------------------------------------------------- B: acknowledged entries are cut
+# ---------------------------------------------------------------- B: acknowledged entries are truncated
 
 
 def two_refusals_in_flight(state: World, *, flap: bool) -> World:
-    """b missed entries; two heartbeats tell a so, one after the other, and a sends the entries twice. c is away
-    meanwhile; then a dies and c comes back."""
+    """b rejects two heartbeats in a row, so a sends the missing entries twice.
+
+    c is offline meanwhile. Then a crashes and c returns.
+    """
     state.boot()
     assert state.leader() == "a"
     state.disconnect("a", "c")
@@ -79,7 +83,7 @@ def two_refusals_in_flight(state: World, *, flap: bool) -> World:
     for _ in range(2):
         state.pass_on("b", "a")
         state.run(0.14)
-    # Entries arrive one message at a time, until all are acknowledged; then one more that was on its way.
+    # Deliver messages one at a time until all entries are acknowledged, then one more.
     while not set(values) <= set(state.acked) and state.pass_on("a", "b"):
         state.pass_on("b", "a", 100)
         state["a"].tick()
@@ -94,13 +98,13 @@ def two_refusals_in_flight(state: World, *, flap: bool) -> World:
 
 
 @pytest.mark.parametrize("flap", [True, False])
-def test_stock_cuts_what_it_acknowledged(stock: Stage, flap: bool) -> None:
+def test_stock_truncates_acknowledged_entries(stock: Stage, flap: bool) -> None:
     state = two_refusals_in_flight(stock("abc", batch=70), flap=flap)
     assert len(state.lost("b")) >= 5
 
 
 @pytest.mark.parametrize("flap", [True, False])
-def test_ours_keeps_what_it_acknowledged(ours: Stage, flap: bool) -> None:
+def test_ours_keeps_acknowledged_entries(ours: Stage, flap: bool) -> None:
     state = two_refusals_in_flight(ours("abc", batch=7), flap=flap)
     if not flap:
         errors = [
@@ -111,8 +115,10 @@ def test_ours_keeps_what_it_acknowledged(ours: Stage, flap: bool) -> None:
 
 
 def an_old_message_arrives_again(state: World) -> World:
-    """The message that brought the first write comes to b once more after all ten are acknowledged (over a
-    second connection, or sent again by a leader that waited in vain); then a dies. c was away all the time."""
+    """b receives the first write's message again after all ten are acknowledged, then a crashes.
+
+    A second connection or a retransmission can cause this. c is offline throughout.
+    """
     state.boot()
     assert state.leader() == "a"
     state.disconnect("a", "c")
@@ -132,11 +138,11 @@ def an_old_message_arrives_again(state: World) -> World:
     return state
 
 
-def test_stock_cuts_the_log_at_an_old_message(stock: Stage) -> None:
+def test_stock_truncates_log_on_old_message(stock: Stage) -> None:
     assert an_old_message_arrives_again(stock("abc")).lost("c") == numbered("v", 10)[1:]
 
 
-def test_ours_keeps_the_log_at_an_old_message(ours: Stage) -> None:
+def test_ours_keeps_log_on_old_message(ours: Stage) -> None:
     state = an_old_message_arrives_again(ours("abc"))
     assert state.lost("b") == state.lost("c") == []
 
@@ -145,8 +151,10 @@ def test_ours_keeps_the_log_at_an_old_message(ours: Stage) -> None:
 
 
 def a_spoiled_snapshot(state: World) -> World:
-    """As A, with more orphans than new entries and with c cut off later; the snapshot is damaged on its way,
-    after which a and the leader are alone with each other."""
+    """Like A, but with more uncommitted entries than new ones, and c is partitioned later.
+
+    The snapshot is corrupted in transit, after which a and the leader can reach only each other.
+    """
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"common")
@@ -189,11 +197,11 @@ def test_ours_acknowledges_a_snapshot_only_when_it_is_loaded(ours: Stage) -> Non
     assert set(numbered("new", 20)) <= set(state["a"].values)
 
 
-# ---------------------------------------------------------------- answers without a term
+# ---------------------------------------------------------------- replies without a term
 
 
 def an_answer_of_an_earlier_leadership(state: World) -> World:
-    """An answer comes to a, which leads: it was given to an earlier leadership, with a longer log."""
+    """The leader a receives a reply that was sent to an earlier leader with a longer log."""
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"x")
@@ -201,10 +209,10 @@ def an_answer_of_an_earlier_leadership(state: World) -> World:
     return state
 
 
-def test_stock_believes_it(stock: Stage) -> None:
+def test_stock_accepts_stale_reply(stock: Stage) -> None:
     state = an_answer_of_an_earlier_leadership(stock("abc"))
     assert state["a"].matched("b") == 98 > state["a"].last_index
-    # From now on everything counts as being on b, which nobody can reach.
+    # Every new entry now counts as replicated to b, which is unreachable.
     state.disconnect("a", "b")
     state.disconnect("a", "c")
     state.propose("a", b"nowhere else")
@@ -212,14 +220,14 @@ def test_stock_believes_it(stock: Stage) -> None:
     assert b"nowhere else" in state.acked
 
 
-def test_ours_ignores_it(ours: Stage) -> None:
+def test_ours_ignores_stale_reply(ours: Stage) -> None:
     state = an_answer_of_an_earlier_leadership(ours("abc"))
     assert state["a"].matched("b") <= state["a"].last_index
     assert state["a"].failure is None
     state.commit("a", b"y")
 
 
-def test_ours_stops_rather_than_believe_it_of_its_own_term(ours: Stage) -> None:
+def test_ours_stops_on_impossible_reply_in_current_term(ours: Stage) -> None:
     state = ours("abc").boot()
     state.leader()
     state.commit("a", b"x")
@@ -227,7 +235,7 @@ def test_ours_stops_rather_than_believe_it_of_its_own_term(ours: Stage) -> None:
     assert isinstance(state["a"].failure, SafetyError)
 
 
-# ---------------------------------------------------------------- a large entry in pieces
+# ---------------------------------------------------------------- a large entry in chunks
 
 
 def an_entry_of_nearly_two_pieces(state: World, size: int) -> World:
@@ -239,12 +247,12 @@ def an_entry_of_nearly_two_pieces(state: World, size: int) -> World:
 
 
 def _sizes(batch: int) -> list[int]:
-    """Pickling adds 60 bytes or so: the command is just below two batches, its pickle above."""
+    """Return command sizes just under two batches, which pickling (about 60 bytes) pushes over."""
     return [2 * batch - below for below in (60, 80)]
 
 
 @pytest.mark.parametrize("size", _sizes(4096))
-def test_stock_ends_a_large_entry_twice_and_never_replicates_it(stock: Stage, size: int) -> None:
+def test_stock_never_replicates_large_entry(stock: Stage, size: int) -> None:
     state = an_entry_of_nearly_two_pieces(stock("abc", batch=4096), size)
 
     def finish(message: Message) -> bool:
@@ -256,7 +264,7 @@ def test_stock_ends_a_large_entry_twice_and_never_replicates_it(stock: Stage, si
 
 
 @pytest.mark.parametrize("size", _sizes(4096))
-def test_ours_replicates_it(ours: Stage, size: int) -> None:
+def test_ours_replicates_large_entry(ours: Stage, size: int) -> None:
     state = an_entry_of_nearly_two_pieces(ours("abc", batch=4096), size)
     assert state.acked == [b"x" * size]
     assert state.lost("b") == state.lost("c") == []

@@ -1,4 +1,4 @@
-"""Bytes that run code when they are unpickled, at each place where stock pysyncobj reads bytes, and at ours."""
+"""Pickles that run code, fed to every input of stock pysyncobj and of swarmpy's core."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def defused() -> None:
 
 
 def entry(state: World, command: bytes) -> dict[str, Any]:
-    """An append_entries of b, which leads term 9, with one entry that is committed."""
+    """Return an AppendEntries from b, the leader of term 9, with one committed entry."""
     return {
         "type": "append_entries", "term": 9, "commit_index": 2, "prevLogIdx": 1, "prevLogTerm": 0,
         "entries": [(command, 2, 9)],
@@ -54,7 +54,7 @@ def entry(state: World, command: bytes) -> dict[str, Any]:
 # ---------------------------------------------------------------- stock
 
 
-def test_stock_unpickles_every_frame_of_anybody(stock: Stage) -> None:
+def test_stock_unpickles_frames_from_any_client(stock: Stage) -> None:
     connection = TcpConnection(poller=None)
     data = zlib.compress(BOMB)
     connection._TcpConnection__readBuffer = struct.pack("i", len(data)) + data
@@ -62,7 +62,7 @@ def test_stock_unpickles_every_frame_of_anybody(stock: Stage) -> None:
     assert EXPLODED
 
 
-def test_stock_unpickles_the_file_of_term_and_vote(stock: Stage, tmp_path: Path) -> None:
+def test_stock_unpickles_term_and_vote_file(stock: Stage, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "journal.meta").write_bytes(BOMB)
     state = stock("abc", files=True)
@@ -71,7 +71,7 @@ def test_stock_unpickles_the_file_of_term_and_vote(stock: Stage, tmp_path: Path)
     assert EXPLODED
 
 
-def test_stock_unpickles_the_snapshots_file(stock: Stage, tmp_path: Path) -> None:
+def test_stock_unpickles_snapshot_file(stock: Stage, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "dump").write_bytes(gzip.compress(BOMB, mtime=0))
     state = stock("abc", files=True)
@@ -79,7 +79,7 @@ def test_stock_unpickles_the_snapshots_file(stock: Stage, tmp_path: Path) -> Non
     assert EXPLODED
 
 
-def test_stock_unpickles_a_snapshot_that_is_sent(stock: Stage) -> None:
+def test_stock_unpickles_received_snapshot(stock: Stage) -> None:
     state = stock("abc").boot()
     data = gzip.compress(BOMB, mtime=0)
     for piece in ((data, True, False), (b"", False, True)):
@@ -116,7 +116,7 @@ def unexploded(pickle_guard: PickleGuard) -> Callable[[], bool]:
 @pytest.mark.parametrize(
     "data", [BOMB, zlib.compress(BOMB), gzip.compress(BOMB, mtime=0)], ids=["plain", "zlib", "gzip"]
 )
-def test_ours_refuses_frames(
+def test_ours_rejects_pickled_frames(
     decode: Callable[[bytes], Any], data: bytes, unexploded: Callable[[], bool]
 ) -> None:
     with pytest.raises(FrameError):
@@ -124,7 +124,7 @@ def test_ours_refuses_frames(
     assert unexploded()
 
 
-def test_ours_refuses_the_fields_that_carried_pickles() -> None:
+def test_ours_rejects_fields_that_carried_pickles() -> None:
     base = {"type": "append_entries", "term": 9, "commit_index": 1}
     assert validate({**base, "serialized": [BOMB, True, True]}) is None
     assert (
@@ -134,7 +134,7 @@ def test_ours_refuses_the_fields_that_carried_pickles() -> None:
 
 
 @pytest.mark.parametrize("suffix", [".log", ".img"])
-def test_ours_refuses_files(ours: Stage, suffix: str, unexploded: Callable[[], bool]) -> None:
+def test_ours_rejects_pickled_files(ours: Stage, suffix: str, unexploded: Callable[[], bool]) -> None:
     state = ours("a").boot()
     state.leader()
     state.commit("a", b"x")
@@ -147,7 +147,7 @@ def test_ours_refuses_files(ours: Stage, suffix: str, unexploded: Callable[[], b
     assert unexploded()
 
 
-def test_ours_refuses_a_snapshot_that_is_sent(ours: Stage, unexploded: Callable[[], bool]) -> None:
+def test_ours_rejects_pickled_snapshot(ours: Stage, unexploded: Callable[[], bool]) -> None:
     state = ours("abc").boot()
     for blob in (BOMB, gzip.compress(BOMB, mtime=0), bytes(Snapshot(7, 3, Membership(), BOMB).to_blob())):
         state.connect("a", "b")
@@ -155,7 +155,7 @@ def test_ours_refuses_a_snapshot_that_is_sent(ours: Stage, unexploded: Callable[
             "type": "install", "term": 9, "index": 7, "total": len(blob), "crc": crc32c(blob), "offset": 0,
             "data": blob, "seq": 1,
         })  # fmt: skip
-        state["a"].tick()  # what was found out beside the turns
+        state["a"].tick()  # process the background task's result
         assert state["a"].applied_index == 1
         assert frozenset("ab") not in state.connected
     assert unexploded()
@@ -170,7 +170,7 @@ def test_ours_never_unpickles_commands(ours: Stage, kind: bytes, unexploded: Cal
     })  # fmt: skip
     state["a"].tick()
     if kind == b"\x02":
-        # It is no membership: the member stops before it stores or answers anything.
+        # Not a valid membership: the member stops before it stores or acknowledges anything.
         assert isinstance(state["a"].failure, ValueError)
     else:
         assert state["a"].applied_index == 3

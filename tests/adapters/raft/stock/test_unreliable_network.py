@@ -1,6 +1,8 @@
-"""Our core where messages are repeated, reordered, lost and held, members are cut off, killed, added and removed,
-and logs are compacted, all at random from a seed. A FIFO network is what we ask for; two connections between the
-same members already break it, and safety must not depend on it.
+"""Seeded random faults against the Raft core.
+
+Messages are duplicated, reordered, dropped and delayed; members are partitioned, killed, added and removed;
+logs are compacted. Safety must not depend on FIFO delivery, because two connections between the same members
+already violate it.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from tests.adapters.raft.stock.harness import World
 
 
 class Chance:
-    """Stands where members look up what they draw."""
+    """Replaces the members' fixed random values with seeded ones."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -39,7 +41,7 @@ class Chaos:
         self.proposed = 0
         self.seen: dict[str, tuple[ListMachine, int, int]] = {}
 
-    # -------------------------------------------------- one moment
+    # -------------------------------------------------- one step
 
     def moment(self) -> None:
         state, rng = self.state, self.rng
@@ -72,7 +74,7 @@ class Chaos:
     def leading(self) -> list[str]:
         return [name for name in sorted(self.state.members) if self.state[name].leads]
 
-    # -------------------------------------------------- what goes wrong, and what people do
+    # -------------------------------------------------- faults and operator actions
 
     def trouble(self) -> None:
         state, rng = self.state, self.rng
@@ -120,7 +122,7 @@ class Chaos:
         for name in sorted(self.state.members):
             self.state.connect_to(name, sorted(self.state.members))
 
-    # -------------------------------------------------- what must hold
+    # -------------------------------------------------- invariants
 
     def judge(self) -> None:
         for name in sorted(self.state.members):
@@ -131,7 +133,7 @@ class Chaos:
             self.compare(name, member.machine)  # type: ignore[attr-defined]
 
     def compare(self, name: str, machine: ListMachine) -> None:
-        """What the member applied since we last looked, with what others applied."""
+        """Compare the member's newly applied entries with those that other members applied."""
         known, loads, seen = self.seen.get(name, (machine, 0, 0))
         begin = seen if (known, loads) == (machine, machine.loads) else 0
         for index, value in machine.entries[begin:]:
@@ -139,7 +141,7 @@ class Chaos:
         self.seen[name] = (machine, machine.loads, len(machine.entries))
 
     def calm(self) -> None:
-        """With everybody back, one leads, has all that was acknowledged, and the voters are equal."""
+        """Check that after healing there is a leader with all acknowledged writes, and the voters agree."""
         for name in sorted(self.down):
             self.rise(name)
         self.heal()
@@ -161,7 +163,7 @@ class Chaos:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nothing_acknowledged_is_lost_and_nobody_contradicts(
+def test_no_acknowledged_write_lost_and_no_divergence(
     ours: Stage, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     rng = random.Random(seed)
