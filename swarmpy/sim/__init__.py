@@ -1,1 +1,1 @@
-"""The simulator: the real shells over a simulated clock, network, disk and Engine."""
+"""Deterministic simulator: runs the real node code on a simulated clock, network, disk and Engine."""

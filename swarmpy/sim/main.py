@@ -1,9 +1,7 @@
-"""`swarmpy sim`: play seeds, print what happened, say how to replay what went wrong.
+"""`swarmpy sim`: run seeds, report the results and print how to replay failures.
 
-What belongs here: options, printing, exit codes. What does not: the simulation.
-
-Exit codes: 0 nothing wrong, 1 an invariant was broken or arguments are wrong, 125 a flag or its value is
-wrong.
+Exit codes: 0 on success, 1 for an invariant violation or invalid arguments, 125 for an invalid flag or flag
+value.
 """
 
 from __future__ import annotations
@@ -26,35 +24,42 @@ if TYPE_CHECKING:
 
 
 def build_parser() -> DockerStyleParser:
-    """Options of `swarmpy sim`."""
+    """Build the argument parser for `swarmpy sim`."""
     parser = DockerStyleParser(
         prog="swarmpy sim",
-        description="Play a cluster in virtual time from a seed, with faults, and check that nothing breaks.",
+        description="Simulate a cluster in virtual time from a seed, inject faults and check invariants.",
     )
     parser.add_argument(
-        "--world", choices=SCENARIOS, default=SCENARIOS[0], help="what is simulated (%(default)s)"
+        "--world", choices=SCENARIOS, default=SCENARIOS[0], help="scenario to simulate (default %(default)s)"
     )
-    parser.add_argument("--seed", type=int, default=None, help="one seed (default 0)")
-    parser.add_argument("--seeds", metavar="A..B", default="", help="all seeds from A to B, B included")
+    parser.add_argument("--seed", type=int, default=None, help="run a single seed (default 0)")
+    parser.add_argument("--seeds", metavar="A..B", default="", help="run seeds A to B inclusive")
     parser.add_argument(
-        "--first", action="store_true", help="stop at the first seed that breaks an invariant"
+        "--first", action="store_true", help="stop at the first seed that violates an invariant"
     )
     parser.add_argument(
-        "--managers", type=int, default=None, help="number of managers (default: by the seed)"
+        "--managers", type=int, default=None, help="number of managers (default: derived from the seed)"
     )
-    parser.add_argument("--workers", type=int, default=None, help="number of workers (default: by the seed)")
-    parser.add_argument("--duration", type=float, default=None, help="virtual seconds of faults")
     parser.add_argument(
-        "--faults", default=None, metavar="A,B,…", help='fault kinds (default: by the seed; "" for none)'
+        "--workers", type=int, default=None, help="number of workers (default: derived from the seed)"
     )
-    parser.add_argument("--bug", default="", help="plant a known mistake (see --list)")
+    parser.add_argument(
+        "--duration", type=float, default=None, help="duration of fault injection, in virtual seconds"
+    )
+    parser.add_argument(
+        "--faults",
+        default=None,
+        metavar="A,B,…",
+        help='faults to inject (default: derived from the seed; "" for none)',
+    )
+    parser.add_argument("--bug", default="", help="plant a known bug (see --list)")
     parser.add_argument("--transcript", action="store_true", help="print every event as it happens")
     parser.add_argument("--list", action="store_true", help="list fault kinds and planted bugs")
     return parser
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run; returns the exit code."""
+    """Run `swarmpy sim` and return its exit code."""
     options = build_parser().parse_args(argv)
     if options.list:
         _print_catalog()
@@ -62,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     faults = None if options.faults is None else [name for name in options.faults.split(",") if name]
     problem = _validate(options, faults)
     if problem:
-        print(f"swarmpy sim: {problem}", file=sys.stderr)  # noqa: T201  the sentence for the user
+        print(f"swarmpy sim: {problem}", file=sys.stderr)  # noqa: T201  user-facing error
         return EXIT_BAD_FLAG
     failures = 0
     for seed in _seeds(options):
@@ -81,20 +86,20 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _validate(options: argparse.Namespace, faults: Sequence[str] | None) -> str:
     unknown = [name for name in faults or () if name not in REGISTRY]
     if unknown:
-        return f"there is no fault kind {unknown[0]!r}; --list shows them"
+        return f"unknown fault kind {unknown[0]!r}; see --list"
     if options.bug and options.bug not in ALL_BUGS:
-        return f"there is no planted bug {options.bug!r}; --list shows them"
+        return f"unknown planted bug {options.bug!r}; see --list"
     first, dots, last = options.seeds.partition("..")
     if options.seeds and not (dots and first.isdigit() and last.isdigit()):
-        return f"--seeds takes a range such as 0..99, not {options.seeds!r}"
+        return f"invalid --seeds {options.seeds!r}: expected a range such as 0..99"
     if options.seeds and int(first) > int(last):
-        return f"--seeds {options.seeds} holds no seed: it goes from the smaller one to the larger one"
+        return f"invalid --seeds {options.seeds}: the first seed must not exceed the last"
     for name, minimum in (("managers", 1), ("workers", 0)):
         number = getattr(options, name)
         if number is not None and number < minimum:
-            return f"--{name} {number} cannot be: {minimum} at least"
+            return f"invalid --{name} {number}: must be at least {minimum}"
     if options.duration is not None and not 0 <= options.duration < math.inf:
-        return f"--duration {options.duration:g} cannot be: it is a number of virtual seconds"
+        return f"invalid --duration {options.duration:g}: must be a finite, non-negative number of seconds"
     return ""
 
 
@@ -118,7 +123,7 @@ def _report(outcome: Outcome, options: argparse.Namespace) -> None:
         f"{outcome.steps} steps, {outcome.acked} acknowledged, faults: {faults}")  # fmt: skip
     if outcome.violation is None:
         return
-    write(f"\n{outcome.violation}\n\nthe last events:")
+    write(f"\n{outcome.violation}\n\nlast events:")
     if not options.transcript:
         for line in outcome.lines[-40:]:
             write(f"  {line}")
@@ -149,5 +154,5 @@ def _print_catalog() -> None:
 
 
 if __name__ == "__main__":
-    gc.freeze()  # modules stay: the collection after each seed need not look at them again
+    gc.freeze()  # exclude modules from the garbage collection after each seed
     sys.exit(main())

@@ -1,8 +1,4 @@
-"""Running seeds: one, or many until something is wrong.
-
-What belongs here: choosing the world of a run, silencing the log while it runs, and noticing what in it is
-never right. What does not: printing (main.py).
-"""
+"""Runs seeds with logging suppressed, and treats any logged traceback as a violation."""
 
 from __future__ import annotations
 
@@ -23,22 +19,24 @@ SCENARIOS = ("cluster", "consensus")
 
 
 class TracebackRecorder(logging.Handler):
-    """The first traceback that programs logged: an error for which nobody had a sentence. They go on after
-    it, so that nothing else may show it."""
+    """Records the first logged traceback.
+
+    It indicates an unexpected error. The program continues afterwards, so no other check may notice.
+    """
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
         self.first = ""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep it."""
+        """Keep `record` if it is the first with a traceback."""
         if record.exc_info and not self.first:
             self.first = f"{record.getMessage()}\n{logging.Formatter().formatException(record.exc_info)}"
 
 
 @contextmanager
 def quiet_logs() -> Generator[TracebackRecorder, None, None]:
-    """Programs of a simulation log what befalls them thousands of times a second: nobody reads that."""
+    """Suppress logs below ERROR, of which a simulation emits thousands a second, and record tracebacks."""
     before, recorder = logging.root.manager.disable, TracebackRecorder()
     logging.disable(logging.WARNING)
     logging.root.addHandler(recorder)
@@ -54,7 +52,7 @@ def run_seed(
     duration: float | None = None, faults: Sequence[str] | None = None,
     sink: Callable[[str], None] | None = None,
 ) -> Outcome:  # fmt: skip
-    """Play one seed."""
+    """Run one seed of `scenario`."""
     members = managers or (3, 3, 5, 3, 1, 5, 3)[seed % 7]
     with quiet_logs() as tracebacks:
         if scenario == "cluster":
@@ -75,7 +73,7 @@ def run_seed(
 def first_violation(
     scenario: str, seeds: Iterable[int], *, faults: Sequence[str] | None = None
 ) -> Outcome | None:
-    """The outcome of the first seed that breaks an invariant, if any does."""
+    """Return the outcome of the first seed that violates an invariant, or None."""
     for seed in seeds:
         outcome = run_seed(scenario, seed, faults=faults)
         if outcome.violation is not None:

@@ -1,11 +1,10 @@
-"""Very many seeds, on all cores, as long as there is time.
+"""Long simulation campaign: runs a range of seeds on all cores, within a time limit.
 
-python -m tests.sim.campaign --seeds 1000..20999 --write               all of them (some three hours on two cores)
-python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many as that allows; begin the next run after them
+    python -m tests.sim.campaign --seeds 1000..20999 --write               all (about 3 hours on two cores)
+    python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many as fit; resume after the last
 
-Ctrl-C ends it after the seeds that are being played; these count, too. Ends with status 1 if a seed was
-broken; what it says of one holds the command that plays it again. What belongs here: sharing out, and adding
-up. What does not: playing (`swarmpy sim`), the seeds of the suite (scenarios/test_cluster.py).
+Ctrl-C stops after the seeds in progress, which are still counted. The exit status is 1 if a seed failed, and
+the output includes the command to replay it.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ from datetime import UTC, datetime
 
 from tests.report import RELIABILITY, Report, flag
 
-STRETCH = 50
-"""Seeds that one process plays."""
-PLAYED = re.compile(
+BATCH_SIZE = 50
+"""Number of seeds per child process."""
+RESULT_LINE = re.compile(
     r"^seed (\d+): (ok|BROKEN) .*?([\d.]+) s virtual, \d+ steps, (\d+) acknowledged, faults: (.*)$",
     re.MULTILINE,
 )
 BROKEN = re.compile(r"^seed \d+: BROKEN .*?^replay: .*?$", re.MULTILINE | re.DOTALL)
 ROW = re.compile(r"^\| \d+\.\.\d+ \|.*$", re.MULTILINE)
-"""What earlier runs have written."""
+"""Table rows written by earlier campaigns."""
 
 
 @dataclass
 class Tally:
-    """What came of them."""
+    """Totals over all seeds run."""
 
     seeds: int = 0
     virtual: float = 0.0
@@ -46,9 +45,9 @@ class Tally:
     faults: Counter[str] = field(default_factory=Counter)
     broken: list[str] = field(default_factory=list)
 
-    def add(self, said: str) -> None:
-        """Count what `swarmpy sim` printed."""
-        for seed, state, virtual, acknowledged, faults in PLAYED.findall(said):
+    def add(self, output: str) -> None:
+        """Add the results in the output of `swarmpy sim`."""
+        for seed, state, virtual, acknowledged, faults in RESULT_LINE.findall(output):
             self.seeds += 1
             self.virtual += float(virtual)
             self.acknowledged += int(acknowledged)
@@ -58,85 +57,85 @@ class Tally:
 
 
 class Campaign:
-    """Stretches of seeds, one after the other, in one process a core."""
+    """Runs batches of seeds in child processes, one per core."""
 
     def __init__(self, first: int, last: int, minutes: float) -> None:
         self.tally, self.reached = Tally(), first - 1
-        self._left = iter(range(first, last + 1, STRETCH))
+        self._left = iter(range(first, last + 1, BATCH_SIZE))
         self._last, self._end = last, time.monotonic() + 60 * minutes
-        self._lock, self._players = threading.Lock(), set[subprocess.Popen[str]]()
+        self._lock, self._children = threading.Lock(), set[subprocess.Popen[str]]()
 
     def run(self) -> None:
-        """Until all is played, the time is over, or somebody interrupts it: then what is under way counts, too."""
+        """Run until all seeds are done, time is up or Ctrl-C is pressed. Batches in progress are counted."""
         cores = os.cpu_count() or 1
         with ThreadPoolExecutor(cores) as pool:
-            lives = [pool.submit(self._lives) for _ in range(cores)]
+            futures = [pool.submit(self._run_batches) for _ in range(cores)]
             try:
                 try:
-                    wait(lives)
+                    wait(futures)
                 except KeyboardInterrupt:
                     self._end = time.monotonic()
-                for life in lives:
-                    life.result()
+                for future in futures:
+                    future.result()
             finally:
                 self._end = 0.0
                 with self._lock:
-                    for player in self._players:
-                        player.kill()
+                    for child in self._children:
+                        child.kill()
 
-    def _lives(self) -> None:
-        for first, last in self._stretches():
+    def _run_batches(self) -> None:
+        for first, last in self._batches():
             words = ["--world", "cluster", "--seeds", f"{first}..{last}"]
             command = [sys.executable, "-m", "swarmpy.sim.main", *words]
-            player = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+            child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             with self._lock:
-                self._players.add(player)
+                self._children.add(child)
                 if not self._end:
-                    player.kill()
-            said, _ = player.communicate()
+                    child.kill()
+            output, _ = child.communicate()
             with self._lock:
-                self._players.discard(player)
+                self._children.discard(child)
                 if self._end:
-                    self.count(first, last, said)
+                    self.count(first, last, output)
 
-    def count(self, first: int, last: int, said: str) -> None:
-        """Take in what the player of these seeds printed; one that ended early is as bad as a broken seed."""
+    def count(self, first: int, last: int, output: str) -> None:
+        """Record the output of one batch. A batch that ended early counts as a failure."""
         before = self.tally.seeds
-        self.tally.add(said)
-        for broken in BROKEN.findall(said):
+        self.tally.add(output)
+        for broken in BROKEN.findall(output):
             print(broken)
         if self.tally.seeds - before != last - first + 1:
             self.tally.broken.append(f"{first}..{last} ended early")
-            print(said[-5000:])
+            print(output[-5000:])
         self.reached = max(self.reached, last)
         print(f"{last}: {len(self.tally.broken)} of {self.tally.seeds:,} broken")
 
-    def _stretches(self) -> Iterator[tuple[int, int]]:
+    def _batches(self) -> Iterator[tuple[int, int]]:
         while time.monotonic() < self._end:
             with self._lock:
                 first = next(self._left, None)
             if first is None:
                 return
-            yield first, min(first + STRETCH - 1, self._last)
+            yield first, min(first + BATCH_SIZE - 1, self._last)
 
 
 def main() -> int:
-    """See the file's charter."""
+    """Run a campaign, report its totals and return the exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.sim.campaign",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
-        "--seeds", default="1000..20999", metavar="A..B", help="B included (default: %(default)s)"
+        "--seeds", default="1000..20999", metavar="A..B", help="seeds A to B inclusive (default: %(default)s)"
     )
-    parser.add_argument("--minutes", type=float, default=24 * 60.0, help="begin nothing after so many")
+    parser.add_argument("--minutes", type=float, default=24 * 60.0, help="start no new batch after this time")
     flag(parser)
-    asked = parser.parse_args()
-    first, last = map(int, asked.seeds.split(".."))
+    args = parser.parse_args()
+    first, last = map(int, args.seeds.split(".."))
     before = ROW.findall(RELIABILITY.read_text())
-    with Report("tests.sim.campaign", write=asked.write, page=RELIABILITY) as report:
-        campaign = Campaign(first, last, asked.minutes)
+    with Report("tests.sim.campaign", write=args.write, page=RELIABILITY) as report:
+        campaign = Campaign(first, last, args.minutes)
         campaign.run()
         tally = campaign.tally
         report.add(

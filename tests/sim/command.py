@@ -13,7 +13,7 @@ CLEAN, BROKEN = 0, 1
 
 
 def simulate(*options: str, expect: int = CLEAN, hash_seed: str | None = None) -> str:
-    """The command's standard output. Fails with all its output if it exits with another status."""
+    """Run the command and return its stdout. Fail with all its output unless it exits with `expect`."""
     environment = os.environ | ({} if hash_seed is None else {"PYTHONHASHSEED": hash_seed})
     command = [sys.executable, "-m", "swarmpy.sim.main", *options]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -24,12 +24,12 @@ def simulate(*options: str, expect: int = CLEAN, hash_seed: str | None = None) -
 
 
 def span(seeds: range) -> str:
-    """The value of --seeds."""
+    """Format `seeds` for --seeds."""
     return f"{seeds[0]}..{seeds[-1]}"
 
 
 def batches(total: int, *, size: int, default: int) -> list:
-    """Test parameters for the seeds from 0 to `total`. `make test` runs the first `default` of them."""
+    """Return test parameters for seeds 0 to `total`. `make test` runs the first `default` seeds."""
     ranges = [range(first, first + size) for first in range(0, total, size)]
     return [
         pytest.param(
@@ -39,7 +39,7 @@ def batches(total: int, *, size: int, default: int) -> list:
     ]
 
 
-def assert_clean(state: str, seeds: range) -> None:
-    """Every seed ran, and none broke an invariant."""
-    output = simulate("--world", state, "--seeds", span(seeds))
+def assert_clean(scenario: str, seeds: range) -> None:
+    """Assert that every seed runs without an invariant violation."""
+    output = simulate("--world", scenario, "--seeds", span(seeds))
     assert [seed for seed in seeds if f"seed {seed}: ok " not in output] == [], output

@@ -1,4 +1,4 @@
-"""The campaign of many seeds: it plays each one once, and counts what came of them."""
+"""Tests of the campaign runner, which runs each seed once and totals the results."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from tests.sim.campaign import BROKEN, Campaign, Tally
 
 pytestmark = pytest.mark.slow
 
-SAID = """seed 7: ok  hash 0a  10.5 s virtual, 900 steps, 20 acknowledged, faults: cut-pair×2 full-disk×4
+OUTPUT = """seed 7: ok  hash 0a  10.5 s virtual, 900 steps, 20 acknowledged, faults: cut-pair×2 full-disk×4
 seed 8: BROKEN  hash 0b  1.5 s virtual, 100 steps, 3 acknowledged, faults: none
 
-converges: 90 s after the last fault: no manager leads
+converges: 90 s after the last fault: no leader
 
 replay: swarmpy sim --world cluster --seed 8 --transcript
 
 """
 
 
-def test_what_players_say_is_added_up() -> None:
+def test_output_is_tallied() -> None:
     tally = Tally()
-    tally.add(SAID)
+    tally.add(OUTPUT)
     assert (tally.seeds, tally.virtual, tally.acknowledged, tally.broken) == (2, 12.0, 23, ["8"])
     assert tally.faults == {"cut-pair": 2, "full-disk": 4}
-    [shown] = BROKEN.findall(SAID)
+    [shown] = BROKEN.findall(OUTPUT)
     assert shown.startswith("seed 8: BROKEN")
     assert shown.endswith("--seed 8 --transcript")
 
 
-def test_a_player_that_ends_early_is_not_clean() -> None:
+def test_early_exit_counts_as_failure() -> None:
     campaign = Campaign(0, 99, minutes=1)
     campaign.count(
         0, 49, "seed 0: ok  hash 0a  1 s virtual, 9 steps, 2 acknowledged, faults: none\nMemoryError\n"
@@ -41,13 +41,13 @@ def test_a_player_that_ends_early_is_not_clean() -> None:
 
 
 @pytest.mark.timeout(60)
-def test_what_was_played_counts_where_somebody_interrupts_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaigns, "STRETCH", 1)
+def test_interrupt_keeps_completed_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(campaigns, "BATCH_SIZE", 1)
     campaign = Campaign(0, 99, minutes=10)
     count = campaign.count
 
-    def interrupting(first: int, last: int, said: str) -> None:
-        count(first, last, said)
+    def interrupting(first: int, last: int, output: str) -> None:
+        count(first, last, output)
         if campaign.tally.seeds == 1:
             signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
 
@@ -57,7 +57,7 @@ def test_what_was_played_counts_where_somebody_interrupts_it(monkeypatch: pytest
     assert 1 <= campaign.tally.seeds == campaign.reached + 1 < 20
 
 
-def test_each_seed_is_played_once() -> None:
+def test_each_seed_runs_once() -> None:
     campaign = Campaign(0, 3, minutes=10)
     campaign.run()
     assert (campaign.tally.seeds, campaign.reached, campaign.tally.broken) == (4, 3, [])

@@ -31,11 +31,11 @@ def test_planted_bugs_are_caught(bug: Bug) -> None:
     output = simulate(*options, expect=BROKEN)
     caught = re.search(r"^seed (\d+): BROKEN ", output, re.MULTILINE)
     assert caught, f"not caught in {bug.max_seeds} seeds:\n{output}"
-    if bug.faults is not None:  # the suite runs the same seeds, but with other faults
+    if bug.faults is not None:  # the suite runs the same seeds, but with different faults
         without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
 
 
-def test_there_are_enough_bugs() -> None:
+def test_bug_count() -> None:
     assert len(BUGS) >= 58
     assert BUGS.keys() >= set(SAMPLE)

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Invariant checkers that observe a simulation and report violations."""

@@ -1,8 +1,7 @@
-"""Invariants of networks as the store has them.
+"""Address allocation invariants in the cluster state.
 
-What belongs here: a task's addresses over each step, and who may wait for an address for ever. What does not:
-what `apply` itself refuses (state/invariants/__init__: nobody shares an address, a subnet or a port), what kernels
-hold (network.py), tasks and nodes (tasks.py).
+An assigned task keeps its addresses, and a task may wait for an address only while a network is full.
+Uniqueness of addresses, subnets and ports is covered by `state.invariants`.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ class AddressChecker(Checker):
             if before is None or before is task or before.status.state < TaskState.ASSIGNED:
                 continue
             if before.networks != task.networks:
-                yield "address-kept", f"task {task.name} has other addresses than when it was assigned"
+                yield "address-kept", f"addresses of task {task.name} changed after assignment"
 
 
 def _used_addresses(state: ClusterState, network: Network) -> Iterator[str]:
-    """Every address of the network that somebody has."""
+    """Yield every allocated address in `network`."""
     for service in state.services:
         yield from (
             addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
@@ -48,7 +47,7 @@ def _used_addresses(state: ClusterState, network: Network) -> Iterator[str]:
 
 
 def check_address_waits(state: ClusterState) -> tuple[frozenset[str], list[CheckFailure]]:
-    """Ids of services whose tasks wait for an address in a network that is full, and waits without cause."""
+    """Return the IDs of services blocked by a full network, and failures for tasks waiting without cause."""
     exempt: set[str] = set()
     failures: list[CheckFailure] = []
     for task in state.unassigned_tasks():
@@ -61,7 +60,10 @@ def check_address_waits(state: ClusterState) -> tuple[frozenset[str], list[Check
             exempt.add(task.service_id)
         else:
             failures.append(
-                ("room-is-used", f"task {task.name} waits though no network is full: {task.status.err}")
+                (
+                    "room-is-used",
+                    f"task {task.name} is waiting for an address, but no network is full: {task.status.err}",
+                )
             )
     return frozenset(exempt), failures
 

@@ -40,6 +40,6 @@ class Checker:
         """Check convergence. Polled with the leader's state after the last fault, until no checker reports
         anything or the scenario times out.
 
-        `excused` holds the ids of services that cannot converge for lack of addresses or node resources.
+        `exempt` holds the IDs of services that cannot converge for lack of addresses or node resources.
         """
         return ()

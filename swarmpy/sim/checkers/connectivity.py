@@ -1,8 +1,7 @@
-"""Requests in a simulated cluster: where the next connection of a container, or from outside, would go.
+"""End-to-end connectivity checks for overlay networks and the routing mesh.
 
-A service with a task that surely serves answers: the balancer of the client's namespace picks, and the frame
-finds a running container over the simulated overlay. What does not belong here: when a balancer may know of
-a backend (network.py).
+A service with a ready backend must be reachable: the load balancer in the client's namespace must pick a
+backend, and a frame must reach a running container over the simulated overlay.
 """
 
 from __future__ import annotations
@@ -28,24 +27,24 @@ from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
 
 CHECK_INTERVAL = 0.5
-"""Virtual seconds between two rounds of requests."""
+"""Virtual seconds between rounds of requests."""
 PROPAGATION_DELAY = 2.0
-"""Seconds after which everybody who is well knows of a task in traffic."""
+"""Seconds after which every stable node must know about a new backend."""
 
 
 class ConnectivityChecker(Checker):
-    """See the file's charter."""
+    """Periodically traces requests from containers and external clients to their backends."""
 
     def __init__(self, checker: NetworkChecker) -> None:
         self.checker = checker
         self.sim = checker.sim
         self.request_count = 0
-        """Requests that had to be answered."""
+        """Number of requests that were required to succeed."""
         self.ipv6_request_count = 0
-        """Those among them that came to the routing mesh over IPv6."""
+        """Number of routing mesh requests made over IPv6."""
 
     def start(self) -> None:
-        """Ask every now and then, from now on."""
+        """Schedule the periodic checks."""
         self.sim.net.schedule(CHECK_INTERVAL, self._run_checks)
 
     def _run_checks(self) -> None:
@@ -65,13 +64,14 @@ class ConnectivityChecker(Checker):
                 for machine in stable:
                     yield from self._check_overlay(machine, network, backends)
 
-    # ------------------------------------------------------------ who surely serves
+    # ------------------------------------------------------------ ready backends
 
     def _ready_backends(
         self, network: Network, *, ipv6: bool
     ) -> dict[str, dict[str, tuple[SimMachine, Container]]]:
-        """By service: (machine, container) by address of tasks that all who are well know to serve. `six`: by
-        IPv6 address."""
+        """Return the backends that all stable nodes must know, as {service ID: {address: (machine,
+        container)}}. `ipv6` selects the address family.
+        """
         found: dict[str, dict[str, tuple[SimMachine, Container]]] = {}
         for _, task in sorted((self.checker.state.task_map_in(network.id) or {}).items()):
             machine = self.checker.machine_of(task.node_id)
@@ -84,7 +84,7 @@ class ConnectivityChecker(Checker):
             ):
                 continue
             if container.sandbox in machine.kernel.stack.disconnected:
-                continue  # it is to be replaced; that it is, is seen at rest
+                continue  # due for replacement, which the convergence check verifies
             for key, address in addresses_of(container):
                 if key == network.id and self._is_propagated(address) and (":" in address) == ipv6:
                     found.setdefault(task.service_id, {})[address] = (machine, container)
@@ -125,7 +125,7 @@ class ConnectivityChecker(Checker):
                 for address, (remote, target) in sorted(targets.items()):
                     if not self._is_reachable(machine, network, address, remote, target):
                         where = f"{address} ({target.name} on {remote.name}) in {network.name}"
-                        yield "request-arrives", f"{client.name} on {machine.name} does not reach {where}"
+                        yield "request-arrives", f"{client.name} on {machine.name} cannot reach {where}"
 
     def _client_containers(self, machine: SimMachine, network: Network) -> Iterator[Container]:
         for container in machine.dockerd.all_containers:
@@ -174,18 +174,24 @@ class ConnectivityChecker(Checker):
                     self.ipv6_request_count += 1
             for address, (remote, target) in sorted(targets.items()):
                 if not self._is_reachable(machine, network, address, remote, target):
-                    yield "request-arrives", (f"the routing mesh of {machine.name} does not reach {address} "
-                                              f"({target.name} on {remote.name})")  # fmt: skip
+                    yield (
+                        "request-arrives",
+                        (
+                            f"the routing mesh on {machine.name} cannot reach {address} ({target.name} on "
+                            f"{remote.name})"
+                        ),
+                    )
                 if ingress_address and ingress_address not in remote.kernel.netfilter.return_addresses(
                     target.sandbox
                 ):
                     yield (
                         "answer-returns",
-                        f"{target.name} on {remote.name} cannot answer clients of {machine.name} over {ingress_address}",
+                        f"{target.name} on {remote.name} has no return route to clients of "
+                        f"{machine.name} via {ingress_address}",
                     )
 
     def _ingress_address(self, machine: SimMachine, *, ipv6: bool) -> str:
-        """The machine's address in the ingress network, "" where it has none."""
+        """Return the machine's ingress network address, or "" if it has none."""
         for node in self.checker.state.nodes:
             if self.checker.machine_of(node.id) is machine:
                 found = (addressing.strip_prefix(item) for item in node.ingress if (":" in item) == ipv6)
@@ -201,24 +207,24 @@ class ConnectivityChecker(Checker):
         targets: dict[str, tuple[SimMachine, Container]],
     ) -> Iterator[CheckFailure]:  # fmt: skip
         if not backend:
-            failure = "is refused" if backend == "" else "goes into the void"
+            failure = "was refused" if backend == "" else "was dropped"
             where = f"{service.name} in {network.name} on {machine.name}"
-            message = f"a request of {client} to {where} {failure}, though {len(targets)} tasks serve"
+            message = f"request from {client} to {where} {failure}, although {len(targets)} tasks are serving"
             yield "request-answered", message
 
     def _check_listening(self, client: str, service: Service, backend: str | None) -> Iterator[CheckFailure]:
-        """Where a request goes, somebody listens."""
+        """Check that `backend` is listening on its ports."""
         for machine in self.sim.machines.values() if backend else ():
             for container in machine.dockerd.all_containers:
                 task = self.checker.state.tasks.get(task_id_of(container))
                 if task is None or backend not in [address for _, address in addresses_of(container)]:
                     continue
                 for port in self.checker.refused_ports(task, container):
-                    where = f"{service.name}, at port {port} of {container.name} on {machine.name}"
-                    yield "request-refused", f"a request of {client} to {where}, finds nobody who listens"
+                    where = f"{service.name} (port {port} of {container.name} on {machine.name})"
+                    yield "request-refused", f"request from {client} to {where} found no listener"
 
     def _serves_port(self, container: Container, port: Port) -> bool:
-        """Whether the task surely serves a port of its service, which may have got that by a later spec."""
+        """Whether the task's own spec has `port`. The service may have gained it in a later spec."""
         task = self.checker.state.tasks.get(task_id_of(container))
         return task is not None and any(
             item.published_port == port.published_port or item.target_port == port.target_port
@@ -228,21 +234,21 @@ class ConnectivityChecker(Checker):
     def _check_target_port(
         self, client: str, service: Service, backend: str, target: int
     ) -> Iterator[CheckFailure]:
-        """A task's program listens where its own spec says, whatever that of the service says by now."""
+        """Check that the target port is in the task's own spec, which may be older than the service's."""
         for machine in self.sim.machines.values():
             for container in machine.dockerd.all_containers:
                 task = self.checker.state.tasks.get(task_id_of(container))
                 if task is None or backend not in [address for _, address in addresses_of(container)]:
                     continue
                 if target not in readiness.awaited_ports(task.endpoint):
-                    where = f"{service.name}, at port {target} of {container.name} on {machine.name}"
-                    yield "request-astray", f"a request of {client} to {where}, is for another version of it"
+                    where = f"{service.name} (port {target} of {container.name} on {machine.name})"
+                    yield "request-astray", f"request from {client} to {where} used another version's port"
 
     def _check_dns(
         self, machine: SimMachine, network: Network, client: Container, service: Service, vip: str,
         targets: dict[str, tuple[SimMachine, Container]],
     ) -> Iterator[CheckFailure]:  # fmt: skip
-        """What the name server of the client's network says of the service and of its tasks."""
+        """Check the DNS records of the service and its tasks, as resolved from the client's network."""
         if machine.kernel.resolve is None:
             return
         source = next(
@@ -252,7 +258,7 @@ class ConnectivityChecker(Checker):
         tasks = machine.kernel.resolve(DnsQuery(network.id, source, f"tasks.{suffix}", "A")).addresses
         missing = sorted(set(targets) - set(tasks))
         if missing:
-            yield "name-answered", f"{machine.name} does not name {missing[0]} among the tasks of {suffix}"
+            yield "name-answered", f"DNS on {machine.name} omits {missing[0]} from tasks.{suffix}"
         for address in tasks:
             removed_at = self.checker.removed_at.get(address)
             if address not in self.checker.serving_since and (
@@ -260,28 +266,34 @@ class ConnectivityChecker(Checker):
             ):
                 yield (
                     "dead-name",
-                    f"{machine.name} names {address} among the tasks of {suffix}: it gets no traffic",
+                    f"DNS on {machine.name} returns stale address {address} for tasks.{suffix}",
                 )
-        record_type = "AAAA" if ":" in vip else "A"  # where the IPv4 ones are used up it has but the other
+        record_type = "AAAA" if ":" in vip else "A"  # the VIP is IPv6-only if IPv4 addresses are exhausted
         answer = machine.kernel.resolve(DnsQuery(network.id, source, suffix, record_type)).addresses
         if vip and answer != (vip,):
-            yield "name-answered", f"{machine.name} names {answer} for {suffix}, whose address is {vip}"
+            yield "name-answered", f"DNS on {machine.name} returns {answer} for {suffix}, expected {vip}"
 
     # ------------------------------------------------------------ frames
 
     def _is_reachable(
         self, machine: SimMachine, network: Network, address: str, remote: SimMachine, target: Container
     ) -> bool:
-        """Whether a frame from the network on one machine arrives at the target."""
+        """Whether a frame sent on `network` from `machine` reaches `target`."""
         name = namespace_name(network.id)
         endpoints = {target.endpoint(attachment) for attachment in target.networks}
         if remote is machine:
             namespace = machine.kernel.stack.namespaces.get(name)
             ports = namespace.ports.values() if namespace is not None and namespace.bridge is not None else ()
-            return any(port.plug is not None and port.plug.endpoint_id in endpoints and port.up and port.enslaved
-                       and port.sandbox == target.sandbox for port in ports)  # fmt: skip
+            return any(
+                port.plug is not None
+                and port.plug.endpoint_id in endpoints
+                and port.up
+                and port.enslaved
+                and port.sandbox == target.sandbox
+                for port in ports
+            )
         if self.sim.net.is_blocked(machine.host, remote.host):
-            return True  # the underlay is at fault
+            return True  # an underlay partition is not a violation
         route = machine.kernel.stack.route(name, address)
         if route is None or route[1] != remote.host:
             return False

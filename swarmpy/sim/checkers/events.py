@@ -1,12 +1,9 @@
-"""The watch over the API's events: on each manager somebody follows them, and hears what its log committed.
+"""Checks each manager's event stream against the state changes that it applied.
 
-What belongs here: listening as `GET /events` does, and holding what is heard against the steps of that
-manager's store, said once more (10). What does not: HTTP, the Engine's events, whether the steps are right
-(raft.py).
-
-What the stream promises is judged, and no more: from the moment on at which it says that it has begun, each
-entry of the log is told, once and in order; where the manager was sent a snapshot, in what its world differs.
-A daemon that was restarted, and a manager that got another seat, begin anew.
+A subscriber on each manager follows events as `GET /events` does, and the expected events are derived
+independently from the store. Once the stream has started, each log entry must be reported exactly once and in
+order; an installed snapshot is reported as its difference from the previous state. A daemon restart or a new
+Raft member ID starts a new stream.
 """
 
 from __future__ import annotations
@@ -29,34 +26,34 @@ if TYPE_CHECKING:
     from swarmpy.node.node import Node
 
 EventKey = tuple[str, str, str, int]
-"""Of one event: what kind of object, what became of it, its id, and when (ns)."""
+"""An event's object kind, action, object ID and time in nanoseconds."""
 
 
 class Subscriber:
-    """Who listens to one manager's events, and what he has still to hear."""
+    """A subscription to one manager's events, with the events still expected."""
 
     def __init__(self, store: Store, process: Process | None) -> None:
         self.store, self.process = store, process
         self.started = False
-        """Whether the stream said that it tells of everything."""
+        """Whether the stream has started, after which it must be complete."""
         self.state = store.state
-        """The newest world of that manager so far."""
+        """The manager's latest cluster state."""
         self.expected: deque[tuple[int, set[EventKey]]] = deque()
-        """What each step of the store is to be heard as, by the version that it led to, oldest first."""
+        """(resulting version, expected events) for each state change, oldest first."""
 
     def start_at(self, version: int) -> None:
-        """Everything after that version is to be heard."""
+        """Expect the events of all versions after `version`."""
         self.started = True
         while self.expected and self.expected[0][0] <= version:
             self.expected.popleft()
 
     def receive(self, event_key: EventKey) -> str:
-        """An event came; why it should not have, or not yet ("" if all is well)."""
+        """Consume an event. Return an error message if it is unexpected or out of order, otherwise ""."""
         if not self.expected:
-            return f"{event_key} is heard, which no entry says, or not again"
+            return f"unexpected or duplicate event {event_key}"
         _, pending = self.expected[0]
         if event_key not in pending:
-            return f"{event_key} is heard before {min(pending)}"
+            return f"event {event_key} arrived before {min(pending)}"
         pending.discard(event_key)
         if not pending:
             self.expected.popleft()
@@ -64,21 +61,21 @@ class Subscriber:
 
 
 class EventChecker(Checker):
-    """See the file's charter."""
+    """Checks that event streams are complete, ordered and free of duplicates."""
 
     def __init__(self, cluster: ClusterView) -> None:
         self._cluster = cluster
         self._sim = cluster.sim
         self.subscribers: dict[str, Subscriber] = {}
-        """By machine."""
+        """Keyed by machine name."""
         self.event_count = 0
         self._expected_cache: dict[tuple[int, int], frozenset[EventKey]] = {}
 
     def on_state_change(self, machine: SimMachine, store: Store) -> None:
-        """The store of that machine's manager made a step."""
+        """Record the events expected from a state change on `machine`."""
         subscriber, new = self.subscribers.get(machine.name), store.state
         if subscriber is None or subscriber.store is not store or new.version <= subscriber.state.version:
-            return  # nobody listens, or the log is being read again
+            return  # no subscriber, or the log is being replayed
         key = subscriber.state.version, new.version
         if key not in self._expected_cache:
             self._expected_cache[key] = frozenset(expected_events(subscriber.state, new))
@@ -87,14 +84,14 @@ class EventChecker(Checker):
         subscriber.state = new
 
     async def listen(self, machine: SimMachine, node: Node) -> None:
-        """Follow the cluster's events on that machine for as long as its program lives."""
+        """Follow cluster events on `machine` until its process exits."""
         hub = EventHub()
         queue = hub.subscribe()
         followed: Any = None
         while True:
             control = node.control
             if control is not None and control is not followed:
-                while not queue.empty():  # of the seat that it had before
+                while not queue.empty():  # events from its previous Raft membership
                     event = queue.get_nowait()
                     if self.subscribers[machine.name].started:
                         self._check_event(machine, event)
@@ -118,25 +115,25 @@ class EventChecker(Checker):
     def _check_event(self, machine: SimMachine, event: dict[str, Any] | None) -> None:
         if event is None:
             self._sim.report_violation(
-                "events-heard", f"the stream of {machine.name} ends, though nobody is slow"
+                "events-heard", f"event stream on {machine.name} ended without a slow consumer"
             )
             return
         self.event_count += 1
         event_key = event["Type"], event["Action"], event["Actor"]["ID"], event["timeNano"]
         reason = self.subscribers[machine.name].receive(event_key)
         if reason:
-            self._sim.report_violation("events-heard", f"on {machine.name} {reason}")
+            self._sim.report_violation("events-heard", f"on {machine.name}: {reason}")
 
     def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
-        """A cluster at rest has told everything."""
+        """Check that every stream has started and delivered all expected events."""
         for machine in self._sim.running:
             control, subscriber = self._cluster.control(machine), self.subscribers.get(machine.name)
             if control is None:
                 continue
             if subscriber is None or subscriber.process is not machine.process or not subscriber.started:
-                yield "events-heard", f"the events of {machine.name} do not begin"
+                yield "events-heard", f"event stream on {machine.name} has not started"
             elif subscriber.expected:
-                yield "events-heard", f"{machine.name} does not tell of {min(subscriber.expected[0][1])}"
+                yield "events-heard", f"{machine.name} did not emit event {min(subscriber.expected[0][1])}"
 
 
 def expected_events(old: ClusterState, new: ClusterState) -> Iterator[EventKey]:

@@ -1,9 +1,8 @@
-"""Histories of clients, and whether they are linearizable.
+"""Client operation histories and linearizability checks.
 
-What belongs here: the record of what clients saw, and two ways to judge it: `check_indexed` with
-`check_effects`, nearly linear, for systems whose answers carry the log index at which they took effect; and
-`linearizable`, which searches (Wing and Gong 1993, with the memo of Lowe 2017) and needs no index. The tests
-hold one against the other. What does not: who writes the histories.
+There are two methods, which the tests compare. `check_indexed` with `check_effects` runs in near-linear time
+but needs the log index at which each operation took effect. `is_linearizable` needs no index and searches
+instead (Wing and Gong 1993, with the memoization of Lowe 2017).
 """
 
 from __future__ import annotations
@@ -18,11 +17,12 @@ INFINITY = float("inf")
 
 @dataclass(slots=True)
 class Op:
-    """One operation of a client on a register. Times in virtual seconds.
+    """One client operation on a register. Times are in virtual seconds.
 
-    `kind` is read, write or cas; `value` what was read or is to be written; `expected` the cas's guess.
-    `ok` None: the outcome is unknown; False: definitely refused. `took`: whether a cas matched. `index`: the
-    log index at which it took effect; `saw`: that of what its client had read before.
+    `kind` is read, write or cas. `value` is the value read or written, and `expected` the value that a cas
+    compares with. `ok` is None if the outcome is unknown and False if the operation was definitely rejected.
+    `matched` is whether a cas succeeded. `index` is the log index at which the operation took effect, and
+    `read_index` that of the client's preceding read.
     """
 
     client: int
@@ -40,19 +40,20 @@ class Op:
     def __str__(self) -> str:
         what = f"cas {self.expected}->{self.value}" if self.kind == "cas" else f"{self.kind} {self.value}"
         outcome = "?" if self.ok is None else ("ok" if self.ok and self.matched else "no")
-        return f"client {self.client} {what} on {self.key} [{self.started_at:.4f}, {self.ended_at:.4f}] {outcome}" \
-               f" @{self.index}"  # fmt: skip
+        return (
+            f"client {self.client} {what} on {self.key} "
+            f"[{self.started_at:.4f}, {self.ended_at:.4f}] {outcome} @{self.index}"
+        )
 
 
 StatesByIndex = Mapping[int, Mapping[str, Any]]
-"""The keys' values after each index of the log, those of index 0 included."""
+"""The values of all keys after each log index, including index 0."""
 
 
 def check_indexed(ops: Sequence[Op], states: StatesByIndex) -> str | None:
-    """Why reads and the order of all operations are not linearizable, given what the log says, or None.
+    """Check reads and operation order against the log. Return an error message, or None.
 
-    Answers must respect real time: an operation that began after another ended must not have taken effect
-    before it.
+    Real-time order must hold: an operation that started after another ended must not take effect before it.
     """
     done = [op for op in ops if op.ok]
     for op in done:
@@ -67,18 +68,21 @@ def check_indexed(ops: Sequence[Op], states: StatesByIndex) -> str | None:
     for _, is_start, op in events:
         if is_start:
             if latest is not None and op.index < latest.index:
-                return f"{op} began after this had ended, but took effect before it: {latest}"
+                return f"{op} took effect before an operation that had already completed: {latest}"
             if latest is not None and op.kind != "read" and op.index == latest.index:
-                return f"{op} began after this had ended, yet was already seen by it: {latest}"
+                return f"{op} was observed by an operation that had already completed: {latest}"
         elif latest is None or op.index > latest.index:
             latest = op
     return None
 
 
 def check_effects(ops: Iterable[Op], states: StatesByIndex, *, allow_rollback: bool = False) -> str | None:
-    """Why writes did not do what their clients were told, or None: what was acknowledged is there, what was
-    refused is not, and a cas took where its guess was right. `back`: an entry may hold several changes, and
-    the system may put back what a key held before."""
+    """Check that writes had the effect reported to their clients. Return an error message, or None.
+
+    Acknowledged writes must be present, rejected writes absent, and a cas must succeed exactly when its
+    expected value matches. With `allow_rollback`, an entry may hold several changes and the system may
+    restore a key's earlier value.
+    """
     acked_writes: dict[tuple[str, int], list[Op]] = {}
     ambiguous, past_values = set[tuple[str, Any]](), set[tuple[str, Any]]()
     for op in ops:
@@ -102,26 +106,26 @@ def check_effects(ops: Iterable[Op], states: StatesByIndex, *, allow_rollback: b
         for op in index_writes
         if op.matched and op.value is not None
     ]
-    return f"{lost[0]} was acknowledged, and had no effect" if lost else None
+    return f"{lost[0]} was acknowledged but had no effect" if lost else None
 
 
 def _explain_mismatch(writes: Sequence[Op], old_value: Any, value: Any) -> str | None:
-    """What is wrong with these answers about one entry of the log, which made `value` of what was there."""
+    """Return an error message unless `writes`, all in one log entry, turn `old_value` into `value`."""
     if not writes:
-        return None if value == old_value else "nobody wrote this who was not refused"
-    if len(writes) > 1:  # one after the other
+        return None if value == old_value else "no accepted write explains the change"
+    if len(writes) > 1:  # applied in sequence
         last = [op.value if op.matched else old_value for op in writes]
-        return None if value in last else f"none of {len(writes)} writes did this"
+        return None if value in last else f"none of {len(writes)} writes explains the result"
     [op] = writes
     if op.kind == "cas" and op.matched != (old_value == op.expected):
-        return f"{op} was answered wrongly"
-    return None if value == (op.value if op.matched else old_value) else f"{op} did not do this"
+        return f"{op} returned the wrong result"
+    return None if value == (op.value if op.matched else old_value) else f"{op} does not explain the result"
 
 
 def is_linearizable(ops: Sequence[Op], initial: Any = None) -> bool:
-    """Whether one register's history is linearizable. For small histories: the cost may be exponential.
+    """Whether one register's history is linearizable. The cost can be exponential, so keep it small.
 
-    Operations of unknown outcome may have taken effect at any time after they began, or never.
+    An operation with an unknown outcome may take effect at any time after it started, or never.
     """
     history = [op for op in ops if op.ok is not False and not (op.ok is None and op.kind == "read")]
     ends = [INFINITY if op.ok is None else op.ended_at for op in history]
@@ -146,7 +150,7 @@ def is_linearizable(ops: Sequence[Op], initial: Any = None) -> bool:
 
 
 def _apply_op(op: Op, value: Any) -> tuple[bool, Any]:
-    """Whether the operation may take effect on this value, and the value after it."""
+    """Return whether `op` is legal on `value`, and the resulting value."""
     if op.kind == "read":
         return op.value == value, value
     if op.kind == "write":

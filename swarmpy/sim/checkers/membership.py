@@ -1,8 +1,4 @@
-"""Invariants of the membership: certificates, roles and seats, at every step and at rest.
-
-What belongs here: who may still be served, who may sit in the log, what certificates say. What does not: the
-log itself (raft.py), tasks (tasks.py, slots.py), doing any of it (sim/workloads/operator.py).
-"""
+"""Membership invariants: certificates, roles, Raft members and revocation."""
 
 from __future__ import annotations
 
@@ -20,11 +16,13 @@ from swarmpy.sim.runtime.network import Endpoint
 from swarmpy.state.snapshot import ClusterState
 
 MANAGER_ONLY_METHODS = ("control.submit", "control.join_raft", "logs.subscribe")
-"""What only a manager may ask. Not `raft`: a seat is what counts there, and the log refuses spent ones."""
+"""RPCs restricted to managers. `raft` is excluded: it is authorized by member ID, and Raft rejects removed
+IDs.
+"""
 
 
 class MembershipChecker(Checker):
-    """Checks roles, certificates and Raft membership. `held` returns the machines by node id."""
+    """Checks roles, certificates and Raft membership."""
 
     def __init__(
         self, cluster: ClusterView, raft: RaftChecker, machines_by_node: Callable[[], dict[str, SimMachine]]
@@ -34,12 +32,12 @@ class MembershipChecker(Checker):
         self._machines_by_node = machines_by_node
         self._sim = cluster.sim
         self.removed: dict[str, int] = {}
-        """Nodes that were removed, and the version of the world since when."""
+        """State version at which each node was removed, by node ID."""
         self.demoted: dict[str, int] = {}
-        """Nodes that are workers after they were managers, and since when."""
+        """State version at which each former manager became a worker, by node ID."""
         cluster.sim.net.on_request = self.on_request
 
-    # ------------------------------------------------------------ at every step
+    # ------------------------------------------------------------ safety
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check that removed and demoted nodes have left Raft, and that removed nodes do not return."""
@@ -58,10 +56,10 @@ class MembershipChecker(Checker):
                 self.demoted.pop(key, None)
         for key in new.nodes.rows:
             if key in self.removed:
-                yield "removed-stays-out", f"node {key} is a member again after it was removed"
+                yield "removed-stays-out", f"removed node {key} is a member again"
 
     def _check_left_raft(self, machine_name: str, node_id: str, reason: str) -> Iterator[CheckFailure]:
-        """A demoted manager has lost its seat before its role changes (37)."""
+        """Check that a manager left the Raft group before its demotion or removal took effect."""
         membership = self._raft.membership_of(machine_name)
         remaining = (
             [member.id for member in membership.members if node_id_of(member.id) == node_id]
@@ -69,25 +67,25 @@ class MembershipChecker(Checker):
             else []
         )
         if remaining:
-            yield "seat-is-lost", f"node {node_id} {reason} but still has the seat {remaining[0]}"
+            yield "seat-is-lost", f"node {node_id} {reason} but is still Raft member {remaining[0]}"
 
     def on_request(self, transport: Endpoint, peer: Peer, method: str) -> Callable[[], None]:
-        """A request or a message of a channel is about to be served; the result is called when it was.
+        """Inspect a request or channel message before it is served. Return a callback to run afterwards.
 
-        A manager that knows of a removal serves the removed node nothing (34), and one that knows of a
-        demotion serves the demoted node nothing that is for managers.
+        A manager that has applied a removal must serve the removed node nothing. One that has applied a
+        demotion must not serve the demoted node manager-only RPCs.
         """
         if peer.node_id not in self.removed and peer.node_id not in self.demoted:
-            return _noop  # whatever this manager knows
+            return _noop  # allowed at any applied version
         version = self._applied_version(transport)
         reason = ""
         if self.removed.get(peer.node_id, version + 1) <= version:
-            reason = "which it knows to be removed"
+            reason = "after applying its removal"
         elif method in MANAGER_ONLY_METHODS and self.demoted.get(peer.node_id, version + 1) <= version:
-            reason = "which it knows to be no manager any more"
+            reason = "after applying its demotion"
         if not reason:
             return _noop
-        message = f"{transport.process.name} serves {method} to node {peer.node_id}, {reason}"
+        message = f"{transport.process.name} served {method} to node {peer.node_id} {reason}"
         return lambda: self._sim.report_violation("revoked-is-refused", message)
 
     def _applied_version(self, transport: Endpoint) -> int:
@@ -95,25 +93,28 @@ class MembershipChecker(Checker):
         state = self._cluster.state_of(machine) if machine.process is transport.process else None
         return state.version if state is not None else 0
 
-    # ------------------------------------------------------------ at rest
+    # ------------------------------------------------------------ convergence
 
     def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
-        """What a cluster that had time to settle must look like."""
+        """Check that nodes, machines, roles, certificates and Raft members agree."""
         machines_by_node = self._machines_by_node()
         for node in state.nodes:
             if node.id not in machines_by_node:
-                yield "lost-is-forgotten", f"node {node.hostname} ({node.id}) is on no machine"
+                yield (
+                    "lost-is-forgotten",
+                    f"node {node.hostname} ({node.id}) is listed but no machine runs it",
+                )
                 continue
             member: Any = getattr(machines_by_node[node.id].program_state.get("node"), "_member", None)
             if member is None:
-                yield "is-member", f"the machine of node {node.hostname} takes no part"
+                yield "is-member", f"node {node.hostname} is not running as a cluster member"
                 continue
             certified_role = member._identity.certificate.role
-            if not certified_role == node.role.api_name == node.view.role:  # (35)
-                yield "role-follows", (f"node {node.hostname} is wanted a {node.view.role}, is a "
-                                       f"{node.role.api_name}, and its certificate says {certified_role}")  # fmt: skip
+            if not certified_role == node.role.api_name == node.view.role:
+                yield "role-follows", (f"roles of node {node.hostname} differ: desired={node.view.role} "
+                f"actual={node.role.api_name} certificate={certified_role}")  # fmt: skip
             if (member.control is not None) != (node.role is Role.MANAGER) or member.problem:
-                yield "role-follows", f"node {node.hostname} does not act as its role: {member.problem}"
+                yield "role-follows", f"node {node.hostname} is not running in its role: {member.problem}"
         unknown = [machine.name for key, machine in machines_by_node.items() if key not in state.nodes]
         unjoined = [
             machine.name
@@ -121,7 +122,7 @@ class MembershipChecker(Checker):
             if machine not in machines_by_node.values()
         ]
         if unknown or unjoined:
-            yield "is-member", f"{(unknown or unjoined)[0]} is no member of the cluster"
+            yield "is-member", f"{(unknown or unjoined)[0]} is not a cluster member"
         yield from self._check_raft_members(state)
 
     def _check_raft_members(self, state: ClusterState) -> Iterator[CheckFailure]:
@@ -132,11 +133,11 @@ class MembershipChecker(Checker):
         voters = sorted(node_id_of(member_id) for member_id in membership.voters())
         managers = sorted(node.id for node in state.nodes if node.role is Role.MANAGER)
         if voters != managers or len(membership.members) != len(managers):
-            yield "seats-match", f"managers are {managers}, seats are taken by {voters}"
+            yield "seats-match", f"managers are {managers}, but Raft voters are {voters}"
         listed = sorted(node.id for node in state.nodes if node.manager_address)
         if listed != managers:
-            yield "seats-match", f"managers are {managers}, but only {listed} are listed with an address"
+            yield "seats-match", f"managers are {managers}, but only {listed} have a manager address"
 
 
 def _noop() -> None:
-    """Nothing is wrong with serving this."""
+    """Do nothing: the request is allowed."""

@@ -1,10 +1,7 @@
-"""The watch over networks: what kernels hold, held against what the leader decided, while the cluster runs.
+"""Data plane safety checks: compares kernel state with the leader's decisions during a run.
 
-What belongs here: who is well enough to be judged, dead backends, acknowledged drains, addresses of running
-containers. What does not: requests (connectivity.py), what must hold at rest (network_convergence.py), the store alone
-(addresses.py).
-
-A machine is judged once it and its way to the leader were well for a while: a partitioned node cannot know.
+Covers stale backends, acknowledged drains and duplicate container addresses. A machine is checked only after
+it and its path to the leader have been healthy for a while, because a partitioned node cannot be up to date.
 """
 
 from __future__ import annotations
@@ -28,24 +25,24 @@ from swarmpy.state.snapshot import ClusterState
 
 NODE_LABEL = "com.docker.swarm.node.id"
 CHECK_INTERVAL = 0.25
-"""Virtual seconds between two looks."""
+"""Virtual seconds between checks."""
 STALE_BACKEND_TIMEOUT = 1.0
-"""Seconds after which no balancer may hold a backend that the leader knows to be out of traffic."""
+"""Seconds that a load balancer may keep a backend after the leader removed it."""
 STABLE_PERIOD = 3.0
-"""Seconds for which a machine has to be well before it is judged."""
+"""Seconds that a machine must be healthy before it is checked."""
 REPAIR_PERIOD = 8.0
-"""The same after somebody meddled with its kernel: the agent looks at links every few seconds."""
+"""Like `STABLE_PERIOD`, after a kernel fault. The agent inspects links only every few seconds."""
 MIN_DRAIN_FRACTION = 0.85
-"""Share of the drain delay that has to pass at least: the leader's clock may run too fast."""
+"""Minimum fraction of the drain delay that must elapse. Allows for a fast clock on the leader."""
 
 
 def task_id_of(container: Container) -> str:
-    """The task of a container."""
+    """Return the container's task ID, or ""."""
     return container.labels.get(TASK_LABEL, "")
 
 
 def addresses_of(container: Container) -> Iterator[tuple[str, str]]:
-    """(network id, address) of a container on networks of ours."""
+    """Yield (network ID, address) for each of the container's cluster network addresses."""
     for options in container.networks.values():
         for address in options.get(OPTION_PREFIX + "addresses", "").split(","):
             if address:
@@ -53,7 +50,7 @@ def addresses_of(container: Container) -> Iterator[tuple[str, str]]:
 
 
 def serving_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
-    """The tasks that are to get traffic: said once more, so that planning has somebody to differ from."""
+    """Yield the tasks that should receive traffic. Deliberately independent of the planner's version."""
     served_services: set[str] = set()
     disconnected: list[Task] = []
     for task in tasks:
@@ -73,32 +70,33 @@ def serving_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
 
 
 class NetworkChecker(Checker):
-    """See the file's charter."""
+    """Tracks which backends should serve, and checks load balancers and containers against that."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.state = ClusterState()
-        """The newest world."""
+        """The latest cluster state."""
         self.serving_since: dict[str, float] = {}
-        """Since when an address gets traffic."""
+        """Time at which each address became a backend."""
         self.removed_at: dict[str, float] = {}
-        """Since when an address gets none any more."""
+        """Time at which each address stopped being a backend."""
         self.published_at: dict[str, float] = {}
-        """Since when a service has its present addresses and ports."""
+        """Time at which each service got its current VIPs and ports."""
         self._readiness_timeouts: dict[str, float] = {}
-        """The shortest time, in seconds, for which a service ever let its tasks wait to listen: a rollback of
-        the service changes nothing for those that run."""
+        """The shortest readiness timeout that each service ever had, in seconds. A rollback does not change
+        the timeout of running tasks.
+        """
         self.check_count = 0
         self.late_listeners = 0
-        """Tasks that got traffic and had not listened from their start."""
+        """Number of tasks that became backends and did not listen immediately at startup."""
         self._serving: dict[str, frozenset[str]] = {}
         self._stable_since: dict[str, float] = {}
         self._leader = ""
 
-    # ------------------------------------------------------------ what the leader decides
+    # ------------------------------------------------------------ leader decisions
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
-        """The store moved."""
+        """Update the expected backends and check tasks that have just become backends."""
         old, new = transition.old, transition.new
         self.state = new
         now = self.sim.loop.now
@@ -139,27 +137,29 @@ class NetworkChecker(Checker):
                 self.serving_since.pop(address, None)
 
     def _check_new_backend(self, task: Task) -> Iterator[CheckFailure]:
-        """A task gets traffic for the first time: it is well, and its namespace is ready."""
+        """Check that a new backend is healthy, programmed and listening."""
         machine = self.machine_of(task.node_id)
         container = self.container_of(task.id, machine)
         if machine is None or container is None or container.state != "running":
             return
         if container.health not in ("", "healthy"):
-            yield "healthy-first", f"task {task.name} gets traffic but is {container.health}"
+            yield "healthy-first", f"task {task.name} receives traffic while {container.health}"
         flushed = (
             machine.kernel.flushed_at > 0 and self.sim.loop.now - machine.kernel.flushed_at < REPAIR_PERIOD
         )
         if container.networks and not flushed and container.sandbox not in machine.kernel.netfilter.sandboxes:
-            yield "wired-first", f"task {task.name} gets traffic before it is connected"
+            yield "wired-first", f"task {task.name} receives traffic before its sandbox is programmed"
         self.late_listeners += container.listens_at > container.start_time and bool(
             readiness.awaited_ports(task.endpoint)
         )
         for port in self.refused_ports(task, container):
-            yield "listens-first", f"task {task.name} gets traffic before it listens on {port}"
+            yield "listens-first", f"task {task.name} receives traffic before it listens on port {port}"
 
     def refused_ports(self, task: Task, container: Container) -> list[int]:
-        """The ports of a running task on which a connection is refused though its bound has not passed; none
-        with a health check: then that is what counts."""
+        """Return the ports that a running task is not yet listening on, within its readiness timeout.
+
+        Empty for a container with a health check, which takes precedence.
+        """
         now, timeout = (
             self.sim.loop.now,
             self._readiness_timeouts.get(task.service_id, readiness.DEFAULT_WAIT),
@@ -173,7 +173,7 @@ class NetworkChecker(Checker):
         ]
 
     def machine_of(self, node_id: str) -> SimMachine | None:
-        """The machine of a node."""
+        """Return the machine that runs `node_id`, or None."""
         node = self.state.nodes.get(node_id)
         machine = self.sim.machines.get(node.hostname) if node is not None else None
         agent = agent_of(machine) if machine is not None else None
@@ -181,14 +181,14 @@ class NetworkChecker(Checker):
 
     @staticmethod
     def container_of(task_id: str, machine: SimMachine | None) -> Container | None:
-        """The task's container."""
+        """Return the task's container on `machine`, or None."""
         found = machine.dockerd.all_containers if machine is not None else []
         return next((item for item in found if task_id_of(item) == task_id), None)
 
-    # ------------------------------------------------------------ what containers do
+    # ------------------------------------------------------------ container events
 
     def on_container_start(self, machine: SimMachine, container: Container) -> None:
-        """No two running containers have the same address in a network."""
+        """Check that no other running container has the same address on the same network."""
         own_addresses = set(addresses_of(container))
         if not own_addresses or self._is_orphaned(container):
             return
@@ -197,25 +197,25 @@ class NetworkChecker(Checker):
                 if other is container or other.state != "running" or self._is_orphaned(other):
                     continue
                 for _, address in sorted(own_addresses & set(addresses_of(other))):
-                    both = f"{container.name} on {machine.name} and of {other.name} on {other_machine.name}"
-                    self.sim.report_violation("address-really-once", f"{address} is of {both}")
+                    both = f"{container.name} on {machine.name} and {other.name} on {other_machine.name}"
+                    self.sim.report_violation("address-really-once", f"{address} is used by both {both}")
 
     def _is_orphaned(self, container: Container) -> bool:
-        """Whether the cluster does not know the container's node any more: nobody can stop it."""
+        """Whether the container's node has left the cluster, which can then no longer stop it."""
         return container.labels.get(NODE_LABEL, "") not in self.state.nodes
 
     def on_container_stop(self, machine: SimMachine, container: Container) -> None:
-        """A container is asked to stop: where it was in traffic, it is out of every balancer for a while."""
+        """Check that a container was drained from all load balancers before being signaled to stop."""
         task = self.state.tasks.get(task_id_of(container))
         if task is None or task.desired <= TaskState.RUNNING or task.status.state is not TaskState.RUNNING:
             return
         node = self.state.nodes.get(task.node_id)
         if node is None or node.status.state is not NodeState.READY:
-            return  # it left, or is not heard: nobody waits for it
+            return  # the node left or is unresponsive, so no drain is awaited
         if container.sandbox in machine.kernel.stack.disconnected:
-            return  # its agent may stop it whatever the leader says: it lost its link
+            return  # the agent may stop a container that lost its link
         if machine.program_state.get("leaving"):
-            return  # its goodbye is best effort: the leader need not have heard it
+            return  # the leave notification is best effort and may not have reached the leader
         now = self.sim.loop.now
         service = self.state.services.get(task.service_id)
         drain = drain_delay(service.view.labels if service else {})
@@ -224,26 +224,31 @@ class NetworkChecker(Checker):
             if removed_at is None:
                 continue
             if now - removed_at < MIN_DRAIN_FRACTION * drain:
-                early = f"{now - removed_at:.2f} s after it left traffic; its drain delay is {drain:g} s"
-                self.sim.report_violation("drain-delay", f"{container.name} is asked to stop {early}")
+                early = (
+                    f"{now - removed_at:.2f} s after leaving load balancing; its drain delay is {drain:g} s"
+                )
+                self.sim.report_violation("drain-delay", f"{container.name} was signaled to stop {early}")
             if now - removed_at > ACK_TIMEOUT + MIN_DRAIN_FRACTION * drain:
-                continue  # who did not answer in time is not waited for
+                continue  # the acknowledgement timeout has expired
             for other in self.sim.running:
                 if self._stable_since.get(
                     _process_name(other), now
                 ) <= removed_at - STABLE_PERIOD and address in programmed_backends(other):
-                    self.sim.report_violation("acknowledged-drain", f"{container.name} is asked to stop while a "
-                                       f"balancer of {other.name} holds {address}")  # fmt: skip
+                    self.sim.report_violation(
+                        "acknowledged-drain",
+                        f"{container.name} was signaled to stop while {address} is still a backend on "
+                        f"{other.name}",
+                    )
 
-    # ------------------------------------------------------------ who is well
+    # ------------------------------------------------------------ stability
 
     def is_stable(self, machine: SimMachine, seconds: float = STABLE_PERIOD) -> bool:
-        """Whether the machine and its way to the leader were well for so long."""
+        """Whether the machine and its path to the leader have been healthy for `seconds`."""
         now, agent = self.sim.loop.now, agent_of(machine)
         if now - machine.kernel.disturbed_at < REPAIR_PERIOD or not _is_member(machine):
             return False
         if agent is not None and agent._node_id not in self.state.nodes:
-            return False  # it was removed, and takes everything down
+            return False  # a removed node tears everything down
         return now - self._stable_since.get(_process_name(machine), now) >= seconds
 
     def _update_stability(self) -> None:
@@ -279,20 +284,20 @@ class NetworkChecker(Checker):
         agent, node = agent_of(machine), leader.program_state["node"]
         if agent is None or not agent.connected:
             return False
-        # The leader, too: after its power was cut, agents do not know for a while that it was another life.
+        # Check the leader's side too: agents take a while to notice that it restarted after a power loss.
         session = node._member._manager._dispatcher.sessions.get(agent._node_id)
         if session is None or session.suspect:
             return False
         net, default = self.sim.net, LinkConditions()
-        if machine is leader:  # who hears himself when he is cut off, but not while packets get lost
+        if machine is leader:  # partitions do not affect loopback traffic, but packet loss does
             return net.link(machine.host, machine.host) == default
         return all(not net.is_blocked(one.host, other.host) and net.link(one.host, other.host) == default
                    for one, other in ((machine, leader), (leader, machine)))  # fmt: skip
 
-    # ------------------------------------------------------------ looks
+    # ------------------------------------------------------------ periodic checks
 
     def start(self) -> None:
-        """Look every now and then, from now on."""
+        """Schedule the periodic checks."""
         self.sim.net.schedule(CHECK_INTERVAL, self._run_checks)
 
     def _run_checks(self) -> None:
@@ -312,10 +317,12 @@ class NetworkChecker(Checker):
                     continue
                 removed_at = self.removed_at.get(address)
                 if removed_at is None or now - removed_at > STALE_BACKEND_TIMEOUT:
-                    since = f"for {now - removed_at:.2f} s" if removed_at is not None else "and never did"
+                    since = (
+                        f"removed {now - removed_at:.2f} s ago" if removed_at is not None else "never serving"
+                    )
                     yield (
                         "dead-backend",
-                        f"a balancer of {machine.name} holds {address}, which gets no traffic {since}",
+                        f"load balancer on {machine.name} has stale backend {address} ({since})",
                     )
 
 
@@ -328,13 +335,16 @@ def _task_addresses(task: Task, network_id: str) -> Iterator[str]:
 
 
 def _process_name(machine: SimMachine) -> str:
-    """The machine's present program, by name."""
+    """Return a name that identifies the machine's current process run."""
     return f"{machine.name}/{machine.incarnation}"
 
 
 def programmed_backends(machine: SimMachine) -> frozenset[str]:
-    """All backends of the balancers of a machine that somebody may use: where no container runs any more,
-    its namespace may stay for as long as the Engine asks a driver that is away to give it back."""
+    """Return the backends of all load balancers in use on `machine`.
+
+    Sandboxes without a running container are skipped: they linger while the Engine retries an unavailable
+    network driver.
+    """
     found: set[str] = set()
     rules, used = (
         machine.kernel.netfilter,
@@ -350,11 +360,11 @@ def programmed_backends(machine: SimMachine) -> frozenset[str]:
 
 
 def _is_member(machine: SimMachine) -> bool:
-    """Whether its node is in the cluster, and not about to leave it."""
+    """Whether the machine's node has joined and is not leaving."""
     return bool(machine.program_state.get("joined")) and not machine.program_state.get("leaving")
 
 
 def agent_of(machine: SimMachine) -> Any:
-    """The machine's agent, if one lives."""
+    """Return the machine's running agent, or None."""
     member: Any = getattr(machine.program_state.get("node"), "_member", None) if machine.running else None
     return member._agent if member is not None else None

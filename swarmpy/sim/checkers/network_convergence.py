@@ -1,8 +1,4 @@
-"""What networks must look like at rest: every node's tables and kernel are as the leader's world says, and
-nothing is left over.
-
-What does not belong here: what must hold while things move (network.py, connectivity.py).
-"""
+"""Data plane convergence checks: each node's tables and kernel match the leader's state, with no leaks."""
 
 from __future__ import annotations
 
@@ -48,14 +44,15 @@ def _check_nodes(state: ClusterState, machines: dict[str, SimMachine]) -> Iterat
         if agent._reconciler.tables != tables:
             yield (
                 "tables-agree",
-                f"{machine.name} has other network tables than the leader: {_differing_tables(agent, tables)}",
+                f"network tables on {machine.name} differ from the leader's: "
+                f"{_differing_tables(agent, tables)}",
             )
         yield from _check_kernel(machine, node.id, node.vtep, tables)
         yield from _check_engine_networks(machine, state)
 
 
 def _differing_tables(agent: object, tables: dict[str, NetworkTable]) -> str:
-    actual = agent._fabric.tables  # type: ignore[attr-defined]  # an Agent
+    actual = agent._reconciler.tables  # type: ignore[attr-defined]  # an Agent
     return ", ".join(sorted(key for key in {*actual, *tables} if actual.get(key) != tables.get(key)))
 
 
@@ -74,18 +71,21 @@ def _check_kernel(
     for path in sorted({*paths, *rules.sandboxes}):
         entry = rules.sandboxes.get(path)
         if entry is None or path not in paths or entry.table != paths[path]:
-            yield "sandboxes-agree", f"the rules of {path} on {machine.name} are not as they should be"
+            yield (
+                "sandboxes-agree",
+                f"rules of sandbox {path} on {machine.name} differ from the desired state",
+            )
     if set(machine.kernel.namespaces) != set(paths):
         difference = sorted(set(machine.kernel.namespaces) ^ set(paths))
         yield (
             "nothing-leaks",
-            f"namespaces of {machine.name} without containers, or the reverse: {difference}",
+            f"namespaces on {machine.name} do not match its running containers: {difference}",
         )
     ingress = [table for table in tables.values() if table.ingress]
     mesh = desired_mesh(ingress[0], node_id) if ingress else None
     actual = rules.mesh.table if rules.mesh is not None else None
     if actual != mesh:
-        yield "mesh-agrees", f"the routing mesh of {machine.name} is not as it should be"
+        yield "mesh-agrees", f"routing mesh on {machine.name} differs from the desired state"
 
 
 def _check_links(
@@ -96,35 +96,38 @@ def _check_links(
         if key not in tables or key not in observed:
             yield (
                 "links-agree",
-                f"{machine.name} has links of network {key}, or lacks them, against its table",
+                f"links of network {key} on {machine.name} are missing or should not exist",
             )
             continue
         link, one = observed[key], tables[key]
         if link.link != desired_link(one, node_id, vtep, link.plugs.values()):
-            yield "links-agree", f"the links of {one.name} on {machine.name} are not as they should be"
+            yield "links-agree", f"links of {one.name} on {machine.name} differ from the desired state"
         if dict(link.neighbours) != {n.mac: n for n in neighbours(one, node_id)}:
             yield (
                 "neighbours-agree",
-                f"the neighbours of {one.name} on {machine.name} are not as they should be",
+                f"neighbor entries of {one.name} on {machine.name} differ from the desired state",
             )
         endpoint_ids = {endpoint_id for container in running for endpoint_id in _endpoint_ids(container, key)}
         if set(link.plugs) != endpoint_ids:
             difference = sorted(set(link.plugs) ^ endpoint_ids)
             yield (
                 "plugs-agree",
-                f"the plugs of {one.name} on {machine.name} are not those of its containers: {difference}",
+                f"veth ports of {one.name} on {machine.name} do not match its containers: {difference}",
             )
         served = machine.kernel.dns_servers.get(key)
         addresses = served[1] if served is not None else ()
         if addresses != dns_addresses(one):
-            yield "names-served", f"names of {one.name} are served at {addresses} on {machine.name}"
+            yield (
+                "names-served",
+                f"DNS for {one.name} on {machine.name} listens on the wrong addresses: {addresses}",
+            )
         elif served is not None and served[0] not in machine.kernel.stack.namespaces.values():
             yield (
                 "names-served",
-                f"the name server of {one.name} on {machine.name} is in a namespace that is gone",
+                f"DNS server for {one.name} on {machine.name} is bound to a deleted namespace",
             )
     for key in sorted(set(machine.kernel.dns_servers) - set(tables)):
-        yield "nothing-leaks", f"{machine.name} serves names of network {key}, which it is not on"
+        yield "nothing-leaks", f"{machine.name} serves DNS for network {key} but is not attached to it"
 
 
 def _endpoint_ids(container: Container, network_id: str) -> Iterator[str]:
@@ -136,4 +139,4 @@ def _endpoint_ids(container: Container, network_id: str) -> Iterator[str]:
 def _check_engine_networks(machine: SimMachine, state: ClusterState) -> Iterator[CheckFailure]:
     for name, key in sorted(machine.dockerd.networks.items()):
         if key not in state.networks:
-            yield "nothing-leaks", f"the Engine of {machine.name} keeps network {name}, which was removed"
+            yield "nothing-leaks", f"the Engine on {machine.name} still has removed network {name}"

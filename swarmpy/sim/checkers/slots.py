@@ -1,15 +1,12 @@
-"""Invariants of slots over the whole run: real containers and restarts.
+"""Slot invariants that span a whole run: container overlap, restart limits and restart delays.
 
-What belongs here: what one batch alone cannot show: who may run beside whom, how often and how soon a slot is
-filled again. What does not: updates (updates.py), single batches (tasks.py, state/invariants/__init__.py).
+At most one container runs per slot (per node, for global services). This is checked whenever a container
+starts on any Engine. The exceptions are:
 
-*At most one container runs per slot* (a node, for global services), checked whenever a container starts on
-any Engine. The only exceptions, and what the code calls them:
-
-- *overlapping*: a start-first update made the one task to run beside the other;
-- *abandoned*: the leader no longer wanted the task while its node was down or no member, so it could not know
-  whether the container still runs; such a task is excused for good, because it is never wanted again;
-- *overdue*: the task took longer to stop than plan/orchestrator/promotion waits for one.
+- `overlapping`: a start-first update created one task to run alongside the other.
+- `abandoned`: the leader gave up the task while its node was down or removed, so it cannot know whether the
+  container still runs. The exemption is permanent, because the task is never desired again.
+- `overdue`: the task took longer to stop than `plan.orchestrator.promotion` waits.
 """
 
 from __future__ import annotations
@@ -30,31 +27,30 @@ from swarmpy.state.invariants import check, check_transition
 from swarmpy.state.snapshot import ClusterState
 
 STOP_TIMEOUT_NS = 60 * 10**9
-"""Nanoseconds that a replacement waits at least for the task before it, beside those in which that one runs
-on to leave traffic."""
+"""Minimum time that a replacement waits for its predecessor to stop, excluding drain time."""
 
 
 class SlotChecker(Checker):
-    """See the file's charter. `check_step` is fed every new world, in order."""
+    """Checks slot invariants. `check_transition` must see every new cluster state, in order."""
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self.tasks: dict[str, Task] = {}
-        """Every task that ever was, as it was last."""
+        """The last known version of every task, including deleted ones."""
         self.updates = UpdateChecker(self.tasks)
         self.abandoned: set[str] = set()
         self.overdue: set[str] = set()
         self.overlapping: dict[str, frozenset[str]] = {}
-        """Task to the tasks beside which it may run."""
+        """Maps a task ID to the tasks that it may run alongside."""
         self.restarts: dict[str, int] = {}
-        """Task to how many restarts of the same version in its slot led to it."""
+        """Maps a task ID to the number of same-version restarts in its slot that led to it."""
         self.earliest_start: dict[str, int] = {}
-        """A restarted task to the cluster time before which it may not start."""
+        """Maps a restarted task's ID to the earliest cluster time at which it may start."""
 
-    # ------------------------------------------------------------ worlds
+    # ------------------------------------------------------------ state transitions
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
-        """A batch changed the world."""
+        """Check the state invariants, restarts, drains and updates for one batch."""
         old, new = transition.old, transition.new
         for violation in (*check(new), *check_transition(old, new)):
             yield violation.name, violation.reason
@@ -73,7 +69,7 @@ class SlotChecker(Checker):
                 yield from check_start_first(old, new, before, task)
         if old.tasks is not new.tasks:
             deleted = [task for key, task in old.tasks.rows.items() if key not in new.tasks.rows]
-            # In one batch with its node: where few tasks are kept it is never seen on one that is no member.
+            # With a low history limit, a task can be deleted in the same batch as its node.
             self.abandoned.update(
                 task.id for task in deleted if task.node_id and task.node_id not in new.nodes
             )
@@ -95,7 +91,7 @@ class SlotChecker(Checker):
             self.abandoned.update(task.id for task in state.tasks_on(node_id))
 
     def _check_new_task(self, new: ClusterState, task: Task) -> Iterator[CheckFailure]:
-        """A new task: may it overlap, and which restart of its slot is it?"""
+        """Record a new task's allowed overlaps and earliest start, and check its restart count."""
         service, before = new.services.get(task.service_id), self.tasks.get(task.replaces)
         if service is None or before is None:
             return
@@ -103,13 +99,15 @@ class SlotChecker(Checker):
             siblings = (item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(task))
             self.overlapping[task.id] = frozenset(sibling.id for sibling in siblings)
         if before.spec_version != task.spec_version or before.desired == TaskState.REMOVE:
-            return  # another version, or the slot was given up and is filled anew: no restart
-        crashed = exited_on_its_own(new.tasks.get(before.id) or before)  # who lost its node did not
+            return  # a new version or a refilled slot is not a restart
+        crashed = exited_on_its_own(new.tasks.get(before.id) or before)  # node loss does not count
         count = self.restarts[task.id] = self.restarts.get(before.id, 0) + crashed
         policy = before.view.restart_policy
         if 0 < policy.max_attempts < count and (not policy.window or policy.window >= LONGER_THAN_ANY_RUN):
-            yield "restart-attempts", (f"task {task.name} is restart {count} of its slot; "
-                                       f"{policy.max_attempts} are allowed")  # fmt: skip
+            yield (
+                "restart-attempts",
+                (f"task {task.name} is restart {count} of its slot; the limit is {policy.max_attempts}"),
+            )
         node = new.nodes.get(before.node_id)
         usable = node is not None and node.status.state is not NodeState.DOWN
         if before.id in new.tasks:
@@ -120,10 +118,10 @@ class SlotChecker(Checker):
             self.earliest_start[task.id] = before.state_since + policy.delay
 
     def _check_restart_delay(self, state: ClusterState, task: Task) -> Iterator[CheckFailure]:
-        """A task may run from now on."""
+        """Check the restart delay of a task that may now run, and mark overdue predecessors."""
         earliest = self.earliest_start.get(task.id, 0)
         if state.at < earliest:
-            yield "restart-delay", f"task {task.name} starts {(earliest - state.at) / 1e9:.2f} s too early"
+            yield "restart-delay", f"task {task.name} started {(earliest - state.at) / 1e9:.2f} s too early"
         late = state.at - max(task.not_before, task.created_at) - STOP_TIMEOUT_NS
         if late >= 0:
             self.overdue.update(item.id for item in state.tasks_of(task.service_id)
@@ -134,20 +132,28 @@ class SlotChecker(Checker):
 
     def check_container_start(self, container: Container, machine: str,
                running: Iterable[tuple[Container, str]]) -> Iterator[CheckFailure]:  # fmt: skip
-        """A container starts on a machine while those others run: none of them may be of its slot."""
+        """Check that no container in `running` belongs to the same slot as the starting `container`."""
         task = self.tasks.get(container.labels.get(TASK_LABEL, ""))
         if task is None:
-            yield "no-stray", f"a container starts on {machine} that is of no task: {container.name}"
+            yield "no-stray", f"container {container.name} started on {machine} but belongs to no task"
             return
         for other, other_machine in running:
             other_task = self.tasks.get(other.labels.get(TASK_LABEL, ""))
             if other_task is None or slot_key(other_task) != slot_key(task):
                 continue
             if other_task.id == task.id:
-                yield "one-container", f"task {task.name} runs twice: on {other_machine} and on {machine}"
+                yield (
+                    "one-container",
+                    f"task {task.name} is running twice: on {other_machine} and on {machine}",
+                )
             elif not self._may_overlap(task, other_task):
-                yield "one-per-slot", (f"{task.name} starts on {machine} while {other_task.name} of its slot "
-                                       f"runs on {other_machine}")  # fmt: skip
+                yield (
+                    "one-per-slot",
+                    (
+                        f"{task.name} started on {machine} while {other_task.name} of the same slot is "
+                        f"running on {other_machine}"
+                    ),
+                )
 
     def _may_overlap(self, task: Task, other: Task) -> bool:
         return (task.id in self.abandoned or other.id in self.abandoned or other.id in self.overdue
@@ -156,7 +162,7 @@ class SlotChecker(Checker):
 
 
 def _max_drain_ns(state: ClusterState, task: Task) -> int:
-    """Nanoseconds for which a task that is to stop may run on first, while its nodes' balancers are told."""
+    """Return the longest time that a task may keep running while load balancers drain it."""
     service = state.services.get(task.service_id)
     drain = drain_delay(service.view.labels if service else {})
     return (
@@ -165,10 +171,13 @@ def _max_drain_ns(state: ClusterState, task: Task) -> int:
 
 
 def _check_drained_nodes(state: ClusterState) -> Iterator[CheckFailure]:
-    """A drained node keeps nothing: its tasks are to end in the batch that drains it (19)."""
+    """Check that a node's tasks are shut down in the same batch that drains it."""
     for node in state.nodes.rows.values():
         if node.view.availability != "drain":
             continue
         for task in state.tasks_on(node.id):
             if task.desired <= TaskState.RUNNING and task.status.state not in TERMINAL:
-                yield "drained-lets-go", f"task {task.name} stays wanted on drained node {node.hostname}"
+                yield (
+                    "drained-lets-go",
+                    f"task {task.name} is not being shut down on drained node {node.hostname}",
+                )

@@ -1,8 +1,4 @@
-"""The worlds of one manager as bytes, one after the other, so that they can be held against other managers'.
-
-What belongs here: encoding only what changed since the world before. What does not: what an image is
-(state/serialization.py), comparing them (raft.py).
-"""
+"""Incremental encoding of a manager's successive cluster states, for comparison across managers."""
 
 from __future__ import annotations
 
@@ -13,14 +9,14 @@ from swarmpy.state.snapshot import ClusterState
 
 
 class SnapshotEncoder:
-    """See the file's charter."""
+    """Encodes cluster states, reusing the bytes of unchanged tables."""
 
     def __init__(self) -> None:
         self._cache: dict[str, tuple[Any, bytes]] = {}
-        """Each table as it was last, which never changes, and its bytes."""
+        """The last (immutable table, encoding) pair for each section."""
 
     def encode(self, state: ClusterState) -> tuple[bytes, ...]:
-        """The image of the world, in pieces: joined they are what `save` makes of it."""
+        """Return the state image in pieces. Concatenated, they equal the serialized state."""
         for name in SECTIONS:
             table = getattr(state, name)
             if name not in self._cache or self._cache[name][0] is not table:

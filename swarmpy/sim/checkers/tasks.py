@@ -1,8 +1,4 @@
-"""Invariants of the world of tasks and nodes: over each step of the store, and at rest.
-
-What belongs here: what must hold of any two successive worlds, of a cluster that had time to settle, and of
-real containers. What does not: consensus (raft.py).
-"""
+"""Task and node invariants: state transitions, placement, convergence and running containers."""
 
 from __future__ import annotations
 
@@ -31,7 +27,7 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 NODE_REPORT_CAUSE = "node reported"
-"""In the causes of what nodes say of their tasks."""
+"""Substring of a change's cause that marks it as a status report from a node."""
 
 
 class TaskChecker(Checker):
@@ -62,9 +58,9 @@ class ContainerChecker(Checker):
 
 
 def check_task_transitions(old: ClusterState, new: ClusterState) -> Iterator[CheckFailure]:
-    """What one committed batch may not do."""
+    """Check the version, task changes and service names in one committed batch."""
     if new.version <= old.version:
-        yield "version-grows", f"version {old.version} is followed by {new.version}"
+        yield "version-grows", f"version did not increase: {old.version} -> {new.version}"
     for key, task in new.tasks.rows.items():
         before = old.tasks.rows.get(key)
         if before is task:
@@ -80,8 +76,11 @@ def check_task_transitions(old: ClusterState, new: ClusterState) -> Iterator[Che
 
 
 def check_owners(old: ClusterState, changes: Iterable[Change]) -> Iterator[CheckFailure]:
-    """A task's state is the leader's until its node has the task, and that node's from then on. Only that the
-    node is gone, or may not run it any more, is for the leader to say."""
+    """Check that task states are changed only by their owner.
+
+    The leader owns a task's state until assignment, and the node afterwards. The leader may still mark a task
+    orphaned or rejected.
+    """
     for change in changes:
         if not isinstance(change, Put) or not isinstance(change.item, Task):
             continue
@@ -93,7 +92,8 @@ def check_owners(old: ClusterState, changes: Iterable[Change]) -> Iterator[Check
             owner = "its node" if owned else "the leader"
             yield (
                 "one-owner",
-                f"task {change.item.name} is {after.api_name}, as {owner} should say: {change.cause}",
+                f"task {change.item.name} was set to {after.api_name}, but {owner} owns its state: "
+                f"{change.cause}",
             )
 
 
@@ -108,43 +108,51 @@ def _check_task_change(before: Task, after: Task) -> Iterator[CheckFailure]:
     if not is_valid_transition(before.status.state, after.status.state):
         yield (
             "state-forward",
-            f"{label} goes from {before.status.state.api_name} to {after.status.state.api_name}",
+            f"{label} made an invalid transition from {before.status.state.api_name} to "
+            f"{after.status.state.api_name}",
         )
     if (before.service_id, before.slot) != (after.service_id, after.slot):
-        yield "task-fixed", f"{label} changes its service or slot"
+        yield "task-fixed", f"{label} changed its service or slot"
     if before.node_id and before.node_id != after.node_id:
-        yield "task-fixed", f"{label} moves from node {before.node_id} to {after.node_id}"
+        yield "task-fixed", f"{label} moved from node {before.node_id} to {after.node_id}"
     if before.desired in DESIRED_STATES and DESIRED_STATES.index(after.desired) < DESIRED_STATES.index(
         before.desired
     ):
-        yield "desired-forward", f"{label} is wanted {before.desired.api_name}, then {after.desired.api_name}"
+        yield (
+            "desired-forward",
+            (
+                f"desired state of {label} went back from {before.desired.api_name} to "
+                f"{after.desired.api_name}"
+            ),
+        )
 
 
 def _check_placement(task: Task, node: Node) -> Iterator[CheckFailure]:
     if task.desired > TaskState.RUNNING:
         return
     if node.view.availability != "active":
-        yield "not-on-drained", f"task {task.name} is placed on node {node.hostname}, which takes no tasks"
+        yield "not-on-drained", f"task {task.name} was placed on paused or drained node {node.hostname}"
     if not node_matches(task.view.placement.constraints, node):
         yield (
             "constraints-hold",
-            f"task {task.name} is placed on node {node.hostname} against its constraints",
+            f"task {task.name} was placed on node {node.hostname} in violation of its constraints",
         )
     state = node.status.state
     if state in (NodeState.DOWN, NodeState.DISCONNECTED):
-        yield "not-on-lost", f"task {task.name} is placed on node {node.hostname}, which is {state.api_name}"
+        yield "not-on-lost", f"task {task.name} was placed on node {node.hostname}, which is {state.api_name}"
 
 
 def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iterator[CheckFailure]:
-    """What a cluster without faults or work left must look like. `excused`: ids of services that cannot
-    have all that they want."""
+    """Check the steady state of nodes and services. `exempt` holds the IDs of services that cannot
+    converge.
+    """
     for node in state.nodes:
         if node.status.state is not NodeState.READY:
             yield "node-ready", f"node {node.hostname} is {node.status.state.api_name}: {node.status.message}"
         busy = [task.name for task in state.tasks_on(node.id)
                 if task.status.state not in TERMINAL and task.status.state >= TaskState.ASSIGNED]  # fmt: skip
         if node.view.availability == Availability.DRAIN.api_name and busy:
-            yield "drained-empty", f"node {node.hostname} is drained but has {busy[0]}"
+            yield "drained-empty", f"drained node {node.hostname} still has task {busy[0]}"
     for service in state.services:
         if service.id in exempt:
             continue
@@ -152,7 +160,7 @@ def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iter
     for key in state.removed_services_with_tasks():
         remaining = [task.name for task in state.tasks_of(key) if task.status.state not in TERMINAL]
         if remaining:
-            yield "removed-is-gone", f"task {remaining[0]} outlives its service"
+            yield "removed-is-gone", f"task {remaining[0]} of a removed service has not terminated"
 
 
 def _check_service_converged(state: ClusterState, service: Service) -> Iterator[CheckFailure]:
@@ -161,7 +169,7 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
     tasks = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
     mode = service.view.mode
     running = [task for task in tasks if task.status.state is TaskState.RUNNING]
-    if mode.global_ is not None:  # what already runs on a paused node stays there
+    if mode.global_ is not None:  # tasks already on a paused node stay there
         paused_nodes = {node.id for node in state.nodes if node.view.availability == "pause"}
         tasks = [task for task in tasks if task.node_id not in paused_nodes]
         running = [task for task in running if task.node_id not in paused_nodes]
@@ -172,7 +180,7 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
     wanted -= _count_exhausted_slots(state, service)
     if len(running) != wanted or len(tasks) != wanted:
         states = ", ".join(f"{task.name}: {task.status.state.api_name} {task.status.err}" for task in tasks)
-        yield "converges", f"service {service.name} has {len(running)} of {wanted} running ({states})"
+        yield "converges", f"service {service.name} has {len(running)} of {wanted} tasks running ({states})"
     old = [
         task.name for task in running
         if task.spec_version != service.spec_version and not _survived_failed_update(state, service, task)
@@ -183,19 +191,19 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
 
 
 def _survived_failed_update(state: ClusterState, service: Service, task: Task) -> bool:
-    """Whether an old task stays because all that was started beside it failed, and may not be tried again."""
+    """Whether an old task remains because its replacements failed and may not be restarted."""
     slot = next(slot for slot in service_slots(state, service) if task in slot.tasks)
     return slot.newest.spec_version == service.spec_version and not may_restart(slot, slot.newest)
 
 
 def is_eligible(service: Service, node: Node) -> bool:
-    """Whether the node takes tasks of the service, if it has room."""
+    """Whether `node` accepts tasks of `service`, ignoring capacity."""
     constraints = service.view.task_template.placement.constraints
     return node.view.availability == "active" and node_matches(constraints, node)
 
 
 def _count_exhausted_slots(state: ClusterState, service: Service) -> int:
-    """Slots whose last task ended and may not be replaced any more."""
+    """Count the slots whose last task terminated and may not be restarted."""
     return sum(
         not slot.live and bool(occupants(slot))
         for slot in service_slots(state, service)
@@ -209,7 +217,7 @@ def _is_active(state: ClusterState, node_id: str) -> bool:
 
 
 def check_resource_waits(state: ClusterState) -> tuple[frozenset[str], list[CheckFailure]]:
-    """Ids of services whose tasks wait for a node with what they reserve, and waits though one has it."""
+    """Return the IDs of services blocked by reservations, and failures for pending tasks that would fit."""
     exempt: set[str] = set()
     failures: list[CheckFailure] = []
     for task in state.unassigned_tasks():
@@ -222,7 +230,7 @@ def check_resource_waits(state: ClusterState) -> tuple[frozenset[str], list[Chec
         ):
             continue
         if task.status.message == addresses.MESSAGE_PENDING_ALLOCATION:
-            continue  # it has no address yet, and looks for no node before
+            continue  # scheduling starts only after address allocation
         nodes = [state.nodes.get(task.node_id)] if task.node_id else list(state.nodes)
         candidates = [
             node.hostname
@@ -231,7 +239,10 @@ def check_resource_waits(state: ClusterState) -> tuple[frozenset[str], list[Chec
         ]
         if candidates:
             failures.append(
-                ("room-is-used", f"task {task.name} waits though {candidates[0]} has what it reserves")
+                (
+                    "room-is-used",
+                    f"task {task.name} is pending, but {candidates[0]} can satisfy its reservations",
+                )
             )
         else:
             exempt.add(service.id)
@@ -252,13 +263,16 @@ def _has_capacity(state: ClusterState, node: Node, requested: Reservations) -> b
 
 
 def check_containers(state: ClusterState, running: Iterable[tuple[str, str]]) -> Iterator[CheckFailure]:
-    """At rest, the containers that really run, (task id, machine), are those of the running tasks."""
+    """Check that the `running` (task ID, machine) pairs match the running tasks one to one."""
     wanted = {task.id: task for task in state.tasks if task.status.state is TaskState.RUNNING}
     seen: Counter[str] = Counter()
     for task_id, machine in running:
         seen[task_id] += 1
         if task_id not in wanted:
-            yield "no-stray", f"a container of task {task_id} runs on {machine}, which nobody wants"
+            yield "no-stray", f"stray container of task {task_id} is running on {machine}"
     for task_id, task in sorted(wanted.items()):
         if seen[task_id] != 1:
-            yield "really-runs", f"task {task.name} is said to run, but {seen[task_id]} containers do"
+            yield (
+                "really-runs",
+                f"task {task.name} is reported as running but has {seen[task_id]} running containers",
+            )

@@ -1,11 +1,7 @@
-"""Invariants of updates and rollbacks (21), over each step of the store and at rest.
+"""Update and rollback invariants: parallelism, start-first order, pauses and failure actions.
 
-What belongs here: how many slots are under way, what a start-first update may stop, pauses, what a rollback
-brings back, whether an update ends as its failure action says. What does not: restarts and real containers
-(slots.py), a single world at rest (tasks.py).
-
-An update is judged by the first task that each slot got by it. It failed if it ended by itself before it had
-run for the monitor time; that its machine lost its power, or its node was given up, is no failure.
+An update's outcome is determined by the first task that it creates in each slot. That task failed if it
+exited on its own within the monitor period. Power loss and node loss do not count as failures.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ from swarmpy.sim.fakes.containers import Container
 from swarmpy.state.snapshot import ClusterState
 
 SlotKey = tuple[str, int | str]
-"""Service and slot, or service and node."""
+"""(service ID, slot number), or (service ID, node ID) for a global service."""
 PAUSED_STATES = ("paused", "rollback_paused")
 ACTIVE_STATES = ("updating", "rollback_started")
 MANUAL_ROLLBACK_MESSAGE = "manually requested rollback"
@@ -34,36 +30,36 @@ FAILED_TASK_PREFIX = "failure or early termination of task "
 
 @dataclass(slots=True)
 class ServiceHistory:
-    """What is known of a service beside the store."""
+    """Per-service history, tracked independently of the store."""
 
     previous: tuple[str, int] | None = None
-    """The spec and its version that a rollback has to bring back."""
+    """The (spec, spec version) that a rollback must restore."""
     created_tasks: set[str] = field(default_factory=set)
-    """Its tasks that were made since its present version came."""
+    """IDs of the tasks created since the current spec version took effect."""
 
 
 class UpdateChecker:
-    """See the file's charter. `tasks`: every task that ever was, as it was last."""
+    """Checks updates and rollbacks. `tasks` holds the last known version of every task."""
 
     def __init__(self, tasks: Mapping[str, Task]) -> None:
         self._tasks = tasks
         self._histories: dict[str, ServiceHistory] = {}
         self.update_tasks: set[str] = set()
-        """Tasks with which an update began on their slot, and what replaced those."""
+        """IDs of the first task that an update created in each slot, and of its replacements."""
         self.lost_tasks: set[str] = set()
-        """Tasks whose container ended with its machine."""
+        """IDs of the tasks whose container was lost with its host."""
         self.state_counts: dict[str, int] = {}
-        """How often updates came to each of their states: tells the tests what is played."""
+        """Number of times updates entered each state. Tests use it to verify coverage."""
 
     def on_container_lost(self, container: Container) -> None:
-        """A container ended with its machine. One that was found to be ill was to end anyway."""
+        """Record a container lost with its host, unless it was unhealthy and due to fail anyway."""
         if container.health != "unhealthy":
             self.lost_tasks.add(container.labels.get(TASK_LABEL, ""))
 
     def check_transition(
         self, old: ClusterState, new: ClusterState, new_tasks: Iterable[Task]
     ) -> Iterator[CheckFailure]:
-        """A batch changed the world, and made these tasks."""
+        """Check one batch, which created `new_tasks`."""
         for key, service in new.services.rows.items():
             before = old.services.get(key)
             if before is not service:
@@ -89,7 +85,7 @@ class UpdateChecker:
     # ------------------------------------------------------------ specs and states
 
     def _check_service_change(self, old: Service | None, new: Service) -> Iterator[CheckFailure]:
-        """A service is new, or not what it was."""
+        """Record a created or changed service, and check its update status."""
         history = self._histories.setdefault(new.id, ServiceHistory())
         if old is None:
             return
@@ -102,7 +98,7 @@ class UpdateChecker:
         if rollback_started and current is not None:
             yield from self._check_rollback(history, old, new, current)
         elif new.spec != old.spec:
-            # Who scales while an update goes on, or is paused, can still take it back.
+            # Scaling during an active or paused update keeps the rollback target.
             if (
                 new.spec_version != old.spec_version
                 or previous is None
@@ -112,61 +108,64 @@ class UpdateChecker:
         elif current is not None and current != previous:
             yield from self._check_state_change(new, previous, current)
         elif previous is not None and current is None:
-            yield "update-state", f"the update of {new.name} is forgotten, though nobody changed the service"
+            yield "update-state", f"update status of {new.name} was cleared without a spec change"
 
     def _check_rollback(
         self, history: ServiceHistory, old: Service, new: Service, status: UpdateStatus
     ) -> Iterator[CheckFailure]:
-        """A rollback brings back exactly what was there before."""
+        """Check that a rollback restores exactly the previous spec, and was justified."""
         if (new.spec, new.spec_version) != history.previous:
-            yield "rollback-restores", f"a rollback of {new.name} brings back another spec than it had before"
+            yield "rollback-restores", f"rollback of {new.name} did not restore the previous spec"
         if status.message == MANUAL_ROLLBACK_MESSAGE:
             history.previous = old.spec, old.spec_version
             return
-        history.previous = None  # two specs that fail are not exchanged for ever
+        history.previous = None  # prevents alternating between two failing specs
         if (
             _active_config(old).failure_action != "rollback"
             or old.update is None
             or old.update.state != "updating"
         ):
-            yield "failure-action", f"the update of {new.name} is rolled back, which nobody asked for"
+            yield "failure-action", f"update of {new.name} was rolled back unexpectedly"
         yield from self._check_failed_task(new, status)
 
     def _check_state_change(
         self, service: Service, previous: UpdateStatus | None, current: UpdateStatus
     ) -> Iterator[CheckFailure]:
-        """An update of the same spec is in another state."""
+        """Check an update status change that left the spec unchanged."""
         if previous is not None and previous.state in PAUSED_STATES:
-            yield "paused-stays", f"the update of {service.name} is {current.state} after a pause, by itself"
+            yield "paused-stays", f"paused update of {service.name} became {current.state} without a request"
         if current.state not in PAUSED_STATES:
             return
         action = _active_config(service).failure_action
         if NO_PREVIOUS_SPEC_MESSAGE in current.message and self._histories[service.id].previous:
-            yield "rollback-restores", f"{service.name} had another spec before, but is not rolled back to it"
+            yield "rollback-restores", f"{service.name} has a previous spec but was not rolled back to it"
         if action == "continue" or (action == "rollback" and "cannot be rolled back" not in current.message):
             yield (
                 "failure-action",
-                f"the update of {service.name} is {current.state}; its failure action is {action}",
+                f"update of {service.name} is {current.state}, but its failure action is {action}",
             )
         yield from self._check_failed_task(service, current)
 
     def _check_failed_task(self, service: Service, status: UpdateStatus) -> Iterator[CheckFailure]:
-        """An update is given up for a task that failed, and not for one whose machine did."""
+        """Check that an update was aborted because of a task failure, not a host failure."""
         failed_task = self._tasks.get(status.message.partition(FAILED_TASK_PREFIX)[2].partition(";")[0])
         if failed_task is None:
-            yield "update-blames", f"{service.name} is {status.state} for no task: {status.message}"
+            yield (
+                "update-blames",
+                f"{service.name} is {status.state} without a known failed task: {status.message}",
+            )
         elif failed_task.id in self.lost_tasks:
             yield (
                 "update-blames",
-                f"{service.name} is {status.state}, but {failed_task.name} lost its machine",
+                f"{service.name} is {status.state} because of {failed_task.name}, which only lost its host",
             )
 
-    # ------------------------------------------------------------ pace
+    # ------------------------------------------------------------ parallelism
 
     def _check_progress(
         self, old: ClusterState, new: ClusterState, service: Service
     ) -> Iterator[CheckFailure]:
-        """A batch took more slots into an update: not of one that is paused, and no more than are allowed."""
+        """Check that an update that started more slots is not paused and is within its parallelism."""
         previous = old.services.get(service.id)
         if (
             previous
@@ -176,17 +175,21 @@ class UpdateChecker:
         ):
             yield (
                 "paused-stays",
-                f"the update of {service.name} is {previous.update.state}, and takes another slot",
+                f"update of {service.name} started another slot while {previous.update.state}",
             )
         allowed, in_flight = _active_config(service).parallelism, self._count_in_flight(old, new, service)
         if 0 < allowed < in_flight:
-            yield "update-parallelism", (f"the update of {service.name} has {in_flight} slots under way, "
-                                         f"{allowed} are allowed")  # fmt: skip
+            yield (
+                "update-parallelism",
+                (f"update of {service.name} has {in_flight} slots in flight; its parallelism is {allowed}"),
+            )
 
     def _count_in_flight(self, old: ClusterState, state: ClusterState, service: Service) -> int:
-        """Slots with a task of the present version, made in place of another, where no task of this version
-        has run or ended yet since it came, be it forgotten since. Who lost its node and found no room
-        elsewhere holds up no others."""
+        """Count the slots whose replacement task has not yet run, terminated or been deleted.
+
+        Only tasks of the current spec version count. A task that lost its node and cannot be scheduled
+        elsewhere does not block other slots.
+        """
         created_tasks = self._histories[service.id].created_tasks
         started = {slot_key(task) for task in state.tasks_of(service.id)
                  if task.id in created_tasks and task.id in self.update_tasks
@@ -197,8 +200,9 @@ class UpdateChecker:
         return len(started - done)
 
     def _is_stranded(self, old: ClusterState, new: ClusterState, task: Task) -> bool:
-        """Whether the task waited for room because the node of the one before it is lost or drained, be it in
-        the same batch."""
+        """Whether `task` was pending because its predecessor's node is down, removed or drained, in either
+        `old` or `new`.
+        """
         known, before = old.tasks.get(task.id), self._tasks.get(task.replaces)
         if known is None or known.status.state >= TaskState.ASSIGNED or before is None or not before.node_id:
             return False
@@ -208,17 +212,18 @@ class UpdateChecker:
             for node in nodes
         )
 
-    # ------------------------------------------------------------ at rest
+    # ------------------------------------------------------------ convergence
 
     def check_converged(self, state: ClusterState, exempt: Iterable[str]) -> Iterator[CheckFailure]:
-        """Every update has ended, and as its failure action says. `excused`: ids of services that cannot have
-        all that they want."""
+        """Check that every update has finished according to its failure action. `exempt` holds the IDs of
+        services that cannot converge.
+        """
         for service in state.services:
             status = service.update
             if status is None or status.state in PAUSED_STATES or service.id in exempt:
                 continue
             if status.state in ACTIVE_STATES and any(is_eligible(service, node) for node in state.nodes):
-                yield "update-ends", f"the update of {service.name} is still {status.state}"
+                yield "update-ends", f"update of {service.name} is still {status.state}"
             config = _active_config(service)
             if config.failure_action == "continue":
                 continue
@@ -227,12 +232,19 @@ class UpdateChecker:
             ]
             slots = {slot_key(task) for task in self._tasks.values() if task.service_id == service.id}
             if failed and len(failed) / len(slots) > config.max_failure_ratio:
-                yield "failure-action", (f"the update of {service.name} is {status.state}, though "
-                                         f"{failed[0].name} and {len(failed) - 1} others failed")  # fmt: skip
+                yield (
+                    "failure-action",
+                    (
+                        f"update of {service.name} is {status.state}, although {failed[0].name} and "
+                        f"{len(failed) - 1} other tasks failed"
+                    ),
+                )
 
     def _first_tasks(self, service: Service, status: UpdateStatus) -> list[Task]:
-        """The first task that each slot got by the present update, in place of another version's. Whoever
-        asks for it again after a pause begins it anew."""
+        """Return the first task that the current update created in each slot to replace another version.
+
+        Requesting the update again after a pause starts a new update.
+        """
         first_tasks: dict[SlotKey, Task] = {}
         for key in self._histories[service.id].created_tasks:
             task = self._tasks[key]
@@ -248,19 +260,19 @@ class UpdateChecker:
 
 
 def slot_key(task: Task) -> SlotKey:
-    """The slot that the task fills."""
+    """Return the key of the task's slot."""
     return task.service_id, task.slot or task.node_id
 
 
 def _active_config(service: Service) -> UpdateConfig:
-    """What applies to the present update. Without any, one slot at a time."""
+    """Return the update or rollback config in effect. The default is one slot at a time."""
     rolls_back = service.update is not None and service.update.state.startswith("rollback")
     view = service.view
     return (view.rollback_config if rolls_back else view.update_config) or UpdateConfig(parallelism=1)
 
 
 def is_start_first(service: Service) -> bool:
-    """Whether the present update starts new tasks beside the old ones."""
+    """Whether the current update starts new tasks before stopping old ones."""
     return _active_config(service).order == "start-first"
 
 
@@ -269,8 +281,7 @@ def _failed_within_monitor(task: Task, config: UpdateConfig) -> bool:
 
 
 def _is_waiting_for_node(state: ClusterState, task: Task) -> bool:
-    """Whether the task of a global service waits for its node, which takes nothing new at present, or has no
-    Engine."""
+    """Whether a global service's task is waiting for a node that is not active or has no Engine."""
     node = state.nodes.get(task.node_id)
     waits = not task.slot and task.status.state < TaskState.ASSIGNED
     return (
@@ -279,10 +290,10 @@ def _is_waiting_for_node(state: ClusterState, task: Task) -> bool:
 
 
 def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> bool:
-    """Whether a new task was made by an update, in place of one that could have gone on."""
+    """Whether an update created `task` to replace one that could have kept running."""
     before, current = old.tasks.get(task.replaces), new.tasks.get(task.replaces)
     if before is None or current is None:
-        return False  # only what ended goes from the history
+        return False  # only terminated tasks are deleted
     node = new.nodes.get(before.node_id)
     cancelled = current.status.state is TaskState.SHUTDOWN and before.status.state < TaskState.ASSIGNED
     return (before.spec_version != task.spec_version and before.desired == TaskState.RUNNING
@@ -295,7 +306,7 @@ def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> 
 def check_start_first(
     old: ClusterState, new: ClusterState, before: Task, after: Task
 ) -> Iterator[CheckFailure]:
-    """A start-first update stops a task only when another runs in its slot."""
+    """Check that a start-first update stops a task only when another is running in its slot."""
     service, node = new.services.get(after.service_id), new.nodes.get(after.node_id)
     if service is None or node is None or not is_start_first(service):
         return
@@ -307,4 +318,4 @@ def check_start_first(
         item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(after) and item is not after
     ]
     if not any(sibling.status.state is TaskState.RUNNING for sibling in siblings):
-        yield "start-first", f"task {after.name} is stopped before another runs in its slot"
+        yield "start-first", f"task {after.name} was stopped before its replacement was running"

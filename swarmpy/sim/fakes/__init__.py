@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Simulated implementations of the ports, and the machines, kernels and Engines behind them."""

@@ -1,7 +1,4 @@
-"""One end of a simulated channel: ordered bodies, credit, and the several ways to end.
-
-What belongs here: the behaviour of a single connection. What does not: dialling and serving (transport.py).
-"""
+"""Simulated RPC channel: ordered delivery, credit-based flow control, close, reset and timeout."""
 
 from __future__ import annotations
 
@@ -17,49 +14,49 @@ from swarmpy.sim.runtime.network import Endpoint, SimNet
 
 ACCEPT, REFUSE, DATA, CLOSE = 1, 2, 3, 5
 WINDOW_BYTES = 256 * 1024
-"""Bytes that may be under way and unread in one direction."""
+"""Maximum unread bytes in flight per direction."""
 DEAD_PEER_TIMEOUT = (3.0, 10.0)
-"""Seconds after which an end of a silent connection gives it up."""
+"""Range of seconds after which an unresponsive connection is aborted."""
 
 
 def pack(body: Body) -> bytes:
-    """The bytes of a body; what cannot travel for real cannot travel here. Raises TypeError."""
+    """Encode `body`. Raises TypeError for values that the real transport cannot send."""
     data: bytes = msgpack.packb(dict(body), use_bin_type=True)
     return data
 
 
 def unpack(data: bytes) -> dict[str, Any]:
-    """The body of the bytes: fresh objects, as if they came from another machine."""
+    """Decode a body into new objects that share nothing with the sender's."""
     body: dict[str, Any] = msgpack.unpackb(data, raw=False, strict_map_key=True)
     return body
 
 
 def fail_future(future: asyncio.Future[Any], error: Exception) -> None:
-    """Fail what somebody waits for; nobody may be waiting any more, and that is fine."""
+    """Set `error` on `future` unless it is done. The future need not have a waiter."""
     if not future.done():
         future.set_exception(error)
-        future.exception()  # seen: asyncio must not report it as forgotten
+        future.exception()  # mark as retrieved so that asyncio does not log it
 
 
 class ChannelRefusedError(TransportError, RemoteError):
-    """The channel ended with a refusal."""
+    """The peer closed the channel with an error."""
 
     def __init__(self, error: RemoteError) -> None:
         RemoteError.__init__(self, error.code, error.message, error.data)
 
 
 class SimChannel:
-    """See ports.Channel. `opened` is the dialling side's future, None on the serving side."""
+    """Simulated `ports.Channel`. `opened` is the client's future, or None on the server side."""
 
     def __init__(
         self, net: SimNet, transport: Endpoint, peer: Peer, opened: asyncio.Future[Any] | None
     ) -> None:
         self.peer = peer
-        self.has_partial_message = False  # here all of a body comes at once
+        self.has_partial_message = False  # bodies arrive atomically
         self.transport = transport
         self.before_use: Callable[[], None] | None = None
         self.method = ""
-        """What it is for, on the side that serves it."""
+        """The RPC method. Set on the server side only."""
         self._net = net
         self._opened = opened
         self._number = net.next_id()
@@ -80,13 +77,13 @@ class SimChannel:
         self._net.channels[other._number] = other
 
     def connects(self, one: str, other: str) -> bool:
-        """Whether this is an end of a channel between the two hosts."""
+        """Whether the channel connects these two hosts."""
         return self._remote is not None and {self.transport.host, self._remote.transport.host} == {one, other}
 
-    # ------------------------------------------------------------ the port
+    # ------------------------------------------------------------ port interface
 
     async def send(self, body: Body) -> None:
-        """Send one body, waiting while the other side is slow. Raises WireError."""
+        """Send one body, waiting for flow-control credit. Raises TransportError."""
         self._run_before_use()
         while self._credit <= 0 and self._close_reason is None:
             if self._credit_available is None:
@@ -97,7 +94,7 @@ class SimChannel:
         self._send_body(body)
 
     def try_send(self, body: Body) -> bool:
-        """Send one body if nothing has to be waited for; whether it was sent."""
+        """Send one body without blocking. Return whether it was sent."""
         self._run_before_use()
         if self._credit <= 0 or self._close_reason is not None:
             return False
@@ -105,7 +102,7 @@ class SimChannel:
         return True
 
     async def recv(self) -> Body:
-        """The next body. Raises WireError."""
+        """Return the next body. Raises TransportError."""
         self._run_before_use()
         while not self._inbox:
             if self._close_reason is not None:
@@ -118,15 +115,15 @@ class SimChannel:
         return unpack(data)
 
     async def close(self) -> None:
-        """Say goodbye after what was sent; idempotent."""
+        """Close the channel after the frames already sent. Idempotent."""
         if self._close_reason is None:
             self.send_frame(CLOSE, b"")
-            self._finish(TransportError("the channel was closed on this side"))
+            self._finish(TransportError("the channel was closed locally"))
 
-    # ------------------------------------------------------------ the connection
+    # ------------------------------------------------------------ connection
 
     def send_frame(self, kind: int, data: bytes) -> None:
-        """Put a frame on the way, behind everything before it."""
+        """Schedule a frame for delivery after all earlier frames."""
         other, net = self._remote, self._net
         if other is None or self._close_reason is not None or not self.transport.process.alive:
             return
@@ -150,7 +147,7 @@ class SimChannel:
             other._arm_timeout()
             return
         if net.is_blocked(self.transport.host, other.transport.host):
-            other._arm_timeout()  # its packets arrive, our acknowledgements do not
+            other._arm_timeout()  # its packets arrive but our acknowledgements do not
         self._handle_frame(kind, data)
 
     def _handle_frame(self, kind: int, data: bytes) -> None:
@@ -172,7 +169,7 @@ class SimChannel:
             self._finish(TransportError(f"node {self.peer.node_id} closed the channel"))
 
     def deliver_stalled(self) -> None:
-        """A wall went down: what was held arrives now, unless a side had lost patience."""
+        """Deliver the frames delayed by a partition that has healed, or randomly reset the connection."""
         other, net = self._remote, self._net
         if not self._stalled or other is None or net.is_blocked(other.transport.host, self.transport.host):
             return
@@ -185,7 +182,7 @@ class SimChannel:
                 self._handle_frame(kind, data)
 
     def grant_credit(self, size: int) -> None:
-        """The other side read that many bytes."""
+        """Return `size` bytes of credit after the peer has read them."""
         self._credit += size
         if self._credit > 0 and self._credit_available is not None:
             self._net.schedule(0.0, self._wake_sender)
@@ -196,7 +193,7 @@ class SimChannel:
             waiter.set_result(None)
 
     def abort(self, reason: str) -> None:
-        """End at once. The other side learns it when a reset can reach it, or by its own patience."""
+        """Abort immediately. The peer gets a reset if it is reachable, and otherwise times out."""
         if self._close_reason is not None:
             return
         other, net = self._remote, self._net
@@ -213,10 +210,10 @@ class SimChannel:
         if other is not None and self._net.is_blocked(other.transport.host, self.transport.host):
             self._arm_timeout()
             return
-        self._finish(TransportError(f"the channel to node {self.peer.node_id} broke"))
+        self._finish(TransportError(f"the channel to node {self.peer.node_id} was reset"))
 
     def _arm_timeout(self) -> None:
-        """Nothing is heard: give up after a while unless it thaws."""
+        """Start a timer that aborts the channel unless connectivity returns."""
         if self._timeout_armed or self._close_reason is not None:
             return
         self._timeout_armed = True
@@ -233,9 +230,9 @@ class SimChannel:
             or net.is_blocked(local_host, remote_host)
             or net.is_blocked(remote_host, local_host)
         ):
-            self.abort("the other side does not answer any more")
+            self.abort("the connection timed out")
 
-    # ------------------------------------------------------------ inside
+    # ------------------------------------------------------------ helpers
 
     def _run_before_use(self) -> None:
         if self.before_use is not None:

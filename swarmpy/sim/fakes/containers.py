@@ -1,7 +1,4 @@
-"""Simulated containers and what their images make them do.
-
-What belongs here: a container's data and its image's behaviour. What does not: the daemon (engine.py).
-"""
+"""Simulated containers, whose behavior is determined by their image name."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from swarmpy.ports import ObservedContainer
 
 @dataclass(frozen=True, slots=True)
 class Behaviour:
-    """What containers of an image do. Seconds; `runs_for` None is for ever."""
+    """How containers of an image behave. Times are in seconds; `runs_for=None` runs indefinitely."""
 
     exists: bool = True
     runs_for: tuple[float, float] | None = None
@@ -26,24 +23,24 @@ class Behaviour:
     has_healthcheck: bool = False
     healthy: bool = True
     oom: bool = False
-    """Whether it ends because it took more memory than it may."""
+    """Whether it exits by being OOM-killed."""
     output: tuple[tuple[float, str, str], ...] = ((0.0, "stdout", "hello from {name}"),)
-    """Its output: (seconds after its start, stream, line)."""
+    """Output lines, as (seconds after start, stream, line)."""
     reachable: bool = True
-    """Whether its registry can be reached."""
+    """Whether the image's registry is reachable."""
     startable: bool = True
     listen_delay: tuple[float, float] | None = (0.0, 0.0)
-    """How long after its start it listens; None is never."""
+    """Range of seconds from start until it listens, or None if it never does."""
     port_delays: Mapping[int, float] = field(default_factory=dict)
-    """Seconds after its start at which it listens on these TCP ports, apart from all others."""
+    """Per-port overrides of `listen_delay`, in seconds, by TCP port."""
 
     @staticmethod
     def for_image(image: str) -> Behaviour:
-        """By the word before the tag (see BEHAVIOURS); else it serves."""
+        """Look up the image name in `BEHAVIOURS`. The default is a long-running server."""
         return BEHAVIOURS.get(image.partition("@")[0].rpartition("/")[2].partition(":")[0], DEFAULT_BEHAVIOUR)
 
     def is_health_checked(self, config: Mapping[str, Any]) -> bool:
-        """Whether the Engine probes such a container."""
+        """Whether the Engine runs a health check on a container with `config`."""
         test = (config.get("Healthcheck") or {}).get("Test") or []
         return test[:1] != ["NONE"] if test else self.has_healthcheck
 
@@ -71,7 +68,7 @@ BEHAVIOURS = {
 
 @dataclass(slots=True)
 class Container:
-    """A container of a Dockerd; `life` counts its starts."""
+    """A container in a `Dockerd`. `incarnation` counts its starts."""
 
     id: str
     name: str
@@ -92,73 +89,73 @@ class Container:
     networks: dict[str, Mapping[str, str]] = field(default_factory=dict)
     """Driver options by network."""
     output: list[tuple[int, str, bytes]] = field(default_factory=list, repr=False)
-    """What it printed: (time, stream, line)."""
+    """Output lines, as (time, stream, line)."""
     volumes: int = 0
-    """Its anonymous volumes."""
+    """Number of anonymous volumes."""
     start_time: float = 0.0
-    """Virtual time of its start."""
+    """Virtual time at which it started."""
     listens_at: float = math.inf
-    """Virtual time from which it listens on its TCP ports; `late` has those for which that is another."""
+    """Virtual time from which it listens on TCP ports not overridden in `port_listens_at`."""
     port_listens_at: Mapping[int, float] = field(default_factory=dict)
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
 
     async def wait_changed(self) -> None:
-        """Return when it printed something, stopped, or its Engine went."""
+        """Wait until the container prints or exits, or its Engine crashes."""
         watcher = asyncio.get_running_loop().create_future()
         self.watchers.append(watcher)
         await watcher
 
     def connect(self, network: str, options: Mapping[str, str]) -> None:
-        """One more network."""
+        """Attach the container to `network`."""
         self.networks[network] = dict(options)
 
     @property
     def sandbox(self) -> str:
-        """Its network namespace in its present life."""
+        """Path of the current network namespace, or "" if not running."""
         return self.sandbox_of(self.incarnation) if self.state == "running" else ""
 
     def sandbox_of(self, incarnation: int) -> str:
-        """Its network namespace in that life."""
+        """Return the network namespace path for `incarnation`."""
         return f"/run/docker/netns/{self.id[:12]}-{incarnation}"
 
     def endpoint(self, network: str) -> str:
-        """The Engine's endpoint in its present life."""
+        """Return the current endpoint ID on `network`, or "" if not running."""
         return self.endpoint_of(self.incarnation, network) if self.state == "running" else ""
 
     def endpoint_of(self, incarnation: int, network: str) -> str:
-        """The Engine's endpoint in that life."""
+        """Return the endpoint ID on `network` for `incarnation`."""
         return f"{self.id[:12]}-{incarnation}-{network}"
 
     def print(self, now: int, stream: str, line: str) -> None:
-        """A line of its output."""
+        """Append a line of output."""
         self.output.append((now, stream, f"{line.format(name=self.name)}\n".encode()))
         self.notify_watchers()
 
     def notify_watchers(self) -> None:
-        """Wake those who wait for a change."""
+        """Wake all callers of `wait_changed`."""
         watchers, self.watchers = self.watchers, []
         for watcher in watchers:
             if not watcher.done():
                 watcher.set_result(None)
 
     def mark_running(self, now: int, ports: tuple[tuple[str, int, int], ...], pid: int) -> None:
-        """It starts."""
+        """Record that the container started."""
         self.state, self.incarnation, self.pid = "running", self.incarnation + 1, pid
         self.started_at, self.finished_at, self.ports, self.error = now, 0, ports, ""
         self.exit_code, self.oom_killed = 0, False
 
     def mark_exited(self, now: int, code: int, oom: bool) -> None:
-        """It ended."""
+        """Record that the container exited."""
         self.state, self.pid, self.exit_code, self.oom_killed = "exited", 0, code, oom
         self.finished_at, self.ports, self.health, self.health_log = now, (), "", ""
         self.notify_watchers()
 
     def is_listening(self, port: int, now: float) -> bool:
-        """Whether it accepts connections to that TCP port at this virtual time."""
+        """Whether the container accepts TCP connections on `port` at virtual time `now`."""
         return self.state == "running" and now >= self.port_listens_at.get(port, self.listens_at)
 
     def inspect(self) -> ObservedContainer:
-        """As the Engine reports it."""
+        """Return the container as the Engine's inspect endpoint reports it."""
         return ObservedContainer(
             id=self.id, name=self.name, labels=self.labels, state=self.state, pid=self.pid,
             exit_code=self.exit_code, error=self.error, oom_killed=self.oom_killed, health=self.health,
@@ -170,15 +167,23 @@ class Container:
         )  # fmt: skip
 
     def summary(self) -> ObservedContainer:
-        """As it is told among others."""
+        """Return the container as the Engine's list endpoint reports it."""
         observed = self.inspect()
-        return observed if self.state != "created" else ObservedContainer(
-            id=observed.id, name=observed.name, labels=observed.labels, state=observed.state, networks=observed.networks
-        )  # fmt: skip
+        return (
+            observed
+            if self.state != "created"
+            else ObservedContainer(
+                id=observed.id,
+                name=observed.name,
+                labels=observed.labels,
+                state=observed.state,
+                networks=observed.networks,
+            )
+        )
 
 
 def host_ports(config: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
-    """(protocol, target, host port) of a create body's fixed port bindings."""
+    """Return the fixed port bindings of a create request as (protocol, target port, host port)."""
     bindings = (config.get("HostConfig") or {}).get("PortBindings") or {}
     found = []
     for target in sorted(bindings):

@@ -1,7 +1,4 @@
-"""What a simulated node needs: node.toolbox.Toolbox over a Box, and certificates that replay.
-
-What belongs here: the simulated counterpart of the daemon's RealTools. What does not: the node (node/).
-"""
+"""A node's dependencies, implemented on a `SimMachine`, and deterministic PKI."""
 
 from __future__ import annotations
 
@@ -39,14 +36,14 @@ from swarmpy.sim.runtime.clock import SimEntropy
 LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
 
 MACHINE_ADDRESS_PREFIX = "192.168."
-"""What the addresses of all machines begin with. A second interface leads elsewhere."""
+"""Prefix of all primary machine addresses. Secondary interfaces are on another network."""
 
 
 class IdentityTransport(SimTransport):
-    """A wire that shows what the node's certificate says at the moment."""
+    """A transport that presents the node's current certificate."""
 
     def use_identity(self, identity: IdentityHolder, clock: Clock) -> None:
-        """Speak as this identity, whatever it is swapped for, and while its certificate is valid."""
+        """Authenticate with `identity`, following renewals. Calls fail while its certificate is not valid."""
         self._identity, self._clock = identity, clock
 
     def _send_request(self, *args: Any) -> None:
@@ -58,7 +55,7 @@ class IdentityTransport(SimTransport):
 
     @property
     def identity(self) -> Peer:
-        """What the certificate says."""
+        """The identity in the current certificate."""
         identity: IdentityHolder | None = getattr(self, "_identity", None)
         if identity is None:
             return self._initial_peer
@@ -71,7 +68,7 @@ class IdentityTransport(SimTransport):
 
 
 class SimDependencies:
-    """See the file's charter. `made_log` is told of each log before it starts."""
+    """Simulated dependencies of a node. `on_log_created` is called with each Raft log before it starts."""
 
     def __init__(self, machine: SimMachine, settings: RaftSettings, on_log_created: LogCreatedHook) -> None:
         self._machine, self._settings, self._on_log_created = machine, settings, on_log_created
@@ -83,21 +80,21 @@ class SimDependencies:
         self.network = machine.make_network_ports()
 
     def make_mounts(self, node_id: str) -> SimMounts:
-        """In memory; they are lost with the process, which real ones outlive."""
+        """Return in-memory mounts. Unlike real mounts, they are lost when the process exits."""
         mounts = self._machine.program_state["mounts"] = SimMounts()
         return mounts
 
     def interfaces(self) -> Sequence[Interface]:
-        """One that counts."""
+        """Return the primary interface only."""
         return [Interface("eth0", self._machine.host)]
 
     def has_address(self, address: str) -> bool:
-        """The usual one, and that of a second interface."""
+        """Whether `address` is currently on the primary or secondary interface."""
         machine = self._machine
         return address == machine.secondary_address or (address == machine.host and not machine.unplugged)
 
     def source_address_for(self, host: str) -> str:
-        """The usual one where that is on the way there, else that of the default route."""
+        """Return the primary address if it routes to `host`, otherwise the default route's address."""
         machine = self._machine
         same_network = host.startswith(MACHINE_ADDRESS_PREFIX)
         return (
@@ -107,11 +104,11 @@ class SimDependencies:
         )
 
     def free_disk_bytes(self) -> int:
-        """What the platter has left."""
+        """Return the free space on the simulated disk."""
         return self._machine.storage.free_bytes
 
     async def check_listen(self, listen: str) -> None:
-        """On the simulated network."""
+        """Check that `listen` can be bound on the simulated network."""
         transport = self._anonymous_transport()
         try:
             await transport.start(listen)
@@ -120,7 +117,7 @@ class SimDependencies:
         await transport.stop()
 
     def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
-        """A wire of this life."""
+        """Create a transport for the current process."""
         machine = self._machine
         assert machine.process is not None
         transport = IdentityTransport(machine.sim.net, machine.host, machine.process, revoked=revoked)
@@ -139,7 +136,7 @@ class SimDependencies:
         bootstrap: bool,
         on_empty_log: Callable[[], None],
     ) -> ReplicatedLog:
-        """The Raft log under `raft/`."""
+        """Create the Raft log under `raft/`."""
         log = RaftLog(
             seat, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
             bootstrap_members=(RaftMember(seat, address),) if bootstrap else None, settings=self._settings,
@@ -149,11 +146,11 @@ class SimDependencies:
         return log
 
     def make_encryptor(self, *, create: bool) -> Encryptor:
-        """No sealing: what is on the simulated disk is not read by strangers."""
+        """Return a no-op encryptor. Encryption at rest is not simulated."""
         return PlaintextEncryptor()
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
-        """The CA bundle pinned by the token."""
+        """Fetch the CA bundle and verify it against the digest in `token`."""
         pinned = parse_token(token)
         reply = await self._anonymous_transport().call(address, "ca.bundle", {})
         bundle = reply.get("bundle")
@@ -163,7 +160,7 @@ class SimDependencies:
         return bundle
 
     async def bootstrap_call(self, address: str, bundle: bytes, method: str, body: Body) -> Body:
-        """A call without a certificate."""
+        """Make a call without a client certificate."""
         return await self._anonymous_transport().call(address, method, body, timeout=10.0)
 
     def _anonymous_transport(self) -> SimTransport:
@@ -171,17 +168,17 @@ class SimDependencies:
         return SimTransport(self._machine.sim.net, self._machine.host, self._machine.process)
 
     def wipe(self) -> None:
-        """Forget everything."""
+        """Erase the disk and the machine's identity."""
         self._machine.storage.wipe()
         self._machine.identity = ANONYMOUS_PEER
 
 
 @contextmanager
 def deterministic_pki(seed: str) -> Generator[None, None, None]:
-    """Keys, serial numbers and signatures from the seed, and no TLS contexts, inside the block.
+    """Derive keys, serial numbers and signatures from `seed`, and skip TLS contexts, within the block.
 
-    OpenSSL draws its own randomness, which no port can reach; the simulated wire reads certificates but
-    performs no handshakes, so contexts (a millisecond each) are not made.
+    OpenSSL uses its own randomness, which no port controls. The simulated transport reads certificates but
+    performs no handshakes, so TLS contexts (1 ms each) are not needed.
     """
     rng = SimEntropy(f"{seed} pki").random
     sign, sign_request = x509.CertificateBuilder.sign, x509.CertificateSigningRequestBuilder.sign

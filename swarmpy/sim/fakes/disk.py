@@ -1,11 +1,8 @@
-"""A simulated disk: what was not synced may be lost, torn or half renamed when the machine dies.
+"""Simulated disk on which unsynced writes and renames can be lost or torn by a power loss.
 
-What belongs here: Platter (what survives a process) and SimDisk (ports.Disk for one life of a process).
-What does not: deciding when things fail (sim/faults/base.py).
-
-The model is the weakest that POSIX allows and no weaker: bytes are safe after `sync` of their file, names
-after `sync_dir` of their folder; everything else survives a power cut only by luck. A killed process, as
-against a power cut, loses nothing that it wrote. Folders themselves are durable once made.
+The model is the weakest that POSIX allows: data is durable after `sync` of its file, and names after
+`sync_dir` of their directory. Anything else survives a power loss at random. Killing a process loses no
+written data. Directories are durable once created.
 """
 
 from __future__ import annotations
@@ -25,21 +22,23 @@ from swarmpy.sim.runtime.trace import Trace
 T = TypeVar("T")
 
 SECTOR_SIZE = 512
-"""Bytes that a device writes wholly or not at all."""
+"""Size in bytes of an atomic device write."""
 
 DiskHook = Callable[[str, str], None]
-"""Called around each operation with ("before" | "after" and the operation's name, the path)."""
+"""Called before and after each operation with ("before OP" or "after OP", path)."""
 
 
 @dataclass(slots=True)
 class _File:
-    """An inode. Durable are the first `safe` bytes, or `base` where the file was rewritten since its sync."""
+    """An inode. The durable content is the first `synced` bytes, or `base` if rewritten since the last
+    sync.
+    """
 
     data: bytearray = field(default_factory=bytearray)
     synced: int = 0
     base: bytes | None = None
     lost_from: int | None = None
-    """After a failed sync: bytes from here on will never be durable, whatever later syncs say."""
+    """Offset from which data can never become durable after a failed sync, even if later syncs succeed."""
 
     def mark_rewritten(self) -> None:
         if self.base is None:
@@ -70,7 +69,7 @@ class _File:
 
 
 def _torn_tail(data: bytes, synced: int, rng: random.Random) -> bytes:
-    """A prefix of what was appended survives; some of its sectors may never have been written (zeros)."""
+    """Return a random prefix of the appended data, in which some unsynced sectors may be zeroed."""
     cut = rng.randint(synced, len(data))
     surviving = bytearray(data[:cut])
     if rng.random() < 0.5:
@@ -86,7 +85,7 @@ def _torn_tail(data: bytes, synced: int, rng: random.Random) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class _DirectoryOp:
-    """A change of names that is not durable yet: `path` now is `file` (None: gone), in `folder`."""
+    """An unsynced change to `directory`. Each entry maps a path to its file, or to None if removed."""
 
     directory: str
     entries: tuple[tuple[str, _File | None], ...]
@@ -97,38 +96,38 @@ def _parent(path: str) -> str:
 
 
 class SimStorage:
-    """The magnetic truth of one node. Times in seconds, sizes in bytes."""
+    """One node's storage device, which outlives its processes. Times are in seconds, sizes in bytes."""
 
     HEALTHY_LATENCY = (0.0002, 0.001)
-    """How long jobs take on a disk in good health, seconds."""
+    """Range of job latency on a healthy disk, in seconds."""
 
     def __init__(self, seed: str) -> None:
-        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.live: dict[str, _File] = {}
         self.durable: dict[str, _File] = {}
         self.directories: set[str] = {""}
         self.pending: list[_DirectoryOp] = []
         self.capacity: int | None = None
-        """Bytes that fit; None is no limit."""
+        """Capacity in bytes, or None for unlimited."""
         self.latency = self.HEALTHY_LATENCY
-        """How long a job in `work` takes."""
+        """Latency range of a `run_blocking` job."""
         self.failing_sync = 0
-        """How many of the next syncs fail with EIO."""
+        """Number of upcoming syncs that fail with EIO."""
         self.generation = 0
-        """How often it was wiped."""
+        """Number of times the disk was wiped."""
 
     @property
     def used(self) -> int:
-        """Bytes in live files."""
+        """Total size of all files, in bytes."""
         return sum(len(file.data) for file in self.live.values())
 
     @property
     def free_bytes(self) -> int:
-        """Bytes that still fit."""
+        """Remaining capacity, in bytes."""
         return 1 << 60 if self.capacity is None else max(0, self.capacity - self.used)
 
     def power_cut(self) -> None:
-        """Lose what the device never promised to keep; what remains is durable."""
+        """Randomly lose or tear unsynced changes, and make the rest durable."""
         surviving_ops = (
             len(self.pending) if self.rng.random() < 0.3 else self.rng.randint(0, len(self.pending))
         )
@@ -147,7 +146,7 @@ class SimStorage:
         self.pending = []
 
     def worst_case_copy(self) -> SimStorage:
-        """Another disk with what would be left after a power cut now, in the worst case."""
+        """Return a copy with only the data that is guaranteed to survive a power loss now."""
         other = SimStorage("unlucky")
         other.directories = set(self.directories)
         for path, file in self.durable.items():
@@ -156,31 +155,31 @@ class SimStorage:
         return other
 
     def wipe(self) -> None:
-        """An empty disk in the same machine."""
+        """Replace the disk with an empty one."""
         self.live, self.durable, self.pending, self.directories = {}, {}, [], {""}
         self.generation += 1
 
     def erase(self, path: str) -> None:
-        """Lose one file."""
+        """Delete one file, including its durable copy."""
         self.live.pop(path, None)
         self.durable.pop(path, None)
         self.pending = [op for op in self.pending if all(name != path for name, _ in op.entries)]
 
     def flip_bits(self, path: str, offset: int, mask: int = 1) -> None:
-        """Flip bits of a durable byte."""
+        """XOR the stored byte at `offset` with `mask`."""
         file = self.live[path]
         file.data[offset] ^= mask
         if file.base is not None:
             file.base = bytes(file.data)
 
     def change_directory(self, directory: str, *entries: tuple[str, _File | None]) -> None:
-        """Change live names; durable only after the folder's sync."""
+        """Change directory entries. They become durable when the directory is synced."""
         op = _DirectoryOp(directory, entries)
         _apply_op(self.live, op)
         self.pending.append(op)
 
     def sync_directory(self, directory: str) -> None:
-        """Make the folder's names durable."""
+        """Make the directory's entries durable."""
         rest = []
         for op in self.pending:
             if op.directory == directory:
@@ -199,7 +198,7 @@ def _apply_op(names: dict[str, _File], op: _DirectoryOp) -> None:
 
 
 class SimDisk:
-    """ports.Disk over a Platter, for one life of a process."""
+    """`ports.Disk` on a `SimStorage`, valid for one process run."""
 
     def __init__(self, storage: SimStorage, process: Process | None = None, *, trace: Trace | None = None,
                  hook: DiskHook | None = None) -> None:  # fmt: skip
@@ -212,7 +211,7 @@ class SimDisk:
     # ------------------------------------------------------------ reading
 
     def list(self, folder: str) -> list[str]:
-        """Names in the folder, sorted."""
+        """Return the sorted names in `folder`."""
         self._check_alive()
         prefix = folder.rstrip("/") + "/" if folder.strip("/") else ""
         names = {path[len(prefix) :].partition("/")[0]
@@ -226,14 +225,14 @@ class SimDisk:
         return path in self._storage.live or path in self._storage.directories
 
     def read(self, path: str) -> bytes:
-        """The whole file. Raises FileNotFoundError."""
+        """Return the file's content. Raises FileNotFoundError."""
         self._check_alive()
         return bytes(self._file(path).data)
 
     # ------------------------------------------------------------ writing
 
     def append(self, path: str, data: bytes) -> None:
-        """Add to the end. On a full disk a part may have been written."""
+        """Append `data`. A full disk can leave a partial write."""
         self._before_op("append", path, data)
         file = self._storage.live.get(path) or self._create(path)
         free_bytes = self._storage.free_bytes
@@ -243,7 +242,7 @@ class SimDisk:
         self._after_op("append", path)
 
     def write(self, path: str, data: bytes) -> None:
-        """Replace in place; not atomic."""
+        """Overwrite the file in place. Not atomic."""
         self._before_op("write", path, data)
         file = self._storage.live.get(path) or self._create(path)
         file.mark_rewritten()
@@ -254,7 +253,7 @@ class SimDisk:
         self._after_op("write", path)
 
     def replace(self, path: str, data: bytes | bytearray) -> None:
-        """Temporary file, sync, rename, sync of the folder: may die between any two."""
+        """Write a temporary file, sync, rename and sync the directory. A crash can occur between steps."""
         temporary = path + ".tmp"
         if temporary in self._storage.live:
             self.unlink(temporary)
@@ -268,7 +267,7 @@ class SimDisk:
         self.sync_dir(_parent(path))
 
     def sync(self, path: str) -> None:
-        """Make the content durable. After one EIO the unsynced pages are lost for good."""
+        """Make the content durable. After an EIO, the unsynced pages are permanently lost."""
         self._before_op("sync", path)
         file = self._file(path)
         if self._storage.failing_sync > 0:
@@ -279,16 +278,16 @@ class SimDisk:
         self._after_op("sync", path)
 
     def sync_dir(self, directory: str) -> None:
-        """Make the folder's names durable."""
+        """Make the directory's entries durable."""
         self._before_op("sync_dir", directory)
         self._storage.sync_directory(directory.strip("/"))
         self._after_op("sync_dir", directory)
 
     def close_files(self) -> None:
-        """Nothing is held: room is not simulated by the file."""
+        """Do nothing: open files hold no space in the simulation."""
 
     def rename(self, old: str, new: str) -> None:
-        """Rename, replacing `new`."""
+        """Rename `old` to `new`, replacing any existing file."""
         self._before_op("rename", old)
         file = self._file(old)
         if _parent(old) == _parent(new):
@@ -299,21 +298,23 @@ class SimDisk:
         self._after_op("rename", new)
 
     def unlink(self, path: str) -> None:
-        """Remove a file; missing is fine."""
+        """Remove the file if it exists."""
         self._before_op("unlink", path)
         if path in self._storage.live:
             self._storage.change_directory(_parent(path), (path, None))
         self._after_op("unlink", path)
 
     def mkdir(self, directory: str) -> None:
-        """Create the folder and its parents."""
+        """Create the directory and its parents."""
         self._before_op("mkdir", directory)
         parts = directory.strip("/").split("/")
         self._storage.directories |= {"/".join(parts[: end + 1]) for end in range(len(parts))}
 
     async def run_blocking(self, job: Callable[[], T]) -> T:
-        """Run the job after a while, in order of submission; its result comes a while later. A job that
-        has begun goes on when its caller is cancelled, as it would in a thread."""
+        """Run `job` in submission order, with simulated latency before and after.
+
+        As in a thread, a job that has started completes even if its caller is cancelled.
+        """
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._jobs.append((job, done))
         if len(self._jobs) == 1:
@@ -349,7 +350,7 @@ class SimDisk:
         delay = self._storage.rng.uniform(*self._storage.latency) / 2
         asyncio.get_running_loop().call_later(delay, step, *args)
 
-    # ------------------------------------------------------------ inside
+    # ------------------------------------------------------------ helpers
 
     def _check_alive(self) -> None:
         if self._process is not None and not self._process.alive:

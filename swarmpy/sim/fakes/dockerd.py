@@ -1,10 +1,7 @@
-"""A simulated container Engine: the daemon, which outlives its clients.
+"""Simulated Docker Engine daemon: containers, images, events and failure modes.
 
-What belongs here: containers, images, events, and the ways in which an Engine misbehaves. What does not:
-deciding when it does (sim/faults/base.py), ports.Engine for a client (engine.py).
-
-A request reaches the daemon after a while and is carried out there even when the client has died meanwhile;
-its answer comes a while later. What a container does is decided by its image (see Behaviour).
+Requests and responses are delayed, and a request is executed even if its client has died in the meantime. A
+container's image determines what it does (see `Behaviour`).
 """
 
 from __future__ import annotations
@@ -46,51 +43,51 @@ class ContainerNetworking(Protocol):
 
 
 class Dockerd:
-    """One machine's Engine: it and its containers live on when the agent dies."""
+    """One machine's Engine. It and its containers outlive the agent's process."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, clock: SimClock, trace: Trace) -> None:
         self.loop = loop
         self.name = name
-        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.clock = clock
         self.trace = trace
         self.up = True
         self.hanging = False
         self.event_loss_rate = 0.0
-        """Chance that an event is lost."""
+        """Probability that an event is dropped."""
         self.live_restore = True
         self.latency = (0.001, 0.01)
         self.start_time = (0.05, 0.3)
         self.pull_time = (0.1, 1.0)
         self.start_failure_rate = 0.0
-        """Chance that starting a container fails."""
+        """Probability that a container fails to start."""
         self.images: set[str] = set()
         self.behaviours: dict[str, Behaviour] = {}
         self.containers: dict[str, Container] = {}
         self.networks: dict[str, str] = {}
-        """Networks of our driver: cluster-wide id by name."""
+        """Cluster network ID by name, for networks that use the swarmpy driver."""
         self.starts: list[tuple[float, str, Mapping[str, str]]] = []
-        """Every start of a container: (virtual time, container id, labels)."""
+        """Every container start, as (virtual time, container ID, labels)."""
         self.on_start: Callable[[Container], None] | None = None
-        """Told of every container that starts."""
+        """Called when a container starts."""
         self.networking: ContainerNetworking | None = None
-        """How containers get their networks; without it they only know their names."""
+        """Connects containers to networks. If None, only the network names are recorded."""
         self.on_signal: Callable[[Container], None] | None = None
-        """Told of every container that is asked to stop, before it is."""
+        """Called just before a container is signaled to stop."""
         self.on_loss: Callable[[Container], None] | None = None
-        """Told of every container that ends with its machine."""
+        """Called when a container is lost with its host."""
         self.cpus, self.memory = 4, 8 << 30
         self._listeners: dict[int, asyncio.Queue[EngineEvent | None]] = {}
         self._last_id = 0
         self._blocked_calls: list[Callable[[], None]] = []
         self.incarnation = 0
-        """How often the daemon died: what a dead daemon was asked is never done."""
+        """Number of daemon crashes. Requests to an earlier incarnation are never executed."""
         self._pending_requests: dict[int, asyncio.Future[Any]] = {}
 
     # ------------------------------------------------------------ requests
 
     async def request(self, action: Callable[[], T], low: float = 0.0, high: float = 0.0) -> T:
-        """Have the daemon do something that takes between `low` and `high` seconds more than an answer."""
+        """Run `action` in the daemon, taking `low` to `high` seconds on top of the request latency."""
         future: asyncio.Future[T] = self.loop.create_future()
         duration = self.rng.uniform(low, high) if high else 0.0
         self._last_id += 1
@@ -107,7 +104,7 @@ class Dockerd:
         return self.rng.uniform(*self.latency) / 2
 
     def schedule(self, delay: float, action: Callable[..., None], *args: Any) -> None:
-        """Do something in the daemon, outside every simulated process."""
+        """Schedule `action` in the daemon, outside any simulated process."""
         self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
     def _start(
@@ -130,11 +127,11 @@ class Dockerd:
         except EngineError as raised:
             error = raised
         if asyncio.iscoroutine(result):
-            self.loop.spawn(None, self._exit_container(result, future))
+            self.loop.spawn(None, self._finish_request(result, future))
             return
         self.schedule(self._one_way_delay(), _resolve, future, result, error)
 
-    async def _exit_container(self, work: Coroutine[Any, Any, Any], future: asyncio.Future[Any]) -> None:
+    async def _finish_request(self, work: Coroutine[Any, Any, Any], future: asyncio.Future[Any]) -> None:
         result: Any = None
         error: Exception | None = None
         try:
@@ -144,31 +141,30 @@ class Dockerd:
         self.schedule(self._one_way_delay(), _resolve, future, result, error)
 
     def unavailable_error(self) -> EngineUnavailableError:
-        """What a client is told that cannot reach the daemon."""
-        return EngineUnavailableError(f"the container engine of {self.name} does not answer")
+        """Return the error for a client that cannot reach the daemon."""
+        return EngineUnavailableError(f"the container engine on {self.name} is not responding")
 
-    # ------------------------------------------------------------ what befalls it
+    # ------------------------------------------------------------ faults
 
     def hang(self) -> None:
-        """Accept requests, answer none."""
+        """Accept requests but stop processing them."""
         self.hanging = True
 
     def unhang(self) -> None:
-        """Answer again, first what waited."""
+        """Resume processing, starting with the blocked requests."""
         self.hanging = False
         blocked_calls, self._blocked_calls = self._blocked_calls, []
         for call in blocked_calls:
             call()
 
     def crash(self) -> None:
-        """The daemon is killed, and every connection to it breaks. With live-restore its containers run on;
-        else they are killed too."""
+        """Kill the daemon and break all its connections. Containers survive only with live-restore."""
         self.up = False
         self.incarnation += 1
         pending, self._pending_requests = self._pending_requests, {}
         for number in sorted(pending):
             _resolve(pending[number], None, self.unavailable_error())
-        self.trace.emit(self.name, "engine dies")
+        self.trace.emit(self.name, "engine crashed")
         if not self.live_restore:
             for container in self._sorted_containers():
                 if container.state == "running":
@@ -180,14 +176,14 @@ class Dockerd:
             container.notify_watchers()
 
     def restart(self) -> None:
-        """The daemon is started again."""
+        """Start the daemon again."""
         self.up = True
-        self.trace.emit(self.name, "engine is back")
+        self.trace.emit(self.name, "engine restarted")
         if self.networking is not None:
             self.networking.restart()
 
     def power_cut(self) -> None:
-        """The machine goes down: containers stop, what was asked is not done; nobody sees events."""
+        """Stop all containers and drop pending requests, without emitting events."""
         self.incarnation += 1
         self._pending_requests = {}
         for container in self._sorted_containers():
@@ -200,7 +196,7 @@ class Dockerd:
             self.networking.power_cut()
 
     def heal(self) -> None:
-        """Behave well from now on."""
+        """Clear all injected faults."""
         self.event_loss_rate = self.start_failure_rate = 0.0
         self.pull_time = (0.1, 1.0)
         if self.hanging:
@@ -210,7 +206,7 @@ class Dockerd:
 
     @property
     def all_containers(self) -> list[Container]:
-        """All containers, by id."""
+        """All containers, sorted by ID."""
         return self._sorted_containers()
 
     def _sorted_containers(self) -> list[Container]:
@@ -219,7 +215,7 @@ class Dockerd:
     # ------------------------------------------------------------ containers
 
     def behaviour(self, image: str) -> Behaviour:
-        """How containers of that image behave."""
+        """Return the behavior of containers of `image`."""
         return self.behaviours.get(image) or Behaviour.for_image(image)
 
     def create(self, name: str, config: Mapping[str, Any]) -> str:
@@ -255,7 +251,7 @@ class Dockerd:
         self.networks.pop(name, None)
 
     def start(self, key: str) -> Coroutine[Any, Any, None] | None:
-        """POST /containers/{id}/start; returns what is still to be awaited."""
+        """POST /containers/{id}/start. Return a coroutine if network setup remains to be done."""
         container = self.find(key)
         if container.state == "running":
             return None
@@ -270,7 +266,7 @@ class Dockerd:
         return work
 
     def _check_startable(self, container: Container) -> tuple[tuple[str, int, int], ...]:
-        """Its host ports. Raises EngineError where it cannot be started."""
+        """Return the container's host ports. Raises EngineError if it cannot start."""
         behaviour = self.behaviour(container.image)
         taken = {
             (p[0], p[2])
@@ -298,7 +294,7 @@ class Dockerd:
         self._schedule_listening(container, behaviour)
         container.health = "starting" if behaviour.is_health_checked(container.config) else ""
         self.starts.append((self.loop.now, container.id, container.labels))
-        self.trace.emit(self.name, f"container {container.name} starts")
+        self.trace.emit(self.name, f"container started: name={container.name}")
         if self.on_start is not None:
             self.on_start(container)
         self.emit_event("start", container)
@@ -322,9 +318,11 @@ class Dockerd:
         return pid
 
     def _schedule_listening(self, container: Container, behaviour: Behaviour) -> None:
-        """When its program will listen. Its own dice: what else happens does not depend on it."""
+        """Choose when the container starts listening. A separate RNG leaves other random choices
+        unchanged.
+        """
         now = container.start_time = self.loop.now
-        rng = random.Random(f"{container.id} {container.incarnation} listens")  # noqa: S311  repeatable
+        rng = random.Random(f"{container.id} {container.incarnation} listens")  # noqa: S311  deterministic
         wait = math.inf if behaviour.listen_delay is None else rng.uniform(*behaviour.listen_delay)
         container.listens_at = now + wait
         container.port_listens_at = {port: now + seconds for port, seconds in behaviour.port_delays.items()}
@@ -349,13 +347,13 @@ class Dockerd:
     def exit_container(
         self, container: Container, code: int, *, quiet: bool = False, oom: bool = False
     ) -> None:
-        """The container's process ended. `quiet`: with its machine, so nobody is told."""
+        """Record a container's exit. With `quiet`, it was lost with its host and no event is emitted."""
         if quiet and self.on_loss is not None:
             self.on_loss(container)
         container.mark_exited(self.clock.now(), code, oom)
         if self.networking is not None:
             self.networking.on_container_exit(container)
-        self.trace.emit(self.name, f"container {container.name} exits with {code}")
+        self.trace.emit(self.name, f"container exited: name={container.name} code={code}")
         if not quiet:
             self.emit_event("die", container)
 
@@ -370,7 +368,7 @@ class Dockerd:
         self.emit_event("destroy", container)
 
     def find(self, key: str) -> Container:
-        """The container of that id or name. Raises EngineError(missing)."""
+        """Return the container with ID or name `key`. Raises EngineError with `missing` set."""
         named = (container for container in self.containers.values() if container.name == key)
         container = self.containers.get(key) or next(named, None)
         if container is None:
@@ -378,7 +376,7 @@ class Dockerd:
         return container
 
     def complete_pull(self, image: str) -> None:
-        """The end of a pull."""
+        """Finish pulling `image`. Raises EngineError if it is unreachable or does not exist."""
         registry = image.partition("/")[0]
         if not self.behaviour(image).reachable:
             reason = f'Get "https://{registry}/v2/": dial tcp: connect: connection refused'
@@ -390,7 +388,7 @@ class Dockerd:
     # ------------------------------------------------------------ events
 
     def emit_event(self, action: str, container: Container) -> None:
-        """Tell the listeners, unless the event is lost."""
+        """Send an event to all subscribers, unless it is randomly dropped."""
         if self.event_loss_rate and self.rng.random() < self.event_loss_rate:
             return
         event = EngineEvent(action, container.id, container.labels)
@@ -398,7 +396,7 @@ class Dockerd:
             self._listeners[number].put_nowait(event)
 
     def subscribe(self) -> tuple[int, asyncio.Queue[EngineEvent | None]]:
-        """A new listener. Raises EngineGoneError."""
+        """Add an event subscriber. Raises EngineUnavailableError."""
         if not self.up:
             raise self.unavailable_error()
         self._last_id += 1
@@ -407,7 +405,7 @@ class Dockerd:
         return self._last_id, queue
 
     def unsubscribe(self, number: int) -> None:
-        """Forget a listener."""
+        """Remove an event subscriber."""
         self._listeners.pop(number, None)
 
 
@@ -418,4 +416,4 @@ def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) 
         future.set_result(result)
     else:
         future.set_exception(error)
-        future.exception()  # seen, even when the client has gone
+        future.exception()  # mark as retrieved in case the client is gone

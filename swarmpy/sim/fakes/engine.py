@@ -1,7 +1,4 @@
-"""ports.Engine over a simulated daemon: one client of it.
-
-What belongs here: requests and streams. What does not: what the daemon does with them (dockerd.py).
-"""
+"""`ports.Engine` client for the simulated daemon."""
 
 from __future__ import annotations
 
@@ -16,34 +13,44 @@ from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.runtime.loop import Process
 
 GPUS_PER_MACHINE = 100
-"""Of each machine: more than there are tasks, so that none waits for one."""
+"""More than the number of tasks, so that no task waits for a GPU."""
 
 
 class SimEngine:
-    """ports.Engine: one client of a Dockerd."""
+    """`ports.Engine` implemented as a client of a `Dockerd`."""
 
     def __init__(self, daemon: Dockerd, process: Process | None = None) -> None:
         self.daemon = daemon
         self._process = process
 
     async def info(self) -> Mapping[str, Any]:
-        """Docker's GET /info, the part that is used."""
+        """GET /info, limited to the fields that swarmpy uses."""
         daemon = self.daemon
-        return await daemon.request(lambda: {
-            "ID": daemon.name, "Name": daemon.name, "NCPU": daemon.cpus, "MemTotal": daemon.memory,
-            "OSType": "linux", "Architecture": "x86_64", "ServerVersion": "28.0.0", "Labels": [],
-            "Plugins": {"Volume": ["local"], "Network": ["bridge"], "Log": ["json-file"]},
-            "LiveRestoreEnabled": daemon.live_restore, "GenericResources": [
-                {"NamedResourceSpec": {"Kind": "gpu", "Value": f"gpu{number}"}} for number in range(GPUS_PER_MACHINE)
-            ],
-        })  # fmt: skip
+        return await daemon.request(
+            lambda: {
+                "ID": daemon.name,
+                "Name": daemon.name,
+                "NCPU": daemon.cpus,
+                "MemTotal": daemon.memory,
+                "OSType": "linux",
+                "Architecture": "x86_64",
+                "ServerVersion": "28.0.0",
+                "Labels": [],
+                "Plugins": {"Volume": ["local"], "Network": ["bridge"], "Log": ["json-file"]},
+                "LiveRestoreEnabled": daemon.live_restore,
+                "GenericResources": [
+                    {"NamedResourceSpec": {"Kind": "gpu", "Value": f"gpu{number}"}}
+                    for number in range(GPUS_PER_MACHINE)
+                ],
+            }
+        )
 
     async def version(self) -> Mapping[str, Any]:
-        """Docker's GET /version."""
+        """GET /version."""
         return await self.daemon.request(lambda: {"Version": "28.0.0", "ApiVersion": "1.48", "Os": "linux"})
 
     async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
-        """All containers that carry every label."""
+        """List the containers that have all of `labels`."""
         wanted = [label.partition("=") for label in labels]
 
         def select() -> list[ObservedContainer]:
@@ -54,15 +61,15 @@ class SimEngine:
         return await self.daemon.request(select)
 
     async def inspect(self, container_id: str) -> ObservedContainer:
-        """One container."""
+        """Inspect a container."""
         return await self.daemon.request(lambda: self.daemon.find(container_id).inspect())
 
     async def has_image(self, image: str) -> bool:
-        """Whether the image is here."""
+        """Whether the image is present locally."""
         return await self.daemon.request(lambda: image in self.daemon.images)
 
     async def pull(self, image: str, auth: str = "") -> None:
-        """Pull the image; a cancelled pull is ended at the daemon too."""
+        """Pull the image. Cancellation also aborts the pull in the daemon."""
         cancelled: list[bool] = []
         try:
             await self.daemon.request(
@@ -79,12 +86,12 @@ class SimEngine:
     async def ensure_network(
         self, name: str, network_id: str, config: Mapping[str, Any] | None = None
     ) -> None:
-        """A network of ours."""
+        """Create a network with the swarmpy driver, replacing a stale one of the same name."""
 
         def ensure() -> None:
             if self.daemon.networks.get(name, network_id) != network_id:
                 try:
-                    self.daemon.remove_network(name)  # of a network that is gone
+                    self.daemon.remove_network(name)  # left over from a removed network
                 except EngineError as error:
                     raise EngineError(str(error), conflict=True) from None
             self.daemon.networks[name] = network_id
@@ -92,21 +99,21 @@ class SimEngine:
         await self.daemon.request(ensure)
 
     async def networks(self) -> Mapping[str, str]:
-        """Networks of ours."""
+        """Return the cluster network IDs by Engine network name."""
         return await self.daemon.request(lambda: dict(self.daemon.networks))
 
     async def remove_network(self, name: str) -> None:
-        """Remove it."""
+        """Remove a network."""
         await self.daemon.request(lambda: self.daemon.remove_network(name))
 
     async def connect(
         self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
     ) -> None:
-        """One more network."""
+        """Connect a container to a network."""
         await self.daemon.request(lambda: self.daemon.find(container_id).connect(network, options))
 
     async def disconnect(self, container_id: str, network: str) -> None:
-        """One network less."""
+        """Disconnect a container from a network."""
 
         def detach() -> None:
             container = self.daemon.containers.get(container_id)
@@ -116,7 +123,7 @@ class SimEngine:
         await self.daemon.request(detach)
 
     async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
-        """Containers on networks of ours."""
+        """List the containers on cluster networks that lack the label `without`."""
         daemon = self.daemon
         return await daemon.request(lambda: [
             container.inspect() for container in daemon._sorted_containers()
@@ -124,11 +131,11 @@ class SimEngine:
         ])  # fmt: skip
 
     async def start(self, container_id: str) -> None:
-        """Start it."""
+        """Start a container."""
         await self.daemon.request(lambda: self.daemon.start(container_id), *self.daemon.start_time)
 
     async def stop(self, container_id: str, grace_seconds: float) -> None:
-        """Ask it to stop; kill it after the grace period."""
+        """Signal a container to stop, and kill it after the grace period."""
         daemon = self.daemon
 
         def terminate() -> float:
@@ -148,11 +155,11 @@ class SimEngine:
         await daemon.request(lambda: None, wait, wait)
 
     async def remove(self, container_id: str) -> None:
-        """Remove it by force."""
+        """Force-remove a container."""
         await self.daemon.request(lambda: self.daemon.delete(container_id))
 
     async def events(self) -> AsyncIterator[EngineEvent]:
-        """Events from now on."""
+        """Stream new events."""
         number, queue = self.daemon.subscribe()
         try:
             while True:
@@ -164,7 +171,7 @@ class SimEngine:
             self.daemon.unsubscribe(number)
 
     async def logs(self, container_id: str, query: LogQuery) -> AsyncIterator[LogFrame]:
-        """What the container printed, and with `follow` what it prints until it stops."""
+        """Stream a container's output. With `query.follow`, continue until it stops."""
         daemon = self.daemon
         container = await daemon.request(lambda: daemon.find(container_id))
         incarnation = daemon.incarnation
@@ -184,7 +191,7 @@ class SimEngine:
 
 
 def _format_timestamp(instant: int) -> str:
-    """Docker's time stamp of a line."""
+    """Format a log timestamp as Docker does."""
     seconds, nanos = divmod(instant, 1_000_000_000)
     prefix = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     return f"{prefix}.{nanos:09d}Z"

@@ -1,7 +1,6 @@
-"""The stage: one simulated world, and the boxes (machines) on it.
+"""The simulation environment: machines, process lifecycle and violation reporting.
 
-What belongs here: building a world from a seed, starting and killing programs, ending the run at the first
-violation. What does not: what the programs are (sim/scenarios/consensus.py, sim/scenarios/cluster.py), which faults there are (faults).
+Everything is derived from one seed. The first violation ends the run.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ PORT = 2377
 
 
 class Violation(SimStop):
-    """An invariant does not hold: `rule` is its name, the text a sentence."""
+    """An invariant violation. `rule` names the invariant and `message` gives the details."""
 
     def __init__(self, rule: str, message: str) -> None:
         super().__init__(f"{rule}: {message}")
@@ -39,7 +38,7 @@ Program = Callable[["SimMachine"], Awaitable[None]]
 
 
 class SimMachine:
-    """A machine: its disk, clock, Engine and kernel outlive the programs that run on it."""
+    """A simulated host. Its disk, clock, Engine and kernel outlive the processes that run on it."""
 
     def __init__(self, sim: Simulation, name: str, host: str, program: Program, role: str) -> None:
         self.sim = sim
@@ -56,74 +55,74 @@ class SimMachine:
         self.kernel.on_crash = self._crash_while_programming
         Libnetwork(self.dockerd, self.kernel)
         self.secondary_address = ""
-        """The address of a second interface, with the default route. Nobody of the cluster gets there."""
+        """Address of a second interface, which has the default route but is unreachable from the cluster."""
         self.unplugged = False
-        """Whether the usual interface has no address at the moment."""
+        """Whether the primary interface currently has no address."""
         self.identity: Peer = ANONYMOUS_PEER
-        """What its wire says it is; kept across lives where the program does not set it."""
+        """The transport identity. Kept across restarts unless the program sets it."""
         self.stopped_at: float | None = None
-        """When its program ended; None while one runs."""
+        """Time at which the process exited, or None while it is running."""
         self.incarnation = 0
         self.process: Process | None = None
         self.fatal_error = ""
-        """Why its program refuses to start for good (damaged disk); "" while it does not."""
+        """The error that permanently prevents startup (a corrupt disk), or ""."""
         self.program_state: dict[str, Any] = {}
-        """What the present program shows of itself; empty when none runs."""
+        """State that the running program exposes to the simulator. Empty while it is stopped."""
         self.crash_after: int | None = None
-        """Power cut after so many more disk operations."""
+        """Number of disk operations until an injected power loss."""
         self.disk_corrupted = False
-        """Whether its disk was damaged beyond what a disk promises."""
+        """Whether durable data on the disk was corrupted."""
         self.auto_restart = True
-        """Whether it is started again when its program ends."""
+        """Whether the program is restarted when it exits."""
         self.restart_on_heal = True
-        """Whether it is part of the world that has to be whole again at the end."""
+        """Whether `Simulation.heal` starts this machine."""
         self._program = program
         self._powered_off = False
 
-    # ------------------------------------------------------------ what the program gets
+    # ------------------------------------------------------------ program dependencies
 
     @property
     def running(self) -> bool:
-        """Whether a program lives on it."""
+        """Whether the machine's process is alive."""
         return self.process is not None and self.process.alive
 
     def is_leader(self) -> bool:
-        """Whether its program says that it leads."""
+        """Whether the running program considers itself the leader."""
         is_leader = self.program_state.get("leads")
         return self.running and is_leader is not None and bool(is_leader())
 
     def make_transport(self) -> SimTransport:
-        """The wire of the present life."""
+        """Create a transport for the current process."""
         assert self.process is not None
         transport = SimTransport(self.sim.net, self.host, self.process, self.identity)
         self.program_state.setdefault("wires", []).append(transport)
         return transport
 
     def make_disk(self) -> SimDisk:
-        """The disk of the present life."""
+        """Create a disk handle for the current process."""
         return SimDisk(self.storage, self.process, trace=self.sim.trace, hook=self._disk_hook)
 
     def make_engine(self) -> SimEngine:
-        """The Engine's client of the present life."""
+        """Create an Engine client for the current process."""
         return SimEngine(self.dockerd, self.process)
 
     def make_sockets(self) -> SimSockets:
-        """What can be seen of its containers' sockets."""
+        """Create a view of the containers' listening sockets."""
         return SimSockets(self.dockerd)
 
     def make_network_ports(self) -> NetworkPorts:
-        """The ports of the network of the present life."""
+        """Create the networking ports for the current process."""
         assert self.process is not None
         return self.kernel.ports(self.process)
 
     def make_entropy(self) -> SimEntropy:
-        """Random numbers of the present life."""
+        """Create a random source for the current process."""
         return SimEntropy(f"{self.sim.seed} entropy {self.name} {self.incarnation}")
 
-    # ------------------------------------------------------------ life and death
+    # ------------------------------------------------------------ lifecycle
 
     def start(self) -> None:
-        """Power on, if need be, and start the program; a running one stays."""
+        """Power on if necessary and start the program, unless it is running or has failed permanently."""
         if self.running or self.fatal_error:
             return
         if self._powered_off:
@@ -134,11 +133,11 @@ class SimMachine:
         self.stopped_at = None
         self.process = Process(self.name, self.incarnation)
         self.program_state = {}
-        self.sim.trace.emit(self.name, f"starts (life {self.incarnation})")
+        self.sim.trace.emit(self.name, f"started: incarnation={self.incarnation}")
         self.sim.loop.spawn(self.process, self._main(self.process))
 
     async def _main(self, process: Process) -> None:
-        reason = "ends"
+        reason = "exited"
         try:
             await self._program(self)
         except Exception as error:
@@ -146,7 +145,7 @@ class SimMachine:
                 self.fatal_error = str(error)
             elif not isinstance(error, self.sim.expected_errors):
                 self.sim.report_crash(self.name, error)
-            reason = f"ends: {type(error).__name__}: {error}"
+            reason = f"exited: {type(error).__name__}: {error}"
         if process.alive:
             self.kill(reason=reason)
             self.sim.net.schedule(0.5, self._restart, self.incarnation)
@@ -156,8 +155,7 @@ class SimMachine:
             self.start()
 
     def kill(self, *, power: bool = False, reason: str = "") -> None:
-        """End the program without a goodbye. `power`: the whole machine goes down, and with it whatever
-        the disk did not sync."""
+        """Kill the process without cleanup. With `power`, cut the machine's power and lose unsynced data."""
         sim, process = self.sim, self.process
         if self.stopped_at is None:
             self.stopped_at = sim.loop.now
@@ -179,16 +177,16 @@ class SimMachine:
             self.dockerd.power_cut()
 
     def change_address(self, host: str) -> None:
-        """It comes up with another address; it has to be down."""
+        """Change the machine's address. The machine must be down."""
         self.host, self.address = host, f"{host}:{PORT}"
         self.kernel.stack.underlay = {host: MTU}
         if self._powered_off:
             self.sim.net.powered_off.add(host)
-        self.sim.trace.emit(self.name, f"has the address {host} from now on")
+        self.sim.trace.emit(self.name, f"address changed: host={host}")
 
     def _crash_while_programming(self) -> None:
         self.auto_restart = True
-        self.kill(reason="killed while it programs the network")
+        self.kill(reason="killed while programming the network")
         self.sim.net.schedule(self.sim.fault_rng.uniform(0.2, 2.0), self._restart, self.incarnation)
 
     def _disk_hook(self, operation: str, path: str) -> None:
@@ -205,7 +203,7 @@ class SimMachine:
 
 
 class Simulation:
-    """A world with one seed."""
+    """A set of machines, a network and an event loop, all derived from one seed."""
 
     def __init__(self, seed: int | str, *, max_time: float = 600.0, sink: Callable[[str], None] | None = None,
                  trace_lines: int = 60) -> None:  # fmt: skip
@@ -216,28 +214,28 @@ class Simulation:
         self.fault_rng = self.make_rng("faults")
         self.machines: dict[str, SimMachine] = {}
         self.address_changes = 0
-        """How often a machine came up with another address."""
+        """Number of machine address changes so far."""
         self.violation: Violation | None = None
         self.expected_errors: tuple[type[Exception], ...] = (OSError,)
-        """Errors with which a program may end: the world's fault, not its own."""
+        """Errors that injected faults can cause. A program may exit with them without a violation."""
         self.is_fatal: Callable[[Exception], bool] = lambda error: False
-        """Whether a program that ended so must not be started again."""
+        """Whether a program that exited with this error must not be restarted."""
 
     def make_rng(self, label: str) -> random.Random:
-        """Random numbers for one purpose: drawing more of them changes nothing elsewhere."""
-        return random.Random(f"{self.seed} {label}")  # noqa: S311  a simulation must be repeatable
+        """Return an independent RNG for `label`. Drawing from it affects no other random choice."""
+        return random.Random(f"{self.seed} {label}")  # noqa: S311  must be deterministic
 
     def add_machine(self, name: str, host: str, program: Program, role: str = "manager") -> SimMachine:
-        """A new machine, not started."""
+        """Add a stopped machine."""
         machine = self.machines[name] = SimMachine(self, name, host, program, role)
         return machine
 
     def with_role(self, role: str) -> list[SimMachine]:
-        """All boxes of a kind, in order."""
+        """Return the machines with `role`, in creation order."""
         return [machine for machine in self.machines.values() if machine.role == role]
 
     def heal(self) -> None:
-        """End every misfortune: links, disks, clocks and Engines work, every machine runs."""
+        """Clear network, disk, kernel and Engine faults, and resume or start the machines."""
         self.net.heal_all()
         for machine in self.machines.values():
             machine.crash_after = None
@@ -251,15 +249,14 @@ class Simulation:
                 machine.start()
 
     def report_violation(self, rule: str, message: str) -> None:
-        """An invariant is broken: the run ends after the present turn; the first one counts."""
+        """Record a violation and end the run after this loop iteration. Only the first one is kept."""
         if self.violation is None:
             self.violation = Violation(rule, message)
             self.trace.emit("!!!", f"{rule}: {message}")
             self.loop.stop_with(self.violation)
 
     def report_crash(self, name: str, error: BaseException) -> None:
-        """A program raised what honest programs do not raise. That it was killed in the middle of what it was
-        asked is no fault of it."""
+        """Report an unexpected exception as a violation. `Killed` is ignored."""
         if isinstance(error, Killed):
             return
         self.loop.last_error = error
@@ -267,5 +264,5 @@ class Simulation:
 
     @property
     def running(self) -> list[SimMachine]:
-        """Boxes whose program lives, in order."""
+        """Machines with a live process, in creation order."""
         return [machine for machine in self.machines.values() if machine.running]

@@ -1,7 +1,6 @@
-"""The simulated kernel's firewall of the VXLAN ports and its IPsec, and the ports to them.
+"""Simulated VXLAN firewall and IPsec: packet verdicts and port implementations.
 
-What belongs here: what passes, by the tables that the kernel holds. What does not: how the kernel misbehaves
-(load_balancer.py, whose Netfilter keeps the tables), deciding when (faults).
+The tables and their failure modes are in `Netfilter`.
 """
 
 from __future__ import annotations
@@ -13,8 +12,9 @@ from swarmpy.sim.fakes.load_balancer import InstalledTable, Netfilter
 
 
 def accepts_inbound(kernel: Netfilter, source: str, port: int, *, key_number: int = 0) -> bool:
-    """Whether a packet from the address reaches the UDP port; `number` is that of the secret it was
-    encrypted with, 0 where it was not."""
+    """Whether a packet from `source` reaches UDP `port`. `key_number` is its IPsec key, or 0 for
+    plaintext.
+    """
     if kernel.ipsec is not None and port == kernel.ipsec.table.port:
         table: IpsecTable = kernel.ipsec.table
         if source not in table.peers or key_number not in {secret.number for secret in table.secrets}:
@@ -30,8 +30,10 @@ def accepts_inbound(kernel: Netfilter, source: str, port: int, *, key_number: in
 
 
 def outbound_key(kernel: Netfilter, target: str, port: int, *, process: bool = False) -> int | None:
-    """The number of the secret that a packet to the UDP port leaves with, 0 for in the clear, None where it
-    does not leave. `process`: a process sends it, not the VXLAN device."""
+    """Return the key number for a packet to UDP `port`: 0 for plaintext, None if it is dropped.
+
+    `process` means that a process sends the packet, not the VXLAN device.
+    """
     firewall: FirewallTable | None = kernel.firewall.table if kernel.firewall else None
     if (
         firewall
@@ -47,19 +49,19 @@ def outbound_key(kernel: Netfilter, target: str, port: int, *, process: bool = F
 
 
 class SimFirewall:
-    """ports.Guard: one agent's."""
+    """One agent's simulated VXLAN firewall port."""
 
     def __init__(self, kernel: Netfilter) -> None:
         self.kernel = kernel
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the fingerprint of the installed rules."""
         return await self.kernel.request(
             lambda: self.kernel.firewall.fingerprint if self.kernel.firewall else ""
         )
 
     async def apply(self, table: FirewallTable) -> str:
-        """Make the firewall as the table says."""
+        """Install `table` and return its fingerprint."""
 
         def install(entry: InstalledTable) -> None:
             self.kernel.firewall = entry
@@ -67,7 +69,7 @@ class SimFirewall:
         return await self.kernel.request(lambda: self.kernel.apply_table(install, table))
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the firewall rules."""
 
         def remove() -> None:
             self.kernel.firewall = None
@@ -76,22 +78,22 @@ class SimFirewall:
 
 
 class SimIpsec:
-    """ports.Cipher: one agent's."""
+    """One agent's simulated IPsec port."""
 
     def __init__(self, kernel: Netfilter) -> None:
         self.kernel = kernel
         self.supported = True
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it."""
+        """Whether the kernel supports IPsec."""
         return self.supported
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the fingerprint of the installed IPsec state."""
         return await self.kernel.request(lambda: self.kernel.ipsec.fingerprint if self.kernel.ipsec else "")
 
     async def apply(self, table: IpsecTable) -> str:
-        """Make it as the table says. What the kernel could pass already stays where no secrets are given."""
+        """Install `table` and return its fingerprint. If it has no keys, existing keys and peers are kept."""
 
         def install(entry: InstalledTable) -> None:
             old: IpsecTable | None = self.kernel.ipsec.table if self.kernel.ipsec else None
@@ -102,7 +104,7 @@ class SimIpsec:
         return await self.kernel.request(lambda: self.kernel.apply_table(install, table))
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the IPsec state."""
 
         def remove() -> None:
             self.kernel.ipsec = None

@@ -1,8 +1,7 @@
-"""A machine's simulated kernel as far as networks go, and the ports of the agent that lives on it.
+"""A machine's simulated kernel networking, and the agent's ports to it.
 
-It holds links (netstack.py), balancers (load_balancer.py) and containers' namespaces. All of that outlives the
-agent's process and goes with the machine; name servers and the network driver are the process's own.
-What does not belong here: how a container gets its networks (libnetwork.py), when the kernel fails (faults).
+Links, load balancers and container namespaces outlive the agent's process and are lost on power loss. DNS
+servers and the network driver end with the process.
 """
 
 from __future__ import annotations
@@ -30,15 +29,15 @@ T = TypeVar("T")
 
 MTU = 1500
 DRIVER_LATENCY = (0.0002, 0.002)
-"""Seconds between a call of the Engine and the driver, each way."""
+"""Range of one-way latency between the Engine and the network driver, in seconds."""
 
 
 class DriverUnavailable(Exception):
-    """Nobody serves the driver's socket, or who did died during the call."""
+    """The network driver is not listening, or died during the call."""
 
 
 class Kernel:
-    """One machine's. `unexpected` hears of what programs raise that they should not."""
+    """One machine's kernel. `report_crash` is called with unexpected exceptions from the driver."""
 
     def __init__(
         self, loop: SimLoop, name: str, seed: str, trace: Trace, host: str,
@@ -49,27 +48,27 @@ class Kernel:
         self.stack = Netstack(loop, name, f"{seed} links", trace, {host: MTU})
         self.netfilter = Netfilter(loop, name, f"{seed} rules", trace, self.has_namespace)
         self.namespaces: dict[str, None] = {}
-        """Containers' namespaces, by path."""
+        """Paths of container namespaces, as an ordered set."""
         self.dns_servers: dict[str, tuple[Namespace | None, tuple[str, ...]]] = {}
-        """Where names are answered: the network's room as it was then, and the addresses."""
+        """Maps a network ID to the namespace that its DNS server was bound in, and its addresses."""
         self.resolve: ResolveFunc | None = None
         self.disturbed_at = 0.0
-        """When something last befell it."""
+        """Time of the last injected fault."""
         self.flushed_at = 0.0
-        """When somebody last took rules away."""
+        """Time at which rules were last flushed externally."""
         self.crash_after: int | None = None
-        """The agent's process dies before so many more changes of links."""
+        """Number of link changes until the agent's process is killed."""
         self.on_crash: Callable[[], None] | None = None
-        """Called when that comes true."""
+        """Called when `crash_after` reaches zero."""
         self._driver: tuple[Process, SimDriver] | None = None
         self._waiters: dict[int, asyncio.Future[None]] = {}
         self._calls: dict[int, asyncio.Future[Any]] = {}
         self._last_id = 0
 
-    # ------------------------------------------------------------ what the agent gets
+    # ------------------------------------------------------------ agent ports
 
     def ports(self, process: Process) -> NetworkPorts:
-        """The ports of one life of the agent."""
+        """Create the networking ports for one agent process."""
         return NetworkPorts(
             overlay=SimOverlay(self.stack, self._before_step), sandboxes=SimSandboxes(self),
             balancer=SimBalancer(self.netfilter), mesh=SimMesh(self.netfilter),
@@ -85,18 +84,18 @@ class Kernel:
         if self.crash_after > 0:
             return
         self.crash_after = None
-        self.trace.emit(self.name, f"dies before the step {name}")
+        self.trace.emit(self.name, f"crash injected: before_step={name}")
         self.on_crash()
         raise Killed
 
     # ------------------------------------------------------------ namespaces
 
     def has_namespace(self, path: str) -> bool:
-        """Whether there is such a namespace."""
+        """Whether the container namespace exists."""
         return path in self.namespaces
 
     def add_namespace(self, path: str) -> None:
-        """A container's namespace appears."""
+        """Create a container namespace and wake the waiters."""
         self.namespaces[path] = None
         waiting, self._waiters = self._waiters, {}
         for number in sorted(waiting):
@@ -104,30 +103,30 @@ class Kernel:
                 waiting[number].set_result(None)
 
     def remove_namespace(self, path: str) -> None:
-        """It ends, with all that is in it."""
+        """Delete a container namespace with its links and rules."""
         self.namespaces.pop(path, None)
         self.stack.remove_sandbox(path)
         self.netfilter.sandboxes.pop(path, None)
 
     async def wait_for_namespace(self) -> None:
-        """Return when a namespace appears."""
+        """Wait until any namespace is created."""
         self._last_id += 1
         waiter = self._waiters[self._last_id] = self.loop.create_future()
         await waiter
 
-    # ------------------------------------------------------------ the driver
+    # ------------------------------------------------------------ network driver
 
     def register_driver(self, process: Process, driver: SimDriver) -> None:
-        """From now on the Engine finds this driver."""
+        """Route the Engine's driver calls to `driver`."""
         self._driver = (process, driver)
 
     def unregister_driver(self, driver: SimDriver) -> None:
-        """It serves no longer."""
+        """Stop routing calls to `driver`."""
         if self._driver is not None and self._driver[1] is driver:
             self._driver = None
 
     async def call_driver(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        """The Engine's call to the driver. Raises DriverAway."""
+        """Call the driver on behalf of the Engine. Raises DriverUnavailable."""
         await asyncio.sleep(self.stack.rng.uniform(*DRIVER_LATENCY))
         if self._driver is None:
             raise DriverUnavailable
@@ -155,10 +154,10 @@ class Kernel:
         else:
             future.set_result(done.result())
 
-    # ------------------------------------------------------------ what befalls it
+    # ------------------------------------------------------------ faults
 
     def on_process_exit(self) -> None:
-        """The agent's process died: what it served is away."""
+        """Drop the agent's driver and DNS servers, and fail pending driver calls."""
         self._driver, self.resolve, self.dns_servers = None, None, {}
         self.crash_after = None
         calls, self._calls = self._calls, {}
@@ -167,21 +166,21 @@ class Kernel:
                 calls[number].set_exception(DriverUnavailable())
 
     def power_cut(self) -> None:
-        """The machine goes down."""
+        """Drop all kernel state."""
         self.namespaces = {}
         self.stack.reboot()
         self.netfilter.power_cut()
         self.disturbed_at = self.loop.now
 
     def heal(self) -> None:
-        """Behave well from now on."""
+        """Clear all injected faults."""
         self.stack.heal()
         self.netfilter.heal()
         self.crash_after = None
 
     @property
     def is_healthy(self) -> bool:
-        """Whether nothing is the matter with it right now."""
+        """Whether no hang or failure is currently injected."""
         stack, rules = self.stack, self.netfilter
         return not (
             stack.hanging
@@ -193,13 +192,13 @@ class Kernel:
 
 
 class SimSandboxes:
-    """ports.Sandboxes."""
+    """Simulated `ports.Sandboxes`."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
 
     async def wait_for(self, path: str, *, timeout: float) -> bool:
-        """Return True once it exists."""
+        """Wait for the namespace at `path`. Return False on timeout."""
         try:
             async with asyncio.timeout(timeout):
                 while not self._kernel.has_namespace(path):
@@ -210,59 +209,59 @@ class SimSandboxes:
 
 
 class SimDnsServers:
-    """ports.Names: records who answers, and where."""
+    """Simulated DNS servers. Only the resolver and the listen addresses are recorded."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
 
     def set_resolver(self, resolve: ResolveFunc) -> None:
-        """Answer with this."""
+        """Set the function that answers queries."""
         self._kernel.resolve = resolve
 
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None:
-        """Serve there. Raises FabricError where the namespace is not there."""
-        with wrap_errors("serve names", network_id):
+        """Serve DNS on `addresses`. Raises NetworkError if the namespace does not exist."""
+        with wrap_errors("serve DNS", network_id):
             netns = await self._kernel.stack.syscall(
                 lambda: self._kernel.stack.namespaces.get(namespace_name(network_id))
             )
         if netns is None:
-            raise NetworkError(f"names cannot be served in {namespace}: No such file or directory")
+            raise NetworkError(f"cannot serve DNS in {namespace}: No such file or directory")
         self._kernel.dns_servers[network_id] = (netns, tuple(addresses))
 
     async def withdraw(self, network_id: str) -> None:
-        """Serve it no longer."""
+        """Stop serving DNS for a network."""
         self._kernel.dns_servers.pop(network_id, None)
 
     def invalidate_cache(self) -> None:
-        """Nothing is remembered here."""
+        """Do nothing: there is no cache."""
 
     async def stop(self) -> None:
-        """Serve nothing."""
+        """Stop all DNS servers."""
         self._kernel.dns_servers = {}
 
     async def wipe(self) -> None:
-        """Serve nothing; nobody stands in here."""
+        """Stop all DNS servers. The standby DNS server is not simulated."""
         self._kernel.dns_servers = {}
 
     def ask(self, query: DnsQuery) -> DnsAnswer | None:
-        """The answer a container would get."""
+        """Return the answer that a container would get."""
         return self._kernel.resolve(query) if self._kernel.resolve else None
 
 
 class SimDriver(NetworkDriver):
-    """ports.Driver: the real one without its socket."""
+    """The real network driver, called directly instead of through its socket."""
 
     def __init__(self, kernel: Kernel, process: Process) -> None:
         super().__init__(f"/run/{kernel.name}.sock")
         self._kernel, self._process = kernel, process
 
     async def start(self, handler: EndpointHandler) -> None:
-        """Serve."""
+        """Start accepting calls."""
         self._handler = handler
         self._kernel.register_driver(self._process, self)
 
     async def stop(self) -> None:
-        """Serve no longer."""
+        """Stop accepting calls and cancel those in progress."""
         self._kernel.unregister_driver(self)
         for task in sorted(self._tasks, key=lambda item: item.get_name()):
             task.cancel()

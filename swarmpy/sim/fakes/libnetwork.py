@@ -1,9 +1,8 @@
-"""A simulated Engine's networking of containers, as libnetwork does it with a remote driver.
+"""Simulated container networking, following libnetwork's protocol for remote drivers.
 
-At a start: CreateEndpoint and Join for each network, then the namespace appears and the free ends are moved
-into it, then the process runs. At an end: Leave and DeleteEndpoint. A driver that is away is asked again for
-15 s; then the start fails, or the endpoint is given up and its links are left behind.
-What does not belong here: containers (dockerd.py), links (netstack.py).
+On start, the Engine calls CreateEndpoint and Join for each network, creates the namespace, moves the veth
+peers into it and runs the process. On exit it calls Leave and DeleteEndpoint. An unavailable driver is
+retried for 15 s, after which the start fails, or the endpoint is abandoned and its links leak.
 """
 
 from __future__ import annotations
@@ -20,34 +19,34 @@ from swarmpy.sim.fakes.kernel import DriverUnavailable, Kernel
 RETRY_DELAYS = (0.0, 1.0, 2.0, 4.0, 8.0)
 """Seconds before each attempt to reach the driver."""
 SETUP_DELAY = (0.02, 0.25)
-"""Seconds between the last Join and the namespace, and between that and the process."""
+"""Range of seconds from the last Join to namespace creation, and from there to process start."""
 
 
 class _Interrupted(Exception):
-    """The Engine died meanwhile."""
+    """The Engine crashed during the operation."""
 
 
 class Libnetwork:
-    """One Engine's. What it was about when its Engine died it cleans up when that is back."""
+    """One Engine's libnetwork. Work interrupted by an Engine crash is cleaned up on restart."""
 
     def __init__(self, daemon: Dockerd, kernel: Kernel) -> None:
         self._daemon, self._kernel = daemon, kernel
         self._attached: dict[str, list[tuple[str, str]]] = {}
-        """(endpoint, link) by namespace: what has to be given back."""
+        """The (endpoint, link) pairs to release, by namespace path."""
         self._starting: dict[str, asyncio.Future[None]] = {}
         self._pending_cleanup: list[str] = []
-        """Namespaces of containers that ended while the Engine was dead."""
+        """Namespaces of containers that exited while the Engine was down."""
         daemon.networking = self
 
-    # ------------------------------------------------------------ a start
+    # ------------------------------------------------------------ container start
 
     def is_in_use(self, network: str) -> bool:
-        """Whether a container that is being started is on the network."""
+        """Whether a starting container uses `network`."""
         found = (self._daemon.containers.get(key) for key in self._starting)
         return any(item is not None and network in item.networks for item in found)
 
     async def start(self, container: Container, run: Callable[[], None]) -> None:
-        """Connect it, then `run` it. Raises EngineError."""
+        """Connect the container to its networks, then call `run`. Raises EngineError."""
         pending = self._starting.get(container.id)
         if pending is not None:
             await asyncio.wait({pending})
@@ -117,14 +116,14 @@ class Libnetwork:
             return reply
         raise EngineError(f'NetworkDriver.{method}: plugin "swarmpy" not found: connection refused')
 
-    # ------------------------------------------------------------ an end
+    # ------------------------------------------------------------ container exit
 
     def on_container_exit(self, container: Container) -> None:
-        """The container's process ended."""
+        """Release the endpoints of a container that has exited."""
         self._schedule_cleanup(container.sandbox_of(container.incarnation))
 
     def _schedule_cleanup(self, path: str) -> None:
-        """Clean up once the Engine is back, which it may be by now."""
+        """Release the namespace now if the Engine is up, otherwise when it restarts."""
         if path not in self._attached:
             return
         if self._daemon.up:
@@ -133,7 +132,7 @@ class Libnetwork:
             self._pending_cleanup.append(path)
 
     async def _release(self, path: str) -> None:
-        """Give everything back; what the driver does not take is left in the machine's own namespace."""
+        """Release a namespace and its endpoints. Links that the driver fails to delete leak to the host."""
         incarnation = self._daemon.incarnation
         for endpoint, link in self._attached.get(path, []):
             for method in ("Leave", "DeleteEndpoint"):
@@ -149,17 +148,17 @@ class Libnetwork:
         self._kernel.remove_namespace(path)
 
     def restart(self) -> None:
-        """The Engine is back: it cleans up."""
+        """Finish pending cleanup after an Engine restart."""
         pending, self._pending_cleanup = self._pending_cleanup, []
         for path in pending:
             self._daemon.loop.spawn(None, self._release(path))
 
     def power_cut(self) -> None:
-        """The machine goes down: nothing is left to give back."""
+        """Drop all state, as on power loss."""
         self._attached, self._pending_cleanup = {}, []
 
     def prepare_start(
         self, container: Container, run: Callable[[], None]
     ) -> Coroutine[Any, Any, None] | None:
-        """What starting the container takes; None where it has no networks of ours."""
+        """Return the coroutine that starts the container, or None if it has no cluster networks."""
         return self.start(container, run) if container.networks else None

@@ -1,11 +1,8 @@
-"""A simulated kernel's balancing of connections, which outlives the agent's process, and the ports to it.
+"""Simulated kernel load balancing for sandboxes and the routing mesh.
 
-What belongs here: tables of sandboxes and of the routing mesh, who would get the next connection, and the
-ways in which all that misbehaves. What does not: deciding when it does (faults), packets.
-
-A change reaches the kernel after a while and is carried out there even when the agent has died meanwhile; its
-answer comes a while later. An agent that died between a change and its seal leaves a table without a
-fingerprint, as the real one does.
+The model tracks tables and backend selection, not packets. Requests and responses are delayed, and a change
+is applied even if the agent has died in the meantime. As with the real adapter, an interrupted change leaves
+a table without a fingerprint.
 """
 
 from __future__ import annotations
@@ -27,42 +24,44 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class InstalledTable:
-    """A table in the kernel. `label` is "" where it is not as it was left."""
+    """A table in the kernel. `fingerprint` is "" if the table is incomplete or was modified."""
 
     table: Any
     fingerprint: str
 
 
 class Netfilter:
-    """One machine's kernel. `exists` tells which sandboxes there are."""
+    """One machine's netfilter state. `exists` returns whether a sandbox exists."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace,
                  exists: Callable[[str], bool] = lambda sandbox: True) -> None:  # fmt: skip
         self.loop = loop
         self.name = name
-        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.trace = trace
         self.exists = exists
         self.latency = (0.001, 0.02)
         self.failure_rate = 0.0
-        """Chance that a change is refused, with nothing done."""
+        """Probability that a change fails with no effect."""
         self.partial_failure_rate = 0.0
-        """Chance that a change is done, but ends with an error before it is sealed."""
+        """Probability that a change is applied but fails before its fingerprint is written."""
         self.hanging = False
         self.sandboxes: dict[str, InstalledTable] = {}
         self.mesh: InstalledTable | None = None
         self.firewall: InstalledTable | None = None
         self.ipsec: InstalledTable | None = None
         self.changes = 0
-        """Changes that were carried out."""
+        """Number of changes applied."""
         self._round_robin: dict[tuple[str, object], int] = {}
         self._blocked_calls: list[Callable[[], None]] = []
 
-    # ------------------------------------------------------------ what connections meet
+    # ------------------------------------------------------------ connection routing
 
     def pick_backend(self, sandbox: str, vip: str) -> str | None:
-        """Who gets the next connection from the sandbox to the virtual address: a backend, "" where it is
-        refused at once, None where it is sent into the void."""
+        """Return the backend for the next connection from `sandbox` to `vip`.
+
+        Return "" if the connection is refused, and None if it is dropped.
+        """
         entry = self.sandboxes.get(sandbox)
         if entry is None or not self.exists(sandbox):
             return None
@@ -74,8 +73,10 @@ class Netfilter:
     def pick_ingress_backend(
         self, protocol: str, port: int, address: str = "", *, ipv6: bool = False
     ) -> str | None:
-        """Who gets the next connection from outside to this port (of that address; `six`: of an IPv6 one) of
-        the node, as `pick`; None where the port is not published."""
+        """Like `pick_backend`, for an external connection to `port`. Return None if it is not published.
+
+        `address` is the node address connected to; `ipv6` selects any IPv6 address.
+        """
         ipv6 = ipv6 or ":" in address
         if self.mesh is None or not any((":" in own) == ipv6 for own in self.mesh.table.addresses):
             return None
@@ -88,7 +89,7 @@ class Netfilter:
         return ""
 
     def target_port(self, protocol: str, port: int, backend: str) -> int:
-        """The port at which the mesh reaches a backend that it picked for a published port."""
+        """Return the port on `backend` to which the routing mesh forwards the published `port`."""
         ports = self.mesh.table.ports if self.mesh is not None else ()
         return next(
             (
@@ -100,7 +101,7 @@ class Netfilter:
         )
 
     def return_addresses(self, sandbox: str) -> frozenset[str]:
-        """Addresses of the nodes through which the sandbox can answer clients of the routing mesh."""
+        """Return the node addresses through which `sandbox` can reply to routing mesh clients."""
         entry = self.sandboxes.get(sandbox)
         routes = entry.table.returns if entry else ()
         return frozenset(
@@ -112,47 +113,47 @@ class Netfilter:
         self._round_robin[sandbox, key] = position + 1
         return backends[position % len(backends)] if backends else ""
 
-    # ------------------------------------------------------------ what befalls it
+    # ------------------------------------------------------------ faults
 
     def flush(self, sandbox: str) -> None:
-        """Somebody flushes the rules of a sandbox."""
+        """Simulate an external flush of a sandbox's rules."""
         if self.sandboxes.pop(sandbox, None):
-            self.trace.emit(self.name, f"rules of {sandbox} are flushed")
+            self.trace.emit(self.name, f"sandbox rules flushed: sandbox={sandbox}")
 
     def flush_mesh(self) -> None:
-        """Somebody flushes the rules of the host."""
+        """Simulate an external flush of the routing mesh rules."""
         self.mesh = None
-        self.trace.emit(self.name, "rules of the routing mesh are flushed")
+        self.trace.emit(self.name, "routing mesh rules flushed")
 
     def flush_firewall(self) -> None:
-        """Somebody flushes the firewall of the VXLAN ports."""
+        """Simulate an external flush of the VXLAN firewall."""
         self.firewall = None
-        self.trace.emit(self.name, "rules of the guard are flushed")
+        self.trace.emit(self.name, "VXLAN firewall rules flushed")
 
     def flush_ipsec(self) -> None:
-        """Somebody flushes what IPsec has."""
+        """Simulate an external flush of the IPsec state."""
         self.ipsec = None
-        self.trace.emit(self.name, "IPsec is flushed")
+        self.trace.emit(self.name, "IPsec state flushed")
 
     def hang(self) -> None:
-        """Changes wait."""
+        """Block all requests."""
         self.hanging = True
 
     def unhang(self) -> None:
-        """Go on, first with what waited."""
+        """Resume processing, starting with the blocked requests."""
         self.hanging = False
         blocked_calls, self._blocked_calls = self._blocked_calls, []
         for call in blocked_calls:
             call()
 
     def power_cut(self) -> None:
-        """The machine goes down; nothing of this is on a disk."""
+        """Drop all state, as on power loss."""
         self.sandboxes, self.mesh, self._round_robin, self._blocked_calls = {}, None, {}, []
         self.firewall = self.ipsec = None
         self.hanging = False
 
     def heal(self) -> None:
-        """Behave well from now on."""
+        """Clear all injected faults."""
         self.failure_rate = self.partial_failure_rate = 0.0
         self.latency = (0.001, 0.02)
         self.unhang()
@@ -160,7 +161,7 @@ class Netfilter:
     # ------------------------------------------------------------ requests
 
     async def request(self, action: Callable[[], T]) -> T:
-        """Have the kernel do something."""
+        """Run `action` in the kernel with simulated latency."""
         future: asyncio.Future[T] = self.loop.create_future()
         self._schedule(self._execute, action, future)
         return await future
@@ -182,28 +183,28 @@ class Netfilter:
         self._schedule(_resolve, future, result, error)
 
     def apply_table(self, install: Callable[[InstalledTable], None], table: object) -> str:
-        """Carry out a change: it may be refused, or end before it is sealed."""
+        """Install `table` and return its fingerprint, subject to injected full or partial failures."""
         if self.failure_rate and self.rng.random() < self.failure_rate:
-            raise NetworkError("nftables refused: Cannot allocate memory")
+            raise NetworkError("nftables request failed: Cannot allocate memory")
         fingerprint = hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
         self.changes += 1
         if self.partial_failure_rate and self.rng.random() < self.partial_failure_rate:
             install(InstalledTable(table, ""))
-            raise NetworkError("the kernel does not answer about its network tables")
+            raise NetworkError("nftables request timed out")
         install(InstalledTable(table, fingerprint))
         return fingerprint
 
     def fingerprint_of(self, sandbox: str) -> str:
-        """Fingerprint of a sandbox. Raises FabricError."""
+        """Return the fingerprint of a sandbox's table. Raises NetworkError."""
         self.require_sandbox(sandbox)
         entry = self.sandboxes.get(sandbox)
         return entry.fingerprint if entry else ""
 
     def require_sandbox(self, sandbox: str) -> None:
-        """Raises FabricError where there is no such sandbox; its table goes with it."""
+        """Raise NetworkError and drop the sandbox's table if the sandbox does not exist."""
         if not self.exists(sandbox):
             self.sandboxes.pop(sandbox, None)
-            raise NetworkError(f"the network namespace {sandbox} cannot be opened: No such file or directory")
+            raise NetworkError(f"cannot open network namespace {sandbox}: No such file or directory")
 
 
 def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
@@ -213,11 +214,11 @@ def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) 
         future.set_result(result)
     else:
         future.set_exception(error)
-        future.exception()  # seen, even when the client has gone
+        future.exception()  # mark as retrieved in case the client is gone
 
 
 class SimBalancer:
-    """ports.Balancer: one agent's."""
+    """One agent's simulated load balancer port."""
 
     name = "nftables"
 
@@ -225,15 +226,15 @@ class SimBalancer:
         self.kernel = kernel
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it."""
+        """Return True: load balancing is always supported."""
         return True
 
     async def observe(self, sandbox: str) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the fingerprint of the sandbox's installed table."""
         return await self.kernel.request(lambda: self.kernel.fingerprint_of(sandbox))
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        """Make the sandbox as the table says."""
+        """Install `table` in the sandbox and return its fingerprint."""
 
         def apply_now() -> str:
             self.kernel.require_sandbox(sandbox)
@@ -244,22 +245,22 @@ class SimBalancer:
         return await self.kernel.request(apply_now)
 
     async def clear(self, sandbox: str) -> None:
-        """Remove everything of ours from the sandbox."""
+        """Remove the sandbox's table."""
         await self.kernel.request(lambda: self.kernel.sandboxes.pop(sandbox, None))
 
 
 class SimMesh:
-    """ports.Mesh: one agent's."""
+    """One agent's simulated routing mesh port."""
 
     def __init__(self, kernel: Netfilter) -> None:
         self.kernel = kernel
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the fingerprint of the installed table."""
         return await self.kernel.request(lambda: self.kernel.mesh.fingerprint if self.kernel.mesh else "")
 
     async def apply(self, table: MeshTable, before: MeshTable | None) -> str:
-        """Make host and ingress namespace as the table says."""
+        """Install `table` for the host and ingress namespaces, and return its fingerprint."""
 
         def install(entry: InstalledTable) -> None:
             self.kernel.mesh = entry
@@ -267,7 +268,7 @@ class SimMesh:
         return await self.kernel.request(lambda: self.kernel.apply_table(install, table))
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the routing mesh table."""
 
         def remove() -> None:
             self.kernel.mesh = None

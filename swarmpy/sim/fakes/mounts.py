@@ -1,4 +1,4 @@
-"""ports.TaskMounts in memory."""
+"""In-memory `ports.TaskMounts`."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 
 
 class SimMounts:
-    """`tasks` is the content of the tmpfs, by task ID."""
+    """Simulated task mounts. `tasks` holds the tmpfs content by task ID."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, Mounts] = {}
 
     async def restore(self) -> None:
-        """There are no sockets to serve."""
+        """Do nothing: there are no sockets to serve."""
 
     async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
-        """Keep the mounts."""
+        """Record the task's mounts and return their source paths."""
         self.tasks[task_id] = mounts
         files = tuple(f"/run/tasks/{task_id}/{number}" for number in range(len(mounts.files)))
         return MountSources(files, f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else "")
 
     async def retain(self, task_ids: Set[str]) -> None:
-        """Drop those of other tasks."""
+        """Drop the mounts of tasks not in `task_ids`."""
         self.tasks = {key: one for key, one in self.tasks.items() if key in task_ids}
 
     def close(self) -> None:
-        """There are no sockets to close."""
+        """Do nothing: there are no sockets to close."""

@@ -1,7 +1,7 @@
-"""A simulated kernel's network: namespaces, bridges, VXLAN devices, ports. It outlives every process.
+"""Simulated kernel network stack: namespaces, bridges, VXLAN devices and veth pairs.
 
-What belongs here: what there is, how it breaks, and where frames would go. What does not: how it is made as
-it should be (overlay.py), deciding when it breaks (sim/faults/base.py). Single steps are atomic, as system calls are.
+The state outlives all processes. Each step is atomic, like a system call. The module also injects drift and
+traces where frames would be delivered.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Bridge:
 
 @dataclass
 class VxlanDevice:
-    """A VXLAN device: `forwards` by MAC, `answers` by address."""
+    """A VXLAN device. `fdb` maps MACs to VTEPs, and `neighbours` maps IP addresses to MACs."""
 
     vni: int
     local: str
@@ -52,8 +52,11 @@ class VxlanDevice:
 
 @dataclass
 class BridgePort:
-    """A pair of links, one end in the bridge. `plug` is None where it does not say whose it is; `place` is
-    the sandbox of the free end, "" at home."""
+    """A veth pair with one end in the bridge.
+
+    `plug` is None if the alias that identifies its endpoint is missing. `sandbox` is the namespace of the
+    peer end, or "" for the host.
+    """
 
     plug: VethPort | None
     mac: str
@@ -66,7 +69,7 @@ class BridgePort:
 
 @dataclass
 class Namespace:
-    """A namespace with a name. `identity` is None for one that is not ours."""
+    """A named network namespace. `identity` is None if swarmpy does not own it."""
 
     identity: NamespaceIdentity | None
     looped: bool = True
@@ -76,7 +79,7 @@ class Namespace:
     ports: dict[str, BridgePort] = field(default_factory=dict)
 
     def drop_bridge(self) -> None:
-        """Its ports stay, in no bridge."""
+        """Delete the bridge, leaving its ports detached."""
         self.bridge = None
         for port in self.ports.values():
             port.enslaved = False
@@ -85,32 +88,32 @@ class Namespace:
 
 
 class Netstack:
-    """One machine's."""
+    """One machine's network stack."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace, underlay: dict[str, int]) -> None:
         self.loop = loop
         self.name = name
-        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.trace = trace
         self.underlay = underlay
         """MTU by address."""
         self.latency = (0.0002, 0.002)
         self.failure_rate = 0.0
-        """Chance that a step is refused."""
+        """Probability that a system call fails."""
         self.missing_features: set[str] = set()
-        """Of: overlay, ipv6."""
+        """Features that the kernel lacks: "overlay", "ipv6" or both."""
         self.taken_ports: set[int] = set()
-        """UDP ports of other programs."""
+        """UDP ports in use by other programs."""
         self.hanging = False
         self.namespaces: dict[str, Namespace] = {}
         self.disconnected: set[str] = set()
-        """Sandboxes that somebody took a pair from: only a new container gets one."""
+        """Sandboxes that lost a veth pair to drift. Only a new container gets another."""
         self._blocked_calls: list[Callable[[], None]] = []
 
     # ------------------------------------------------------------ system calls
 
     async def syscall(self, action: Callable[[], T]) -> T:
-        """A system call: carried out even when the caller dies meanwhile. Raises OSError."""
+        """Run `action` as a system call, even if the caller dies in the meantime. Raises OSError."""
         future: asyncio.Future[T] = self.loop.create_future()
         self._schedule(self._execute, action, future)
         return await future
@@ -134,7 +137,7 @@ class Netstack:
         self._schedule(_resolve, future, result, error)
 
     def add_tunnel(self, namespace: Namespace, tunnel: VxlanDevice) -> None:
-        """What the kernel checks when a VXLAN device is made and brought up."""
+        """Add a VXLAN device, with the checks that the kernel makes on creation and link up."""
         if "overlay" in self.missing_features:
             raise_errno(errno.EOPNOTSUPP)
         others = (namespace.tunnel for namespace in self.namespaces.values() if namespace.tunnel is not None)
@@ -145,34 +148,32 @@ class Netstack:
         namespace.tunnel = tunnel
 
     def add_address(self, bridge: Bridge, cidr: str) -> None:
-        """Give the bridge an address."""
+        """Add an address to the bridge."""
         if ":" in cidr and "ipv6" in self.missing_features:
             raise_errno(errno.EOPNOTSUPP)
         if cidr not in bridge.addresses:
             bridge.addresses.append(cidr)
 
-    # ------------------------------------------------------------ the machine's own doings
+    # ------------------------------------------------------------ Engine and host events
 
     def move_to_sandbox(self, peer_name: str, sandbox: str) -> None:
-        """The Engine moves the free end of a pair into a sandbox. Raises OSError where there is none."""
+        """Move a veth peer into `sandbox`, as the Engine does. Raises OSError if it does not exist."""
         for port in self._ports():
             if port.peer_name == peer_name and not port.sandbox:
                 port.sandbox = sandbox
                 if port.plug is None:
-                    self.disconnected.add(
-                        sandbox
-                    )  # somebody meddled with it before: nobody knows whose it is
+                    self.disconnected.add(sandbox)  # earlier drift removed its alias
                 return
         raise_errno(errno.ENODEV)
 
     def move_to_host(self, peer_name: str, sandbox: str) -> None:
-        """The Engine moves the free end back home; one that is not there is fine."""
+        """Move a veth peer back to the host namespace, if it is in `sandbox`."""
         for port in self._ports():
             if port.peer_name == peer_name and port.sandbox == sandbox:
                 port.sandbox = ""
 
     def remove_sandbox(self, sandbox: str) -> None:
-        """A container's namespace ends, and the pairs that have an end in it."""
+        """Delete the veth pairs that have an end in `sandbox`."""
         for namespace in self.namespaces.values():
             namespace.ports = {
                 name: port for name, port in namespace.ports.items() if port.sandbox != sandbox
@@ -182,33 +183,33 @@ class Netstack:
         return (port for name in sorted(self.namespaces) for port in self.namespaces[name].ports.values())
 
     def reboot(self) -> None:
-        """The machine goes down: nothing of it all is left."""
+        """Drop all state, as on power loss."""
         self.namespaces = {}
         self._blocked_calls = []
         self.hanging = False
 
     def hang(self) -> None:
-        """System calls do not return."""
+        """Block all system calls."""
         self.hanging = True
 
     def heal(self) -> None:
-        """Behave well from now on; what waited is carried out."""
+        """Clear all injected faults and run the blocked calls."""
         self.hanging, self.failure_rate = False, 0.0
         blocked_calls, self._blocked_calls = self._blocked_calls, []
         for call in blocked_calls:
             call()
 
-    # ------------------------------------------------------------ what others break
+    # ------------------------------------------------------------ drift injection
 
     def inject_drift(self, namespace_name: str, drift_name: str) -> bool:
-        """Somebody does `what` (a name of DRIFTS) to the namespace; False where that cannot be done."""
+        """Apply `DRIFTS[drift_name]` to a namespace. Return False if it is not applicable."""
         namespace = self.namespaces.get(namespace_name)
         if namespace is None:
             return False
         before = {port.sandbox for port in namespace.ports.values() if port.plug is not None}
         done = DRIFTS[drift_name](namespace)
         if done:
-            self.trace.emit(self.name, f"drift in {namespace_name}: {drift_name}")
+            self.trace.emit(self.name, f"drift injected: namespace={namespace_name} kind={drift_name}")
         self.disconnected |= before - {
             port.sandbox for port in namespace.ports.values() if port.plug is not None
         }
@@ -217,7 +218,7 @@ class Netstack:
     # ------------------------------------------------------------ frames
 
     def route(self, namespace_name: str, address: str) -> tuple[str, str, int, int] | None:
-        """Where a frame for that address of another node leaves for: (MAC, VTEP, VNI, UDP port)."""
+        """Return (MAC, VTEP, VNI, UDP port) for a frame to the remote `address`, or None if it is dropped."""
         namespace = self.namespaces.get(namespace_name)
         tunnel = namespace.tunnel if namespace is not None else None
         if namespace is None or tunnel is None or namespace.bridge is None or not namespace.bridge.up:
@@ -227,7 +228,7 @@ class Netstack:
         return (mac, vteps[0], tunnel.vni, tunnel.port) if mac and vteps else None
 
     def receiving_endpoint(self, vni: int, port: int, mac: str) -> str:
-        """The endpoint that gets a frame which comes in for that MAC, "" where it is lost."""
+        """Return the ID of the endpoint that receives an inbound frame for `mac`, or "" if it is dropped."""
         for name in sorted(self.namespaces):
             namespace = self.namespaces[name]
             tunnel, bridge = namespace.tunnel, namespace.bridge
@@ -252,7 +253,7 @@ class Netstack:
 
 
 def raise_errno(code: int) -> None:
-    """Refuse as the kernel does."""
+    """Raise OSError for the errno `code`."""
     raise OSError(code, os.strerror(code))
 
 
@@ -263,7 +264,7 @@ def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) 
         future.set_result(result)
     else:
         future.set_exception(error)
-        future.exception()  # seen, even when the caller has gone
+        future.exception()  # mark as retrieved in case the caller is gone
 
 
 # ---------------------------------------------------------------- drift
@@ -287,7 +288,7 @@ def _delete_bridge(namespace: Namespace) -> bool:
 
 
 def _bridge_down(namespace: Namespace) -> bool:
-    """The kernel forgets the IPv6 addresses of a link that goes down."""
+    """Set the bridge down. The kernel then drops its IPv6 addresses."""
     if namespace.bridge is None or not namespace.bridge.up:
         return False
     namespace.bridge.up = False
@@ -296,7 +297,7 @@ def _bridge_down(namespace: Namespace) -> bool:
 
 
 def _tunnel_down(namespace: Namespace) -> bool:
-    """The kernel forgets the neighbours of a link that goes down, not where frames are forwarded."""
+    """Set the VXLAN device down. The kernel then drops its neighbor entries but keeps its FDB."""
     if namespace.tunnel is None or not namespace.tunnel.up:
         return False
     namespace.tunnel.up = False
@@ -321,8 +322,13 @@ def _add_extra_gateway(namespace: Namespace) -> bool:
 def _replace_tunnel(namespace: Namespace) -> bool:
     if namespace.tunnel is None:
         return False
-    namespace.tunnel = VxlanDevice(namespace.tunnel.vni ^ 0x10000, namespace.tunnel.local, namespace.tunnel.port, namespace.tunnel.mtu,
-                         proxy=False)  # fmt: skip
+    namespace.tunnel = VxlanDevice(
+        namespace.tunnel.vni ^ 0x10000,
+        namespace.tunnel.local,
+        namespace.tunnel.port,
+        namespace.tunnel.mtu,
+        proxy=False,
+    )
     return True
 
 
@@ -364,4 +370,4 @@ DRIFTS: dict[str, Callable[[Namespace], bool]] = {
     "port nameless": _set_port_attribute("plug", None),
     "port gone": _delete_port,
 }
-"""What others do to a namespace of ours, by name."""
+"""External changes that can be injected into a namespace, by name."""

@@ -1,7 +1,7 @@
-"""ports.Overlay on a simulated kernel: one process's hands. The kernel (netstack.py) lives on when it dies.
+"""`ports.Overlay` on a simulated network stack.
 
-What belongs here: the same steps in the same order as the real adapter takes them, one system call each, so
-that a process can die between any two of them. What does not: what the kernel has.
+It takes the same steps in the same order as the real adapter, one system call each, so that the process can
+be killed between any two.
 """
 
 from __future__ import annotations
@@ -20,43 +20,43 @@ from swarmpy.sim.fakes.netstack import Bridge, BridgePort, Namespace, Netstack, 
 
 
 def _no_step(name: str) -> None:
-    """Nobody watches the steps."""
+    """Do nothing: the default step hook."""
 
 
 class SimOverlay:
-    """ports.Overlay: one client of a Netstack. `step` is told of each change before it is made."""
+    """`ports.Overlay` as a client of a `Netstack`. `step` is called before each change."""
 
     def __init__(self, stack: Netstack, step: Callable[[str], None] = _no_step) -> None:
         self.stack = stack
         self._step = step
         self._lock = asyncio.Lock()
 
-    # ------------------------------------------------------------ the port
+    # ------------------------------------------------------------ port interface
 
     async def probe(self) -> frozenset[str]:
-        """What the kernel can do."""
-        with wrap_errors("find out what the kernel can do", ""):
+        """Return the features that the kernel supports."""
+        with wrap_errors("probe the kernel's overlay support", ""):
             return await self.stack.syscall(
                 lambda: frozenset({"overlay", "ipv6"}) - self.stack.missing_features
             )
 
     def underlay_mtu(self, address: str) -> int:
-        """MTU of the interface that has this address; 0 where none has."""
+        """Return the MTU of the interface with `address`, or 0 if there is none."""
         return self.stack.underlay.get(address, 0)
 
     async def observe(self) -> Mapping[str, ObservedLink]:
-        """All networks of ours in the kernel, by network id."""
+        """Return the observed state of all cluster networks, by network ID."""
         async with self._lock:
-            with wrap_errors("look at the links", ""):
+            with wrap_errors("inspect the links", ""):
                 return await self.stack.syscall(self._inspect_all)
 
     async def ensure(self, link: Link) -> None:
-        """Make the network's links, or mend them."""
+        """Create or repair the network's links."""
         async with self._lock:
             await self._ensure(link)
 
     async def remove(self, network_id: str) -> None:
-        """Remove the network's links with all plugs; missing is fine."""
+        """Remove the network's links and veth pairs, if they exist."""
         async with self._lock:
             namespace = self.stack.namespaces.get(namespace_name(network_id))
             if namespace is not None:
@@ -66,7 +66,7 @@ class SimOverlay:
     async def update_neighbors(
         self, network_id: str, add: Sequence[Neighbor], remove: Sequence[Neighbor]
     ) -> None:
-        """Set forwarding and neighbour entries in bulk."""
+        """Add and remove FDB and neighbor entries in bulk."""
         operation = "set the forwarding entries"
         async with self._lock:
             namespace = self._require_namespace(operation, network_id)
@@ -76,9 +76,9 @@ class SimOverlay:
                 await self._run_step("forward", _program_neighbours, namespace, add, remove)
 
     async def add_veth(self, veth: VethPort) -> str:
-        """Make the pair of links; returns the name of the free end."""
-        operation = f"plug in endpoint {veth.endpoint_id}"
-        naming.format_endpoint_alias(veth)  # refuses what the real one could not write down
+        """Create a veth pair and return the name of its peer end."""
+        operation = f"attach endpoint {veth.endpoint_id}"
+        naming.format_endpoint_alias(veth)  # rejects what the real adapter cannot store in an alias
         port, peer_name = port_name(veth.endpoint_id), free_name(veth.endpoint_id)
         async with self._lock:
             namespace = self._require_namespace(operation, veth.network_id)
@@ -93,26 +93,26 @@ class SimOverlay:
         return peer_name
 
     async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
-        """Remove the pair of links, wherever its free end is; missing is fine."""
+        """Remove the endpoint's veth pair if it exists, wherever its peer end is."""
         async with self._lock:
             if namespace_name(network_id) in self.stack.namespaces:
-                operation = f"unplug endpoint {endpoint_id}"
+                operation = f"detach endpoint {endpoint_id}"
                 namespace = self._require_namespace(operation, network_id)
                 with wrap_errors(operation, network_id):
                     await self._run_step("unplug", namespace.ports.pop, port_name(endpoint_id), None)
 
     def namespace(self, network_id: str) -> str:
-        """Path of the network's namespace."""
+        """Return the path of the network's namespace."""
         return f"{NETNS_DIR}/{namespace_name(network_id)}"
 
     async def clear(self) -> None:
-        """Remove everything of ours from the kernel."""
+        """Remove all namespaces that swarmpy owns."""
         async with self._lock:
             for name, namespace in sorted(self.stack.namespaces.items()):
                 if namespace.identity is not None:
                     await self._destroy(name, namespace)
 
-    # ------------------------------------------------------------ the steps
+    # ------------------------------------------------------------ steps
 
     async def _run_step(
         self, name: str, action: Callable[..., object], *args: object, **attributes: object
@@ -128,16 +128,19 @@ class SimOverlay:
         return namespace
 
     def _inspect_all(self) -> dict[str, ObservedLink]:
-        return {namespace.identity.network_id: _inspect(namespace, namespace.identity)
-                for _, namespace in sorted(self.stack.namespaces.items()) if namespace.identity is not None}  # fmt: skip
+        return {
+            namespace.identity.network_id: _inspect(namespace, namespace.identity)
+            for _, namespace in sorted(self.stack.namespaces.items())
+            if namespace.identity is not None
+        }
 
     async def _ensure(self, link: Link) -> None:
         name, network = namespace_name(link.network_id), link.network_id
-        with wrap_errors("read the addresses", network):
+        with wrap_errors("parse the addresses", network):
             link = naming.normalize_link(link)
         wanted = NamespaceIdentity.of(network, link.bridge_mac, link.gateways)
         if name not in self.stack.namespaces:
-            with wrap_errors("make the namespace", network):
+            with wrap_errors("create the namespace", network):
                 await self._run_step("mount", self.stack.namespaces.setdefault, name, Namespace(wanted))
         namespace = self.stack.namespaces[name]
         _check_ownership(namespace, network)
@@ -148,7 +151,7 @@ class SimOverlay:
                 await self._run_step("knobs", _set_attributes, namespace, tuned=True)
         await self._ensure_bridge(namespace, link)
         await self._ensure_tunnel(namespace, link)
-        with wrap_errors("mend the ports", network):
+        with wrap_errors("repair the bridge ports", network):
             for port_id, port in sorted(namespace.ports.items()):
                 plug = port.plug
                 if plug is None:
@@ -159,7 +162,7 @@ class SimOverlay:
                     )
 
     async def _ensure_bridge(self, namespace: Namespace, link: Link) -> None:
-        with wrap_errors("make the bridge", link.network_id):
+        with wrap_errors("create the bridge", link.network_id):
             if namespace.bridge is None:
                 mac = link.bridge_mac or derive_mac("bridge", link.network_id, link.local)
                 await self._run_step("bridge", _set_attributes, namespace, bridge=Bridge(mac, link.mtu))
@@ -168,7 +171,7 @@ class SimOverlay:
             mac = link.bridge_mac or bridge.mac
             if (bridge.mtu, bridge.up, bridge.mac) != (link.mtu, True, mac):
                 await self._run_step("tune-bridge", _set_attributes, bridge, mtu=link.mtu, up=True, mac=mac)
-        with wrap_errors("set the bridge's addresses", link.network_id, errors.ADDRESS_HINTS):
+        with wrap_errors("set the bridge addresses", link.network_id, errors.ADDRESS_HINTS):
             for cidr in naming.sort_addresses(set(bridge.addresses) - set(link.gateways)):
                 await self._run_step("address-surplus", bridge.addresses.remove, cidr)
             for cidr in link.gateways:
@@ -177,7 +180,7 @@ class SimOverlay:
 
     async def _ensure_tunnel(self, namespace: Namespace, link: Link) -> None:
         old = namespace.tunnel
-        with wrap_errors(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
+        with wrap_errors(f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
                    errors.vxlan_hints(link)):  # fmt: skip
             expected = (link.vni, link.local, link.port, True)
             neighbours: list[Neighbor] = []
@@ -227,7 +230,7 @@ def _program_neighbours(namespace: Namespace, add: Sequence[Neighbor], remove: S
         for address in item.addresses:
             tunnel.neighbours.pop(address, None)
     for item in add:
-        # The kernel replaces the first of several, and is content where the new one is among them.
+        # The kernel replaces the first of several VTEPs, unless the new one is already listed.
         vteps = tunnel.fdb.setdefault(item.mac, [item.vtep])
         if item.vtep not in vteps:
             vteps[0] = item.vtep

@@ -1,7 +1,6 @@
-"""ports.Prober over a simulated underlay: questions that are lost, late, or too wide.
+"""`ports.Prober` on a simulated underlay that delays packets and drops lost or oversized ones.
 
-What belongs here: the same promises as the real one's (adapters/prober), kept in virtual time. What does not:
-what silence means (plan/agent/network/probes).
+It implements the real adapter's contract in virtual time.
 """
 
 from __future__ import annotations
@@ -14,14 +13,17 @@ from swarmpy.ports import L2Endpoint, NetworkError, ReplyCallback
 
 MIN_PROBE_SIZE = 64
 HEADER_BYTES = 28
-"""Bytes of IP and UDP around a datagram."""
+"""Size of the IP and UDP headers, in bytes."""
 KEEPALIVE_WINDOW = 1.0
-"""Seconds for which a peer that asked or greeted is thought to greet again."""
+"""Seconds after a peer's probe or keepalive during which it is expected to send another keepalive."""
 
 
 class Underlay:
-    """The wire between simulated probers. `passes(source, target)` decides on each packet; `delay` is the
-    time of one way in seconds, `mtu` the widest packet."""
+    """The network between simulated probers.
+
+    `passes(source, target)` decides whether each packet is delivered. `delay` is the one-way latency in
+    seconds, and `mtu` the maximum packet size.
+    """
 
     def __init__(self, passes: Callable[[str, str], bool] = lambda _source, _target: True) -> None:
         self.passes, self.delay, self.mtu = passes, 0.0005, 1500
@@ -30,7 +32,7 @@ class Underlay:
 
 
 class SimProber:
-    """ports.Prober on an Underlay."""
+    """`ports.Prober` on an `Underlay`."""
 
     def __init__(self, underlay: Underlay) -> None:
         self._underlay = underlay
@@ -40,18 +42,18 @@ class SimProber:
         self._piggybacked_replies: list[tuple[str, int, float]] = []
 
     def set_reply_callback(self, on_reply: ReplyCallback) -> None:
-        """Tell of answers from now on."""
+        """Set the callback for probe replies."""
         self._on_reply = on_reply
 
     async def serve(self, local: str, port: int, key: bytes) -> None:
-        """Ask and answer at this address; whatever was served before ends."""
+        """Bind to `local` and `port`, replacing any previous binding."""
         await self.stop()
         if self._underlay.listeners.setdefault((local, port), self) is not self:
-            raise NetworkError(f"questions of other nodes cannot be answered at {local}, UDP port {port}")
+            raise NetworkError(f"cannot listen for overlay probes on {local}, UDP port {port}")
         self._binding = (local, port, key)
 
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
-        """Send one question."""
+        """Send one probe."""
         if self._binding is None:
             return
         local, port, key = self._binding
@@ -61,7 +63,7 @@ class SimProber:
         )
 
     def send_keepalive(self, peer: str, number: int) -> None:
-        """Ask, but be content with an answer that comes with the peer's next greeting."""
+        """Send a probe whose reply may be piggybacked on the peer's next keepalive."""
         echo, when = self._last_received.get(peer, (0, -inf))
         if self._binding is None or asyncio.get_running_loop().time() - when > KEEPALIVE_WINDOW:
             self.send_probe(peer, number)
@@ -78,7 +80,7 @@ class SimProber:
         self._transmit(local, peer, MIN_PROBE_SIZE, arrive)
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
-        """(peer, number, seconds ago) of the answers that came with greetings since the last call."""
+        """Return (peer, number, age in seconds) for the replies piggybacked since the last call."""
         found, self._piggybacked_replies = self._piggybacked_replies, []
         now = asyncio.get_running_loop().time()
         return [(peer, number, now - when) for peer, number, when in found]
@@ -105,7 +107,7 @@ class SimProber:
             self._on_reply(peer, number, size)
 
     async def stop(self) -> None:
-        """Neither ask nor answer any more."""
+        """Stop sending and answering probes."""
         if self._binding is not None:
             self._underlay.listeners.pop(self._binding[:2], None)
             self._binding = None
@@ -113,24 +115,24 @@ class SimProber:
 
 
 class NullPathProber:
-    """ports.Trials where nothing can be tried: the whole-cluster simulator carries no packets of networks."""
+    """A path prober that cannot probe, because the cluster scenario does not simulate overlay packets."""
 
     async def probe_overlay(
         self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
     ) -> frozenset[L2Endpoint]:
-        """Cannot be tried."""
-        raise NetworkError(f"nothing can be sent in {namespace}: its packets are not simulated")
+        """Raise NetworkError."""
+        raise NetworkError(f"cannot send probes in {namespace}: packets are not simulated")
 
     async def probe_dns(
         self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
-        """Cannot be tried."""
-        raise NetworkError(f"nobody can be asked in {namespace}: its packets are not simulated")
+        """Raise NetworkError."""
+        raise NetworkError(f"cannot send DNS queries in {namespace}: packets are not simulated")
 
     async def has_engine_rules(self) -> bool | None:
-        """There are none."""
+        """Return False: the simulated Engine installs no rules."""
         return False
 
     async def mesh_blockers(self) -> Sequence[str]:
-        """Nobody else has a firewall here."""
+        """Return nothing: there are no third-party firewalls."""
         return ()

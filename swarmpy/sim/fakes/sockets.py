@@ -1,8 +1,4 @@
-"""ports.Sockets over simulated containers.
-
-What belongs here: what a program on the machine can see of their sockets. What does not: when they listen
-(containers.py).
-"""
+"""`ports.Sockets` for simulated containers."""
 
 from __future__ import annotations
 
@@ -13,21 +9,21 @@ from collections.abc import Iterable, Mapping
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 POLL_LATENCY = (0.0001, 0.002)
-"""Seconds that a look takes."""
+"""Range of seconds that one poll takes."""
 
 
 class SimSockets:
-    """ports.Sockets: the containers of a Dockerd, which may be away meanwhile."""
+    """Reports the listening ports of a `Dockerd`'s containers, even while the daemon is down."""
 
     def __init__(self, daemon: Dockerd) -> None:
         self.daemon = daemon
         self.poll_count = 0
-        self._rng = random.Random(f"{daemon.name} looks")  # noqa: S311  a simulation must be repeatable
+        self._rng = random.Random(f"{daemon.name} looks")  # noqa: S311  must be deterministic
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
     ) -> Mapping[int, frozenset[int]]:
-        """Which of the ports have a listener, by process id."""
+        """Return which of the given ports have a listener, by PID."""
         daemon = self.daemon
         self.poll_count += any(ports_by_pid.values())
         await asyncio.sleep(self._rng.uniform(*POLL_LATENCY))
@@ -40,5 +36,5 @@ class SimSockets:
         }
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
-        """A machine with a loopback only."""
+        """Return the addresses of `interfaces`. Only the loopback has any."""
         return {name: ("127.0.0.1", "::1") if name == "lo" else () for name in interfaces}

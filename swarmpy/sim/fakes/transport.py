@@ -1,7 +1,7 @@
-"""ports.Wire over the simulated network.
+"""`ports.RpcTransport` on the simulated network.
 
-What belongs here: calls and channels with the behaviour of the real wire: refusals by the role table, order
-within a channel, flow control, what breaks when a side dies. What does not: when links fail (sim/runtime/network.py).
+Calls and channels behave as on the real transport: role-based authorization, ordering within a channel, flow
+control, and connection loss when either side dies.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ANONYMOUS_PEER = Peer("", authorization.NO_ROLE, "", "")
 
 
 def to_remote_error(error: BaseException) -> RemoteError | None:
-    """What a handler's exception says to the other side, as the real wire says it; None for a defect."""
+    """Convert a handler's exception as the real transport does. Return None for an unexpected one."""
     if isinstance(error, RemoteError):
         return error
     if isinstance(error, ClusterError):
@@ -48,7 +48,7 @@ def to_remote_error(error: BaseException) -> RemoteError | None:
 
 
 class SimTransport:
-    """One process's wire. `me` is what its certificate says; replace it when the certificate changes."""
+    """One process's RPC transport. Update `identity` when the certificate changes."""
 
     def __init__(self, net: SimNet, host: str, process: Process, identity: Peer = ANONYMOUS_PEER, *,
                  revoked: authorization.RevocationList | None = None) -> None:  # fmt: skip
@@ -63,18 +63,18 @@ class SimTransport:
         self._serving: dict[int, tuple[str, asyncio.Future[Any]]] = {}
         self.revoked.subscribe(self._close_revoked)
 
-    # ------------------------------------------------------------ the port
+    # ------------------------------------------------------------ port interface
 
     def on_call(self, method: str, handler: CallHandler) -> None:
-        """Serve a method."""
+        """Register the handler for a call method."""
         self._calls[method] = handler
 
     def on_channel(self, method: str, handler: ChannelHandler) -> None:
-        """Serve a channel method."""
+        """Register the handler for a channel method."""
         self._channels[method] = handler
 
     async def start(self, listen: str) -> None:
-        """Listen on HOST:PORT (any HOST: there is one address a machine)."""
+        """Listen on HOST:PORT. HOST is ignored because each machine has one address."""
         address = f"{self.host}:{listen.rpartition(':')[2]}"
         if address in self.net.listeners:
             raise OSError(98, f"address {address} is in use")
@@ -82,15 +82,17 @@ class SimTransport:
         self.net.listeners[address] = self
 
     async def stop(self) -> None:
-        """Stop listening and break all channels."""
-        self.shut_down("the other side stopped")
+        """Stop listening and abort all channels."""
+        self.shut_down("the peer stopped")
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
-        """Call a method. Raises WireError or RefusedError."""
+        """Call a method. Raises TransportError or RemoteError."""
         data = pack(body)
         future: asyncio.Future[Any] = self.net.loop.create_future()
         self._send_request(address, method, data, future, self._deliver_call)
-        timer = self.net.loop.call_later(timeout, _fail, future, f"no answer from {address} in {timeout} s")
+        timer = self.net.loop.call_later(
+            timeout, _fail, future, f"no response from {address} within {timeout} s"
+        )
         try:
             outcome = await future
         finally:
@@ -98,24 +100,26 @@ class SimTransport:
         return unpack(outcome)
 
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> SimChannel:
-        """Open a channel. Raises WireError or RefusedError."""
+        """Open a channel. Raises TransportError or RemoteError."""
         data = pack(hello)
         future: asyncio.Future[Any] = self.net.loop.create_future()
         client_end = SimChannel(self.net, self, ANONYMOUS_PEER, future)
         self._send_request(address, method, data, future,
                      lambda *args: self._deliver_open(client_end, *args))  # fmt: skip
-        timer = self.net.loop.call_later(timeout, _fail, future, f"no answer from {address} in {timeout} s")
+        timer = self.net.loop.call_later(
+            timeout, _fail, future, f"no response from {address} within {timeout} s"
+        )
         try:
             await future
         except BaseException:
-            client_end.abort("given up by the side that dialled")
+            client_end.abort("aborted by the client")
             raise
         finally:
             timer.cancel()
         return client_end
 
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
-        """Whether packets get to a machine with power, and back, in time."""
+        """Whether a round trip to `host` completes within `timeout`. The host only needs to have power."""
         net = self.net
         net.trace.mark(f"knock {self.host} {host}:{port}".encode())
         round_trip = net.delay(self.host, host) + net.delay(host, self.host)
@@ -125,7 +129,7 @@ class SimTransport:
         await asyncio.sleep(round_trip if reachable else timeout)
         return reachable
 
-    # ------------------------------------------------------------ departure and arrival
+    # ------------------------------------------------------------ delivery
 
     def _send_request(self, address: str, method: str, data: bytes, future: asyncio.Future[Any],
                 deliver: Callable[..., None]) -> None:  # fmt: skip
@@ -136,7 +140,7 @@ class SimTransport:
         link = net.link(self.host, target)
         delay = net.delay(self.host, target)
         if link.reset and net.rng.random() < link.reset:
-            net.schedule(delay, _fail, future, f"the connection to {address} broke")
+            net.schedule(delay, _fail, future, f"the connection to {address} was lost")
             if net.rng.random() < 0.5:
                 return
         net.schedule(delay, deliver, address, method, data, future)
@@ -150,7 +154,7 @@ class SimTransport:
         server = net.listeners.get(address)
         if server is None:
             if not net.is_blocked(target, self.host):
-                net.schedule(net.delay(target, self.host), _fail, future, f"{address} refuses connections")
+                net.schedule(net.delay(target, self.host), _fail, future, f"connection to {address} refused")
             return None
         assert isinstance(server, SimTransport)
         return server
@@ -171,7 +175,7 @@ class SimTransport:
             link = net.link(server.host, self.host)
             delay = net.delay(server.host, self.host)
             if link.reset and net.rng.random() < link.reset:
-                net.schedule(delay, _fail, future, f"the connection to {address} broke")
+                net.schedule(delay, _fail, future, f"the connection to {address} was lost")
             else:
                 net.schedule(delay, self._deliver_reply, server.host, future, outcome)
 
@@ -267,23 +271,23 @@ class SimTransport:
         denial = to_remote_error(error)
         if denial is not None:
             return denial
-        self.net.handler_errors.append(f"{self.process.name}: the handler of {method} failed: {error!r}")
+        self.net.handler_errors.append(f"{self.process.name}: handler for {method} failed: {error!r}")
         self.net.last_error = error
         return RemoteError(
             "Internal", f"{method} failed on the other node", {"reason": authorization.INTERNAL}
         )
 
-    # ------------------------------------------------------------ ends
+    # ------------------------------------------------------------ shutdown
 
     def shut_down(self, reason: str) -> None:
-        """The process ended: its port is closed, its connections break."""
+        """Close the listener and abort all connections, as on process exit."""
         net = self.net
         if net.listeners.get(self.address) is self:
             del net.listeners[self.address]
         serving, self._serving = self._serving, {}
         for _, (host, future) in sorted(serving.items()):
             if not net.is_blocked(self.host, host):
-                net.schedule(net.delay(self.host, host), _fail, future, f"the connection broke: {reason}")
+                net.schedule(net.delay(self.host, host), _fail, future, f"the connection was lost: {reason}")
         for number in sorted(net.channels):
             end = net.channels.get(number)
             if end is not None and end.transport is self:

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Injectable faults, and the nemesis that schedules them."""

@@ -1,9 +1,6 @@
-"""Everything that can go wrong: a registry of fault kinds.
+"""The fault registry, and the network, process, disk and clock faults.
 
-What belongs here: the faults of networks, processes, disks and clocks, each a function that does the damage
-and returns what undoes it. What does not: those of Engines, members and networks (engine.py,
-membership.py, network.py), when they strike (nemesis.py), the machinery
-that suffers (sim/runtime/network.py, sim/fakes/disk.py, sim/fakes/environment.py).
+A fault is a function that injects a failure and returns a function that reverts it.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ InjectWithOperator = Callable[[Simulation, Operator | None, random.Random], Undo
 
 
 def no_undo() -> None:
-    """For faults that need no undoing."""
+    """Do nothing: the undo function of one-shot faults."""
 
 
 def _combine(undos: list[Undo]) -> Undo:
@@ -37,8 +34,7 @@ def _combine(undos: list[Undo]) -> Undo:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A kind of fault. `what` is for people; `group`: network, process, disk, clock, engine, membership,
-    fabric."""
+    """A kind of fault. `group` is network, process, disk, clock, engine, membership or fabric."""
 
     name: str
     group: str
@@ -50,7 +46,7 @@ REGISTRY: dict[str, Fault] = {}
 
 
 def fault(name: str, group: str) -> Callable[[Inject], Fault]:
-    """Register the decorated fault; its docstring is what people read."""
+    """Register the decorated function as a fault. `sim --list` prints its docstring."""
 
     def register(inject: Inject) -> Fault:
         return _register(name, group, inject.__doc__, lambda sim, _operator, rng: inject(sim, rng))
@@ -69,7 +65,7 @@ def _register(name: str, group: str, doc: str | None, inject: InjectWithOperator
 
 
 def _random_running_machine(sim: Simulation, rng: random.Random, *, role: str = "") -> SimMachine | None:
-    """A running box."""
+    """Return a random running machine, optionally with `role`."""
     machines = [machine for machine in sim.running if machine.role == (role or machine.role)]
     return rng.choice(machines) if machines else None
 
@@ -83,7 +79,7 @@ def _find_leader(sim: Simulation) -> SimMachine | None:
 
 @fault("partition", "network")
 def _partition(sim: Simulation, rng: random.Random) -> Undo | None:
-    """The machines fall into two groups that cannot reach each other."""
+    """Split the machines into two groups that cannot reach each other."""
     hosts = [machine.host for machine in sim.machines.values()]
     rng.shuffle(hosts)
     split = rng.randint(1, max(1, len(hosts) - 1))
@@ -92,7 +88,7 @@ def _partition(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("one-way", "network")
 def _one_way(sim: Simulation, rng: random.Random) -> Undo | None:
-    """One machine can send but not receive, or receive but not send."""
+    """Block all inbound or all outbound traffic of one machine."""
     machine = rng.choice(list(sim.machines.values()))
     others = [other.host for other in sim.machines.values() if other is not machine]
     if rng.random() < 0.5:
@@ -102,7 +98,7 @@ def _one_way(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("bridge", "network")
 def _bridge(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Two halves cannot reach each other, but one manager reaches both."""
+    """Split the managers into two halves, with one manager that reaches both."""
     hosts = [machine.host for machine in sim.with_role("manager")]
     rng.shuffle(hosts)
     rest = hosts[1:]
@@ -111,7 +107,7 @@ def _bridge(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("cut-pair", "network")
 def _cut_pair(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Two machines cannot reach each other; everybody else can reach both."""
+    """Block traffic between two machines only."""
     if len(sim.machines) < 2:
         return None
     one, other = rng.sample(list(sim.machines.values()), 2)
@@ -120,7 +116,7 @@ def _cut_pair(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("isolate-leader", "network")
 def _isolate_leader(sim: Simulation, rng: random.Random) -> Undo | None:
-    """The leader is cut off from everybody."""
+    """Isolate the leader from all other machines."""
     machine = _find_leader(sim)
     if machine is None:
         return None
@@ -129,7 +125,7 @@ def _isolate_leader(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("swizzle", "network")
 def _swizzle(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Machines are cut off one after the other and come back in another order."""
+    """Isolate the machines one by one and reconnect them in a different order."""
     machines = list(sim.machines.values())
     rng.shuffle(machines)
     undos: list[Undo] = []
@@ -149,13 +145,13 @@ def _swizzle(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("slow-net", "network")
 def _slow_net(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Messages take up to half a second."""
+    """Delay all messages by up to 0.5 s."""
     return _set_default_conditions(sim, LinkConditions(latency=(0.001, rng.uniform(0.05, 0.5))))
 
 
 @fault("slow-link", "network")
 def _slow_link(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Messages between two machines take up to a second, in one direction."""
+    """Delay messages from one machine to another by up to 1 s."""
     if len(sim.machines) < 2:
         return None
     one, other = rng.sample(list(sim.machines.values()), 2)
@@ -169,19 +165,19 @@ def _slow_link(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("loss", "network")
 def _loss(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Packets are lost and have to be sent again."""
+    """Drop packets, causing retransmissions."""
     return _set_default_conditions(sim, LinkConditions(loss=rng.uniform(0.01, 0.3)))
 
 
 @fault("resets", "network")
 def _resets(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Connections break under messages."""
+    """Reset connections at random while messages are in flight."""
     return _set_default_conditions(sim, LinkConditions(reset=rng.uniform(0.005, 0.05)))
 
 
 @fault("reset-all", "network")
 def _reset_all(sim: Simulation, rng: random.Random) -> Undo | None:
-    """All connections of a machine break at once."""
+    """Reset all connections of one machine."""
     machine = rng.choice(list(sim.machines.values()))
     for other in sim.machines.values():
         sim.net.reset(machine.host, other.host)
@@ -190,7 +186,7 @@ def _reset_all(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("duplicates", "network")
 def _duplicates(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Requests arrive twice."""
+    """Deliver some requests twice."""
     return _set_default_conditions(sim, LinkConditions(duplicate=rng.uniform(0.1, 0.5)))
 
 
@@ -209,31 +205,31 @@ def _set_default_conditions(sim: Simulation, conditions: LinkConditions) -> Undo
 
 @fault("kill", "process")
 def _kill(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A program is killed without a goodbye."""
+    """Kill a random process without cleanup."""
     return take_down(_random_running_machine(sim, rng), power=False)
 
 
 @fault("kill-leader", "process")
 def _kill_leader(sim: Simulation, rng: random.Random) -> Undo | None:
-    """The leader is killed."""
+    """Kill the leader's process."""
     return take_down(_find_leader(sim), power=False)
 
 
 @fault("power-cut", "process")
 def _power_cut(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A machine loses power and with it all that was not synced."""
+    """Cut power to a machine, losing unsynced data."""
     return take_down(_random_running_machine(sim, rng), power=True)
 
 
 @fault("blackout", "process")
 def _blackout(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Every manager loses power at once."""
+    """Cut power to all managers at once."""
     undos = [take_down(machine, power=True) for machine in sim.with_role("manager") if machine.running]
     return _combine([undo for undo in undos if undo is not None])
 
 
 def take_down(machine: SimMachine | None, *, power: bool) -> Undo | None:
-    """Kill the machine's program, or cut its power; it stays down until that is undone."""
+    """Kill the machine's process, or cut its power. It stays down until the fault is undone."""
     if machine is None:
         return None
     machine.auto_restart = False
@@ -243,7 +239,7 @@ def take_down(machine: SimMachine | None, *, power: bool) -> Undo | None:
 
 @fault("pause", "process")
 def _pause(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A program stands still for a while, its connections open."""
+    """Suspend a process, leaving its connections open."""
     machine = _random_running_machine(sim, rng)
     if machine is None or machine.process is None or machine.process.paused:
         return None
@@ -254,7 +250,7 @@ def _pause(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("pause-leader", "process")
 def _pause_leader(sim: Simulation, rng: random.Random) -> Undo | None:
-    """The leader stands still for a while, and then goes on as if nothing had happened."""
+    """Suspend the leader's process, leaving its connections open."""
     machine = _find_leader(sim)
     if machine is None or machine.process is None or machine.process.paused:
         return None
@@ -268,7 +264,7 @@ def _pause_leader(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("crash-point", "disk")
 def _crash_point(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Power is cut before or after one of the next disk operations."""
+    """Cut power before or after one of the next disk operations."""
     machine = _random_running_machine(sim, rng)
     if machine is None:
         return None
@@ -282,7 +278,7 @@ def _crash_point(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("slow-disk", "disk")
 def _slow_disk(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Writes of one machine take up to a second."""
+    """Delay one machine's disk writes by up to 1 s."""
     machine = rng.choice(list(sim.machines.values()))
     machine.storage.latency = (0.01, rng.uniform(0.05, 1.0))
 
@@ -294,7 +290,7 @@ def _slow_disk(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("full-disk", "disk")
 def _full_disk(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A disk fills up."""
+    """Fill a machine's disk."""
     machine = rng.choice(list(sim.machines.values()))
     machine.storage.capacity = machine.storage.used + rng.randint(0, 4000)
 
@@ -306,7 +302,7 @@ def _full_disk(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("sync-error", "disk")
 def _sync_error(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A sync fails; what it should have kept is lost at the next power cut."""
+    """Fail a sync, so that its data is lost at the next power cut."""
     machine = rng.choice(list(sim.machines.values()))
     machine.storage.failing_sync = rng.randint(1, 2)
 
@@ -318,7 +314,7 @@ def _sync_error(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @operator_fault("bit-rot", "disk")
 def _bit_rot(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A stopped manager's disk changes a bit by itself (never on as many as a majority needs)."""
+    """Stop a manager and flip a bit on its disk, if quorum can survive that."""
     machine = _random_running_machine(sim, rng, role="manager")
     if machine is None or machine.disk_corrupted or not _can_spare(sim, operator, machine):
         return None
@@ -328,15 +324,15 @@ def _bit_rot(sim: Simulation, operator: Operator | None, rng: random.Random) -> 
         path = rng.choice(files)
         offset = rng.randrange(len(machine.storage.live[path].data))
         machine.storage.flip_bits(path, offset, 1 << rng.randrange(8))
-        machine.disk_corrupted = True  # until it is seen to start all the same
-        sim.trace.emit(machine.name, f"a bit rots in {path} at {offset}")
+        machine.disk_corrupted = True  # cleared if the node starts successfully anyway
+        sim.trace.emit(machine.name, f"bit flipped: path={path} offset={offset}")
     return machine.start
 
 
 def _can_spare(sim: Simulation, operator: Operator | None, machine: SimMachine) -> bool:
     if operator is not None:
         return operator.can_spare(machine)
-    # Not how many machines there are counts, but who votes: some have joined and do not yet, others are gone.
+    # Count voters, not machines: some machines are still learners and others have been removed.
     leader = next((item for item in sim.running if item.is_leader()), None)
     if leader is None:
         return False
@@ -352,7 +348,7 @@ def _can_spare(sim: Simulation, operator: Operator | None, machine: SimMachine) 
 
 @fault("clock-jump", "clock")
 def _clock_jump(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A wall clock is set forward or back by up to an hour."""
+    """Step a wall clock forward or back by up to an hour."""
     machine = rng.choice(list(sim.machines.values()))
     offset = rng.randint(-3600, 3600) * 10**9
     machine.clock.jump(offset)
@@ -361,7 +357,7 @@ def _clock_jump(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("clock-drift", "clock")
 def _clock_drift(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A machine's clocks run up to a tenth too fast or too slow."""
+    """Make a machine's clocks run up to 10% fast or slow."""
     machine = rng.choice(list(sim.machines.values()))
     machine.clock.set_drift(rng.uniform(-0.1, 0.1))
     return lambda: machine.clock.set_drift(0.0)

@@ -1,8 +1,4 @@
-"""What can go wrong with container Engines.
-
-What belongs here: the faults of the Engine and of containers. What does not: the Engine (sim/fakes/engine.py), all
-other faults (base.py).
-"""
+"""Engine and container faults."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from swarmpy.sim.faults.base import Undo, fault, no_undo
 
 @fault("engine-dies", "engine")
 def _engine_dies(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An Engine is killed and started again; live-restore keeps its containers."""
+    """Kill and restart an Engine; live-restore keeps its containers running."""
     daemon = rng.choice(list(sim.machines.values())).dockerd
     if not daemon.up:
         return None
@@ -24,7 +20,7 @@ def _engine_dies(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("engine-hangs", "engine")
 def _engine_hangs(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An Engine accepts requests and answers none for a while."""
+    """Make an Engine accept requests without responding."""
     daemon = rng.choice(list(sim.machines.values())).dockerd
     daemon.hang()
     return daemon.unhang
@@ -32,7 +28,7 @@ def _engine_hangs(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("events-lost", "engine")
 def _events_lost(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An Engine's events are lost."""
+    """Drop some or all of an Engine's events."""
     daemon = rng.choice(list(sim.machines.values())).dockerd
     daemon.event_loss_rate = rng.uniform(0.2, 1.0)
 
@@ -44,7 +40,7 @@ def _events_lost(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("slow-pull", "engine")
 def _slow_pull(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Pulls take long."""
+    """Make image pulls take up to 10 s."""
     daemon = rng.choice(list(sim.machines.values())).dockerd
     daemon.pull_time = (1.0, 10.0)
 
@@ -56,7 +52,7 @@ def _slow_pull(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("start-refused", "engine")
 def _start_refused(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An Engine refuses to start some containers."""
+    """Make some container starts fail on one Engine."""
     daemon = rng.choice(list(sim.machines.values())).dockerd
     daemon.start_failure_rate = rng.uniform(0.2, 1.0)
 
@@ -68,7 +64,7 @@ def _start_refused(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("container-dies", "engine")
 def _container_dies(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A container's process crashes, or is killed for its memory."""
+    """Crash or OOM-kill a container."""
     running = [(machine.dockerd, container) for machine in sim.machines.values()
                for container in machine.dockerd.all_containers if container.state == "running"]  # fmt: skip
     if not running:
@@ -80,7 +76,7 @@ def _container_dies(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("container-removed", "engine")
 def _container_removed(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Somebody removes a container behind our back."""
+    """Remove a container directly through the Engine."""
     present = [(machine.dockerd, container) for machine in sim.machines.values()
                for container in machine.dockerd.all_containers]  # fmt: skip
     if not present:

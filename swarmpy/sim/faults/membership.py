@@ -1,7 +1,6 @@
-"""Changes of the membership as faults: they strike while all others do.
+"""Membership changes as faults: joins, promotions, demotions, removals and crashes during them.
 
-What belongs here: who is let in, promoted, demoted, lost and removed, and crashes in the middle of it. What
-does not: how an operator does that (sim/workloads/operator.py), all other faults (base.py).
+Running them as faults interleaves them with all other faults.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from swarmpy.sim.faults.base import Undo, fault, no_undo, operator_fault, take_d
 from swarmpy.sim.workloads.operator import Operator
 
 MAX_CRASH_DELAY = 1.5
-"""Virtual seconds within which a machine crashes after its part in a change began."""
+"""Maximum virtual seconds from the start of a membership change to the injected crash."""
 
 
 def _random_node(operator: Operator, rng: random.Random, role: str) -> tuple[SimMachine, str] | None:
-    """A machine that runs and is to have the role, and its node."""
+    """Return (machine, node ID) for a random running node whose desired role is `role`."""
     state = operator.cluster.latest_state()
     found = [(machine, key) for key, machine in operator.machines_by_node().items()
              if key in state.nodes and state.nodes[key].view.role == role and machine.running]  # fmt: skip
@@ -27,7 +26,7 @@ def _random_node(operator: Operator, rng: random.Random, role: str) -> tuple[Sim
 
 
 def _crash_soon(sim: Simulation, rng: random.Random, machine: SimMachine) -> Undo:
-    """Kill the machine, or cut its power, in the middle of what it does now."""
+    """Schedule a kill or power cut that interrupts the machine's current operation."""
     if rng.random() < 0.5:
         machine.crash_after = rng.randint(1, 25)
 
@@ -53,13 +52,13 @@ def _crash_soon(sim: Simulation, rng: random.Random, machine: SimMachine) -> Und
 
 @operator_fault("join-worker", "membership")
 def _join_worker(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A new machine joins with the worker token."""
+    """Join a new machine as a worker."""
     return _join(operator, "worker")
 
 
 @operator_fault("join-manager", "membership")
 def _join_manager(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A new machine joins with the manager token."""
+    """Join a new machine as a manager."""
     return _join(operator, "manager")
 
 
@@ -73,7 +72,7 @@ def _join(operator: Operator | None, role: str) -> Undo | None:
 
 @operator_fault("crash-joining", "membership")
 def _crash_joining(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A new machine crashes in the middle of joining."""
+    """Crash a new machine while it is joining."""
     machine = operator.add_machine(rng.choice(("worker", "manager"))) if operator is not None else None
     if machine is None:
         return None
@@ -83,25 +82,25 @@ def _crash_joining(sim: Simulation, operator: Operator | None, rng: random.Rando
 
 @operator_fault("promote", "membership")
 def _promote(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A worker is promoted."""
+    """Promote a worker."""
     return _change_role(sim, operator, rng, "worker", "manager", crash=False)
 
 
 @operator_fault("demote", "membership")
 def _demote(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A manager is demoted; where the quorum would be lost that has to be refused."""
+    """Demote a manager; this must be rejected if it would lose quorum."""
     return _change_role(sim, operator, rng, "manager", "worker", crash=False)
 
 
 @operator_fault("crash-promoted", "membership")
 def _crash_promoted(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A worker crashes in the middle of its promotion."""
+    """Crash a worker during its promotion."""
     return _change_role(sim, operator, rng, "worker", "manager", crash=True)
 
 
 @operator_fault("crash-demoted", "membership")
 def _crash_demoted(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A manager crashes in the middle of its demotion."""
+    """Crash a manager during its demotion."""
     return _change_role(sim, operator, rng, "manager", "worker", crash=True)
 
 
@@ -122,7 +121,7 @@ async def _set_role(operator: Operator, node_id: str, role: str) -> None:
 
 @operator_fault("role-flips", "membership")
 def _role_flips(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A node is made the other thing and soon what it was, and may be off meanwhile."""
+    """Change a node's role and soon change it back, possibly while it is down."""
     old, new = rng.choice((("manager", "worker"), ("worker", "manager")))
     found = _random_node(operator, rng, old) if operator is not None else None
     if operator is None or found is None or (new == "worker" and not operator.can_spare(None, demoted=1)):
@@ -142,7 +141,7 @@ def _role_flips(sim: Simulation, operator: Operator | None, rng: random.Random) 
 
 @operator_fault("demote-leader", "membership")
 def _demote_leader(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """The leader is demoted: it has to hand over first."""
+    """Demote the leader, which must transfer leadership first."""
     machine = next((host for host in sim.running if host.is_leader()), None)
     node_id = operator.node_of(machine) if operator is not None and machine is not None else ""
     if operator is None or not node_id or not operator.can_spare(None, demoted=1):
@@ -153,7 +152,7 @@ def _demote_leader(sim: Simulation, operator: Operator | None, rng: random.Rando
 
 @operator_fault("transfer", "membership")
 def _transfer(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """The leader hands over to another manager."""
+    """Transfer leadership to another manager."""
     machine = next((host for host in sim.running if host.is_leader()), None)
     if operator is None or machine is None:
         return None
@@ -163,7 +162,7 @@ def _transfer(sim: Simulation, operator: Operator | None, rng: random.Random) ->
 
 @operator_fault("leave", "membership")
 def _leave(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A node leaves by itself, and its machine joins again as another."""
+    """Make a node leave and rejoin as a new node."""
     machines = (
         [host for host in operator.machines_by_node().values() if host.running]
         if operator is not None
@@ -180,7 +179,7 @@ def _leave(sim: Simulation, operator: Operator | None, rng: random.Random) -> Un
 
 @operator_fault("restart", "process")
 def _restart(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A program is told to end, and is back after a while, as in an upgrade."""
+    """Stop a daemon gracefully and start it later, as in an upgrade."""
     machines = [host for host in sim.running if "node" in host.program_state]
     if operator is None or not machines:
         return None
@@ -191,7 +190,7 @@ def _restart(sim: Simulation, operator: Operator | None, rng: random.Random) -> 
 
 @operator_fault("remove-node", "membership")
 def _remove_node(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A worker that runs is removed by force; its machine joins again as another node."""
+    """Force-remove a running worker, which then rejoins as a new node."""
     found = _random_node(operator, rng, "worker") if operator is not None else None
     if operator is None or found is None:
         return None
@@ -205,7 +204,7 @@ async def _remove(operator: Operator, node_id: str, *, force: bool) -> None:
 
 @operator_fault("remove-lost", "membership")
 def _remove_lost(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A worker that is down is removed, though its machine may come back."""
+    """Remove a worker that is down but may come back."""
     if operator is None:
         return None
     lost = [node.id for node in operator.cluster.latest_state().nodes
@@ -218,7 +217,7 @@ def _remove_lost(sim: Simulation, operator: Operator | None, rng: random.Random)
 
 @operator_fault("wipe", "membership")
 def _wipe(sim: Simulation, operator: Operator | None, rng: random.Random) -> Undo | None:
-    """A machine's disk is lost; it comes back empty and joins as a new node."""
+    """Wipe a machine's disk, so that it rejoins as a new node."""
     machines = [host for host in sim.running if not host.disk_corrupted]
     if operator is None or not machines:
         return None
@@ -232,7 +231,7 @@ def _wipe(sim: Simulation, operator: Operator | None, rng: random.Random) -> Und
 
 @fault("amnesia", "disk")
 def _amnesia(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An agent is killed and forgets what it ran; the managers and the Engine know."""
+    """Kill an agent and delete its local task state."""
     machines = [host for host in sim.running if "agent/tasks" in host.storage.live]
     if not machines:
         return None

@@ -1,8 +1,4 @@
-"""The nemesis: which faults a seed enables, and when they strike.
-
-What belongs here: choosing and timing. What does not: the faults themselves (base.py, engine.py,
-membership.py, network.py).
-"""
+"""The nemesis: selects the faults for a seed and schedules them."""
 
 from __future__ import annotations
 
@@ -18,22 +14,29 @@ from swarmpy.sim.workloads.operator import Operator
 __all__ = ["BASIC_GROUPS", "REGISTRY", "Nemesis", "choose_faults"]
 
 BASIC_GROUPS = ("network", "process", "disk", "clock")
-"""Groups that hurt a log; Engines are no part of it."""
+"""Fault groups that apply to the consensus scenario, which has no Engines."""
 FAULT_MODULES = (engine.__name__, membership.__name__, network.__name__)
-"""The modules that register the rest."""
+"""Modules imported to register their faults."""
 
 
 def choose_faults(rng: random.Random, names: Sequence[str]) -> list[str]:
-    """The kinds that one seed enables: few or many of them."""
+    """Return a random subset of `names`, which can be small or large."""
     count = min(len(names), rng.choice((1, 2, 3, 3, 5, 8, len(names))))
     return sorted(rng.sample(list(names), count))
 
 
 class Nemesis:
-    """Plays faults for a while, each undone after a time of its own."""
+    """Injects faults at random intervals and reverts each after a random duration."""
 
-    def __init__(self, sim: Simulation, names: Sequence[str], *, interval: tuple[float, float] = (0.1, 1.5),
-                 fault_duration: tuple[float, float] = (0.1, 4.0), operator: Operator | None = None) -> None:  # fmt: skip
+    def __init__(
+        self,
+        sim: Simulation,
+        names: Sequence[str],
+        *,
+        interval: tuple[float, float] = (0.1, 1.5),
+        fault_duration: tuple[float, float] = (0.1, 4.0),
+        operator: Operator | None = None,
+    ) -> None:
         self.sim = sim
         self.operator = operator
         self.faults = [REGISTRY[name] for name in names]
@@ -44,7 +47,7 @@ class Nemesis:
         self._last_id = 0
 
     async def run(self, duration: float) -> None:
-        """Do damage for so many virtual seconds, then undo all that is left."""
+        """Inject faults for `duration` virtual seconds, then revert those still active."""
         sim, rng = self.sim, self.sim.fault_rng
         end = sim.loop.now + duration
         while self.faults and sim.loop.now < end:

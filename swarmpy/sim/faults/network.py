@@ -1,8 +1,4 @@
-"""What can go wrong with networks: kernels, what others do to them, and an agent that dies programming them.
-
-What belongs here: the faults of links, balancers, tables under way, addresses of machines. What does not:
-the simulated kernel (sim/fakes/kernel.py, sim/fakes/netstack.py, sim/fakes/load_balancer.py), all other faults (base.py).
-"""
+"""Data plane faults: kernel failures, drift, agent crashes during programming and address changes."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ def _random_machine(sim: Simulation, rng: random.Random) -> SimMachine:
 
 
 def _mark_disturbed(sim: Simulation, machine: SimMachine, undo: Callable[[], None] = no_undo) -> Undo:
-    """Somebody was at the kernel now, and until it is undone."""
+    """Mark the machine's kernel as disturbed now, and again when the fault is undone."""
     machine.kernel.disturbed_at = sim.loop.now
 
     def end() -> None:
@@ -34,7 +30,7 @@ def _mark_disturbed(sim: Simulation, machine: SimMachine, undo: Callable[[], Non
 
 @fault("kernel-hangs", "fabric")
 def _kernel_hangs(sim: Simulation, rng: random.Random) -> Undo | None:
-    """System calls about links and rules of a machine do not return for a while."""
+    """Block a machine's system calls for links and rules."""
     machine = _random_machine(sim, rng)
     if rng.random() < 0.7:
         machine.kernel.stack.hang()
@@ -45,7 +41,7 @@ def _kernel_hangs(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("kernel-refuses", "fabric")
 def _kernel_refuses(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Some or all changes of links and rules are refused."""
+    """Fail some or all changes to links and rules."""
     machine = _random_machine(sim, rng)
     machine.kernel.stack.failure_rate = rng.choice((0.0, 0.2, 1.0))
     machine.kernel.netfilter.failure_rate = rng.choice((0.0, 0.2, 1.0))
@@ -54,7 +50,7 @@ def _kernel_refuses(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("rules-unsealed", "fabric")
 def _rules_unsealed(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Changes of rules are done, but end with an error before they are sealed."""
+    """Apply rule changes but fail before writing their fingerprint."""
     machine = _random_machine(sim, rng)
     machine.kernel.netfilter.partial_failure_rate = rng.uniform(0.2, 1.0)
     return _mark_disturbed(sim, machine, machine.kernel.heal)
@@ -62,7 +58,7 @@ def _rules_unsealed(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("slow-rules", "fabric")
 def _slow_rules(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Each change of rules takes up to a second."""
+    """Delay each rule change by up to 1 s."""
     machine = _random_machine(sim, rng)
     machine.kernel.netfilter.latency = (0.1, 1.0)
     return _mark_disturbed(sim, machine, machine.kernel.heal)
@@ -70,7 +66,7 @@ def _slow_rules(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("rules-flushed", "fabric")
 def _rules_flushed(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Somebody flushes nftables: in one container, in all of them, or on the host."""
+    """Flush nftables in one container, in all containers or on the host."""
     machine = _random_machine(sim, rng)
     rules = machine.kernel.netfilter
     sandboxes = sorted(rules.sandboxes)
@@ -85,7 +81,7 @@ def _rules_flushed(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("drift", "fabric")
 def _drift(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Somebody changes links: a device goes down, gets another MTU, leaves its bridge, is removed."""
+    """Tamper with a link: set it down, change its MTU, detach it or delete it."""
     candidates = [
         (machine, namespace)
         for machine in sim.machines.values()
@@ -102,7 +98,7 @@ def _drift(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("link-removed", "fabric")
 def _link_removed(sim: Simulation, rng: random.Random) -> Undo | None:
-    """Somebody deletes a container's link to a network: it cannot be given another."""
+    """Delete a container's veth pair, which cannot be recreated."""
     candidates = [(host, name) for host in sim.machines.values()
                for name, netns in sorted(host.kernel.stack.namespaces.items()) if netns.ports]  # fmt: skip
     if not candidates:
@@ -115,7 +111,7 @@ def _link_removed(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("killed-programming", "fabric")
 def _killed_programming(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An agent dies between two steps of programming links."""
+    """Kill an agent between two steps of programming links."""
     running = sim.running
     if not running:
         return None
@@ -130,7 +126,7 @@ def _killed_programming(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("sessions-cut", "fabric")
 def _sessions_cut(sim: Simulation, rng: random.Random) -> Undo | None:
-    """One machine's connections break again and again, and what is under way to it comes late or never."""
+    """Repeatedly reset one machine's connections and delay its inbound traffic."""
     machine = _random_machine(sim, rng)
     others = [other for other in sim.machines.values() if other is not machine]
     degraded = LinkConditions(latency=(0.01, 0.6), reset=0.1)
@@ -148,7 +144,7 @@ def _sessions_cut(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("driver-away", "fabric")
 def _driver_away(sim: Simulation, rng: random.Random) -> Undo | None:
-    """An agent is killed while its Engine starts and stops containers: the driver's socket is dead."""
+    """Kill an agent and stop containers while its network driver is unavailable."""
     machine = _random_machine(sim, rng)
     undo = take_down(machine if machine.running else None, power=False)
     running = [
@@ -163,7 +159,7 @@ def _driver_away(sim: Simulation, rng: random.Random) -> Undo | None:
 
 @fault("address-change", "fabric")
 def _address_change(sim: Simulation, rng: random.Random) -> Undo | None:
-    """A worker comes up with another address, as by DHCP."""
+    """Reboot a worker with a new address, as DHCP might."""
     workers = [host for host in sim.with_role("worker") if host.running and not host.disk_corrupted]
     if not workers:
         return None

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Planted bugs (mutants) that verify that the simulator detects real defects."""

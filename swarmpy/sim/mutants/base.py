@@ -1,10 +1,8 @@
-"""Planted bugs: known mistakes, switched on only by tests, to see that the simulator catches them.
+"""The registry of planted bugs, and the Raft and storage bugs.
 
-What belongs here: each bug as a replacement of one function, in force inside `planted(name)`. What does not:
-the correct code, which knows nothing of this file.
-
-A checker that never fails proves nothing: every bug here has to be found within a bounded number of seeds
-(tests/sim/test_mutants.py), by whatever invariant sees it first.
+Each bug is a set of monkey patches, active only inside `planted(name)`; production code is unaware of them.
+To show that the checkers work, every bug must violate some invariant within a bounded number of seeds
+(tests/sim/test_mutants.py).
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ Patch = tuple[Any, str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A mistake. `world`: consensus or cluster, where it shows. `seeds`: within how many it must be found."""
+    """A planted bug, which must be detected in `scenario` (consensus or cluster) within `max_seeds` seeds."""
 
     name: str
     description: str
@@ -42,7 +40,7 @@ class Bug:
     patches: Callable[[], list[Patch]]
     max_seeds: int = 40
     faults: tuple[str, ...] | None = None
-    """The fault kinds that show it soonest; None is any."""
+    """The faults that expose it fastest, or None for any."""
 
 
 BUGS: dict[str, Bug] = {}
@@ -50,7 +48,7 @@ BUGS: dict[str, Bug] = {}
 
 def bug(name: str, description: str, *, scenario: str = "consensus", max_seeds: int = 40,
         faults: tuple[str, ...] | None = None) -> Callable[[Callable[[], list[Patch]]], None]:  # fmt: skip
-    """Register the decorated maker of patches."""
+    """Register the decorated function, which returns the bug's patches."""
 
     def register(patches: Callable[[], list[Patch]]) -> None:
         BUGS[name] = Bug(name, description, scenario, patches, max_seeds, faults)
@@ -60,14 +58,14 @@ def bug(name: str, description: str, *, scenario: str = "consensus", max_seeds: 
 
 @contextmanager
 def planted(name: str) -> Generator[None, None, None]:
-    """Have the bug inside the block ("" plants none). Raises KeyError for an unknown one."""
+    """Activate the named bug within the block ("" for none). Raises KeyError for an unknown name."""
     with patched(BUGS[name].patches() if name else []):
         yield
 
 
 @contextmanager
 def patched(patches: Sequence[Patch]) -> Generator[None, None, None]:
-    """Have these attributes replaced inside the block."""
+    """Apply `patches` within the block and restore the originals afterwards."""
     before = [(owner, attribute, getattr(owner, attribute)) for owner, attribute, _ in patches]
     for owner, attribute, replacement in patches:
         setattr(owner, attribute, replacement)
@@ -78,7 +76,7 @@ def patched(patches: Sequence[Patch]) -> Generator[None, None, None]:
             setattr(owner, attribute, original)
 
 
-# ---------------------------------------------------------------- disks and promises
+# ---------------------------------------------------------------- durability
 
 POWER_FAULTS = ("power-cut", "blackout", "crash-point")
 
@@ -94,14 +92,14 @@ def _no_fsync() -> list[Patch]:
     return [(SimDisk, "sync", mutated)]
 
 
-@bug("no-dir-sync", "new files are renamed into place without syncing their folder", faults=POWER_FAULTS)
+@bug("no-dir-sync", "new files are renamed into place without syncing their directory", faults=POWER_FAULTS)
 def _no_dir_sync() -> list[Patch]:
     return [(SimDisk, "sync_dir", lambda self, directory: None)]
 
 
-@bug("ack-before-fsync", "replies go out while the disk still writes", faults=POWER_FAULTS)
+@bug("ack-before-fsync", "replies are sent before the disk write completes", faults=POWER_FAULTS)
 def _ack_before_fsync() -> list[Patch]:
-    async def mutated(self: Any, batch: Any, *, leads: bool) -> None:
+    async def mutated(self: Any, batch: Any, *, term_durable: bool) -> None:
         self._spawn(self._disk.run_blocking(partial(self._store.write, batch)))
         await asyncio.sleep(0)
 
@@ -116,7 +114,7 @@ def _vote_not_saved() -> list[Patch]:
     return [(Journal, "setCurrentTerm", mutated)]
 
 
-@bug("cut-not-saved", "entries cut from the log's tail come back after a restart")
+@bug("cut-not-saved", "truncated log entries reappear after a restart")
 def _cut_not_saved() -> list[Patch]:
     def mutated(self: Any, position: int) -> None:
         del self._entries[position:]
@@ -131,7 +129,7 @@ def _snapshot_not_saved() -> list[Patch]:
 
 @bug(
     "corruption-ignored",
-    "a damaged journal is read up to the damage",
+    "a corrupt journal is silently read up to the corruption",
     max_seeds=80,
     faults=("bit-rot", "kill"),
 )
@@ -152,7 +150,7 @@ def _corruption_ignored() -> list[Patch]:
 NETWORK_FAULTS = ("partition", "isolate-leader", "pause-leader", "kill-leader", "cut-pair", "reset-all")
 
 
-@bug("stock-truncation", "a follower cuts its log at prevLogIdx even where it matches", max_seeds=100,
+@bug("stock-truncation", "a follower truncates its log at prevLogIdx even if it matches", max_seeds=100,
      faults=(*NETWORK_FAULTS, "slow-net"))  # fmt: skip
 def _stock_truncation() -> list[Patch]:
     def keep(self: Any, prev: int, entries: list[list[Any]]) -> None:
@@ -165,7 +163,7 @@ def _stock_truncation() -> list[Patch]:
     return [(Core, "_append_entries", keep)]
 
 
-@bug("stale-read", "a leader answers reads without asking a majority",
+@bug("stale-read", "a leader serves reads without confirming a quorum",
      faults=("pause-leader", "isolate-leader", "slow-net"))  # fmt: skip
 def _stale_read() -> list[Patch]:
     def read(self: Any, done: Callable[[int | None], None]) -> None:
@@ -174,24 +172,24 @@ def _stale_read() -> list[Patch]:
     return [(Core, "read", read)]
 
 
-@bug("reads-here", "a member answers reads without asking who leads", faults=("slow-net",))
+@bug("reads-here", "a member serves reads without contacting the leader", faults=("slow-net",))
 def _reads_here() -> list[Patch]:
-    def ask(self: Any, done: Callable[[ReadIndex | None], None]) -> None:
-        self.tell(partial(done, ReadIndex(self.commit_index, self.me.id, frozenset())))
+    def mutated(self: Any, done: Callable[[ReadIndex | None], None]) -> None:
+        self.defer(partial(done, ReadIndex(self.commit_index, self.me.id, frozenset())))
 
-    return [(Core, "request_read_index", ask)]
+    return [(Core, "request_read_index", mutated)]
 
 
-@bug("install-unsaved", "a received snapshot is taken over before it is on the disk")
+@bug("install-unsaved", "a received snapshot is installed before it is persisted")
 def _install_unsaved() -> list[Patch]:
-    async def install(self: Any, arrived: Any) -> None:
-        snapshot = arrived.opened()
-        self.post(partial(self.core.install, arrived, snapshot, self.core.machine.load(snapshot.image)))
+    async def install(self: Any, received: Any) -> None:
+        snapshot = received.decode()
+        self.post(partial(self.core.install, received, snapshot, self.core.state_machine.load(snapshot.data)))
 
     return [(Driver, "_install", install)]
 
 
-@bug("votes-for-anybody", "votes are given without looking at the candidate's log", faults=NETWORK_FAULTS)
+@bug("votes-for-anybody", "votes are granted without checking the candidate's log", faults=NETWORK_FAULTS)
 def _votes_for_anybody() -> list[Patch]:
     original = Core.on_request_vote
 
@@ -201,7 +199,7 @@ def _votes_for_anybody() -> list[Patch]:
     return [_patch_handler("request_vote", vote)]
 
 
-@bug("votes-twice", "a member forgets in memory whom it voted for", faults=NETWORK_FAULTS, max_seeds=100)
+@bug("votes-twice", "a member loses the in-memory record of its vote", faults=NETWORK_FAULTS, max_seeds=100)
 def _votes_twice() -> list[Patch]:
     original = Core.on_request_vote
 
@@ -212,12 +210,12 @@ def _votes_twice() -> list[Patch]:
     return [_patch_handler("request_vote", vote)]
 
 
-@bug("minority-elects", "a candidate leads with its own vote alone", faults=NETWORK_FAULTS)
+@bug("minority-elects", "a candidate becomes leader with only its own vote", faults=NETWORK_FAULTS)
 def _minority_elects() -> list[Patch]:
     return [(Core, "has_majority", lambda self, ids: True)]
 
 
-@bug("commits-unproved", "a follower commits its own tail because the leader's commit index is there",
+@bug("commits-unproved", "a follower commits unverified entries up to the leader's commit index",
      faults=(*NETWORK_FAULTS, "slow-net"))  # fmt: skip
 def _commits_unproved() -> list[Patch]:
     append = Core.on_append_entries
@@ -232,7 +230,7 @@ def _commits_unproved() -> list[Patch]:
 
 @bug(
     "ambiguous-is-refused",
-    "an entry whose fate is unknown is reported as not appended",
+    "a proposal with an unknown outcome is reported as not appended",
     faults=NETWORK_FAULTS,
 )
 def _ambiguous_is_refused() -> list[Patch]:
@@ -251,7 +249,7 @@ def _ambiguous_is_refused() -> list[Patch]:
 
 @bug(
     "acks-early",
-    "the leader confirms an entry when it is appended, not when it is committed",
+    "the leader acknowledges an entry before it is committed",
     faults=NETWORK_FAULTS,
 )
 def _acks_early() -> list[Patch]:
@@ -277,7 +275,7 @@ def _applies_twice() -> list[Patch]:
 
 
 def _patch_handler(kind: str, replacement: Any) -> Patch:
-    """The core's dispatch table is a dictionary: patch a view of it."""
+    """Return a patch that replaces one handler in a copy of the Raft core's dispatch table."""
     from swarmpy.adapters.raft.consensus import core
 
     return core, "handlers", {**core.handlers, kind: replacement}

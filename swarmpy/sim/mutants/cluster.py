@@ -1,7 +1,4 @@
-"""Planted bugs of managers and agents (see base.py, which has those of the log).
-
-What belongs here: mistakes that only a whole cluster shows. What does not: their discovery.
-"""
+"""Planted bugs in managers and agents, which only the cluster scenario exposes."""
 
 from __future__ import annotations
 
@@ -28,11 +25,11 @@ from swarmpy.sim.mutants.base import BUGS, Patch, bug
 from swarmpy.state.snapshot import ClusterState
 
 WRITE_TIMEOUT = 0.5
-"""Virtual seconds that a manager without patience waits for a write."""
+"""Virtual seconds that a mutated manager waits for a write."""
 LEADER_FAULTS = ("partition", "isolate-leader", "kill-leader", "pause-leader", "slow-net")
 
 
-@bug("world-unread", "a manager answers reads from its own memory", scenario="cluster", faults=LEADER_FAULTS)
+@bug("world-unread", "a manager serves reads from its local state", scenario="cluster", faults=LEADER_FAULTS)
 def _stale_state_read() -> list[Patch]:
     async def stale(self: ManagerControl) -> ClusterState:
         return self._store.state
@@ -40,24 +37,24 @@ def _stale_state_read() -> list[Patch]:
     return [(ManagerControl, "read_state", stale)]
 
 
-@bug("places-anywhere", "tasks are placed on nodes that are drained or lost", scenario="cluster")
+@bug("places-anywhere", "tasks are placed on drained or down nodes", scenario="cluster")
 def _places_anywhere() -> list[Patch]:
     return [(filters, "is_ready", lambda node: True)]
 
 
-@bug("overbooks", "placement forgets what the tasks of a node reserve", scenario="cluster")
+@bug("overbooks", "the scheduler ignores existing reservations", scenario="cluster")
 def _overbooks() -> list[Patch]:
-    hold = filters.NodeInfo.add_task
+    add_task = filters.NodeInfo.add_task
 
-    def mutated(self: Any, task: Any, need: Any) -> None:
+    def mutated(self: Any, task: Any, required: Any) -> None:
         available = self.cpus, self.memory
-        hold(self, task, need)
+        add_task(self, task, required)
         self.cpus, self.memory = available
 
     return [(filters.NodeInfo, "add_task", mutated)]
 
 
-@bug("status-unacknowledged", "an agent forgets a status as soon as it is sent", scenario="cluster",
+@bug("status-unacknowledged", "an agent drops a task status before it is acknowledged", scenario="cluster",
      faults=("resets", "reset-all", "kill-leader"))  # fmt: skip
 def _status_unacknowledged() -> list[Patch]:
     async def mutated(self: Any, channel: Any) -> None:
@@ -81,7 +78,7 @@ def _patch_submit_timeout(on_timeout: Callable[[ManagerControl], Result]) -> lis
 
 @bug(
     "hopes",
-    "a write that takes long is answered as if it were done",
+    "a slow write is reported as successful",
     scenario="cluster",
     faults=LEADER_FAULTS,
 )
@@ -91,18 +88,18 @@ def _timeout_reports_success() -> list[Patch]:
 
 @bug(
     "despairs",
-    "a write that takes long is refused, and done all the same",
+    "a slow write is reported as failed but still applied",
     scenario="cluster",
     faults=LEADER_FAULTS,
 )
 def _timeout_reports_failure() -> list[Patch]:
     def refuse(control: ManagerControl) -> Result:
-        raise Unavailable("it takes too long")
+        raise Unavailable("request timed out")
 
     return _patch_submit_timeout(refuse)
 
 
-@bug("overwrites", "an update is taken whatever version of the service it was made from", scenario="cluster")
+@bug("overwrites", "service updates skip the version check", scenario="cluster")
 def _overwrites() -> list[Patch]:
     update = service.update
 
@@ -113,7 +110,7 @@ def _overwrites() -> list[Patch]:
     return [(service, "update", mutated)]
 
 
-@bug("speaks-for-nodes", "a leader says that tasks failed whose node left the cluster", scenario="cluster")
+@bug("speaks-for-nodes", "the leader marks tasks of a removed node as failed", scenario="cluster")
 def _speaks_for_nodes() -> list[Patch]:
     def mutated(task: Task, now: int, state: TaskState, message: str) -> Task:
         return with_state(task, now, TaskState.FAILED if state is TaskState.ORPHANED else state, message)
@@ -122,6 +119,6 @@ def _speaks_for_nodes() -> list[Patch]:
 
 
 ALL_BUGS = BUGS
-"""The bugs of both worlds."""
+"""The bugs of both scenarios."""
 BUG_MODULES = (membership.__name__, network.__name__, updates.__name__)
-"""The modules that register the rest."""
+"""Modules imported to register their bugs."""

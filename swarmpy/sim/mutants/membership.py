@@ -1,8 +1,4 @@
-"""Planted bugs of the membership, of slots and of restarts (see base.py for what a planted bug is).
-
-What belongs here: mistakes that show when nodes come and go, and where a slot's history is misread. What does
-not: their discovery.
-"""
+"""Planted bugs in membership, slots and restarts."""
 
 from __future__ import annotations
 
@@ -25,13 +21,13 @@ from swarmpy.sim.mutants.base import Patch, bug
 ROLE_FAULTS = ("promote", "demote", "demote-leader", "crash-promoted", "crash-demoted")
 
 
-@bug("seat-reused", "a manager that was demoted and promoted takes its old seat id again", scenario="cluster",
+@bug("seat-reused", "a manager reuses its Raft member ID after demotion and promotion", scenario="cluster",
      faults=("promote", "demote"))  # fmt: skip
 def _member_id_reused() -> list[Patch]:
-    return [(raft_member, "raft_member_id", lambda node_id, number: node_id)]
+    return [(raft_member, "raft_member_id", lambda node_id, generation: node_id)]
 
 
-@bug("revocation-skipped", "removed nodes are neither revoked nor told, their sessions go on",
+@bug("revocation-skipped", "removed nodes are not revoked or notified and keep their sessions",
      scenario="cluster", faults=("remove-node",))  # fmt: skip
 def _revocation_skipped() -> list[Patch]:
     send = Dispatcher._send_cluster
@@ -45,18 +41,18 @@ def _revocation_skipped() -> list[Patch]:
     ]
 
 
-@bug("demoted-unfenced", "a demoted manager's certificate still opens the managers' calls", scenario="cluster",
+@bug("demoted-unfenced", "a demoted manager's certificate still authorizes manager RPCs", scenario="cluster",
      max_seeds=160, faults=("crash-demoted", "demote-leader"))  # fmt: skip
 def _demoted_unfenced() -> list[Patch]:
     return [(Manager, "_managers_only", lambda self, handler: self._leader_only(handler))]
 
 
-@bug("drained-keeps", "tasks stay on a node that is drained", scenario="cluster")
+@bug("drained-keeps", "tasks stay on a drained node", scenario="cluster")
 def _drained_keeps() -> list[Patch]:
     return [(restart, "is_usable", lambda node: node is not None and node.status.state is not NodeState.DOWN)]
 
 
-@bug("amnesia-starts-twice", "an agent does not see containers that it does not remember", scenario="cluster",
+@bug("amnesia-starts-twice", "an agent ignores containers missing from its local state", scenario="cluster",
      faults=("amnesia",))  # fmt: skip
 def _amnesia_starts_twice() -> list[Patch]:
     observe, act = Worker._poll_containers, TaskExecutor.execute
@@ -65,7 +61,7 @@ def _amnesia_starts_twice() -> list[Patch]:
         await observe(self)
         if self._containers is not None:
             known_ids = {local.status.container_id for local in self.tasks.values()}
-            started: set[str] = getattr(self._executor, "made", set())
+            started: set[str] = getattr(self._executor, "created_ids", set())
             self._containers = tuple(
                 container for container in self._containers if container.id in known_ids | started
             )
@@ -75,19 +71,19 @@ def _amnesia_starts_twice() -> list[Patch]:
             return await act(self, action)
         other = f"{action.name}.{asyncio.get_running_loop().time()}"
         key: str = await self._engine.create(other, action.config)
-        self.made = {*getattr(self, "made", set()), key}
+        self.created_ids = {*getattr(self, "created_ids", set()), key}
         return key
 
     return [(Worker, "_poll_containers", mutated), (TaskExecutor, "execute", make)]
 
 
-@bug("history-unbounded", "ended tasks are kept for ever", scenario="cluster",
+@bug("history-unbounded", "terminated tasks are never deleted", scenario="cluster",
      faults=("container-dies", "container-removed"))  # fmt: skip
 def _history_unbounded() -> list[Patch]:
     return [(reaper, "_excess_history", lambda slot, limit: [])]
 
 
-@bug("delay-forgotten", "a new leader does not know when a restarted task may start", scenario="cluster",
+@bug("delay-forgotten", "the restart delay is not stored in the replacement task", scenario="cluster",
      faults=("kill-leader", "container-dies"))  # fmt: skip
 def _delay_forgotten() -> list[Patch]:
     replacement = restart._create_replacement
@@ -99,11 +95,11 @@ def _delay_forgotten() -> list[Patch]:
     return [(restart, "_create_replacement", mutated)]
 
 
-@bug("attempts-uncounted", "a task is restarted however often it failed", scenario="cluster", faults=())
+@bug("attempts-uncounted", "the limit on restart attempts is ignored", scenario="cluster", faults=())
 def _attempts_uncounted() -> list[Patch]:
     return [(item, "may_restart", lambda slot, task: True) for item in (restart_policy, restart)]
 
 
-@bug("promotes-early", "a replacement starts while the task before it still stops", scenario="cluster")
+@bug("promotes-early", "a replacement starts while its predecessor is still stopping", scenario="cluster")
 def _promotes_early() -> list[Patch]:
     return [(promotion, "stopping_tasks", lambda state, slot, task: [])]

@@ -1,8 +1,4 @@
-"""Planted bugs of networks (see base.py).
-
-What belongs here: mistakes in addresses, tables, traffic and kernels' programming. What does not: their
-discovery.
-"""
+"""Planted bugs in address allocation, network tables, load balancing and kernel programming."""
 
 from __future__ import annotations
 
@@ -26,12 +22,12 @@ from swarmpy.plan.network import draining, tables
 from swarmpy.sim.mutants.base import Patch, bug
 
 BENIGN_FAULTS = ("events-lost",)
-"""Faults that do not keep anybody from being judged."""
+"""Faults that leave every machine stable, so that the network checks apply."""
 
 
 @bug(
     "address-reused",
-    "an address is given away while its last task still stops",
+    "an address is reallocated while its task is still stopping",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
@@ -52,7 +48,7 @@ def _address_reused() -> list[Patch]:
     return [(addresses, "used_addresses", mutated)]
 
 
-@bug("neighbour-forgotten", "an agent programs only the first of several new neighbours", scenario="cluster",
+@bug("neighbour-forgotten", "an agent programs only the first of several new neighbors", scenario="cluster",
      faults=BENIGN_FAULTS)  # fmt: skip
 def _neighbour_forgotten() -> list[Patch]:
     original = NetworkReconciler._apply
@@ -74,7 +70,7 @@ def _neighbour_forgotten() -> list[Patch]:
 
 @bug(
     "dead-backend-kept",
-    "a task stays in traffic until it has stopped",
+    "a task stays in load balancing until it has stopped",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
@@ -87,7 +83,7 @@ def _dead_backend_kept() -> list[Patch]:
 
 @bug(
     "starting-in-traffic",
-    "a task gets traffic before it is healthy",
+    "a task receives traffic before it is healthy",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
@@ -102,8 +98,12 @@ def _starting_in_traffic() -> list[Patch]:
     return [(tables, "serving_tasks", mutated)]
 
 
-@bug("acknowledged-unread", "an agent says that its kernel is up to date before it is", scenario="cluster",
-     faults=("slow-rules",))  # fmt: skip
+@bug(
+    "acknowledged-unread",
+    "an agent acknowledges network tables before programming them",
+    scenario="cluster",
+    faults=("slow-rules",),
+)
 def _acknowledged_unread() -> list[Patch]:
     original = NetworkReconciler.update_tables
 
@@ -115,15 +115,18 @@ def _acknowledged_unread() -> list[Patch]:
 
 
 @bug(
-    "no-drain", "a task is told to stop as soon as it left traffic", scenario="cluster", faults=BENIGN_FAULTS
+    "no-drain",
+    "a task is stopped without waiting for the drain delay",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
 )
 def _no_drain() -> list[Patch]:
-    return [(draining, "remaining_wait", lambda now, leaver, silent: 0.0)]
+    return [(draining, "remaining_wait", lambda now, draining, unacked: 0.0)]
 
 
 @bug(
     "joining-swept",
-    "links of a container that is being started are swept away",
+    "links of a starting container are garbage-collected",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
@@ -134,7 +137,7 @@ def _joining_swept() -> list[Patch]:
     ]
 
 
-@bug("cut-off-kept", "a container that lost its link to a network runs on without it", scenario="cluster",
+@bug("cut-off-kept", "a container keeps running after losing a network link", scenario="cluster",
      faults=("link-removed",))  # fmt: skip
 def _cut_off_kept() -> list[Patch]:
     return [(LinkMonitor, "link_error", lambda self, task_id: "")]
@@ -142,7 +145,7 @@ def _cut_off_kept() -> list[Patch]:
 
 @bug(
     "node-forgotten",
-    "the tables of a second network are not sent to a node",
+    "a node is sent the table of only one of its networks",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
@@ -151,15 +154,15 @@ def _node_forgotten() -> list[Patch]:
     return [(TableCache, "networks_of", lambda self, node_id: original(self, node_id)[:1])]
 
 
-@bug("stale-tables", "after a new session an agent keeps what it knew, and hears only differences",
+@bug("stale-tables", "an agent gets no full network sync in a new session",
      scenario="cluster", faults=("resets", "sessions-cut", "reset-all"))  # fmt: skip
 def _stale_tables() -> list[Patch]:
     original = NetworkSync.next_update
 
     def mutated(
-        self: NetworkSync, known: Any, node_id: str, seq: int, *, full: bool
+        self: NetworkSync, cache: Any, node_id: str, seq: int, *, full: bool
     ) -> Generator[None, None, NetworkUpdates | None]:
-        message = yield from original(self, known, node_id, seq, full=full)
+        message = yield from original(self, cache, node_id, seq, full=full)
         if message is None or not full or self.applied_version:
             return message
         return NetworkUpdates(seq=seq, full=False, deltas=message.deltas[:0], removed=())
@@ -167,7 +170,7 @@ def _stale_tables() -> list[Patch]:
     return [(NetworkSync, "next_update", mutated)]
 
 
-@bug("unwired-traffic", "a task is said to run before its namespace is programmed", scenario="cluster",
+@bug("unwired-traffic", "a task is reported running before its namespace is programmed", scenario="cluster",
      faults=("slow-rules",))  # fmt: skip
 def _unwired_traffic() -> list[Patch]:
     async def mutated(self: NetworkReconciler, task_id: str, path: str) -> None:
@@ -181,12 +184,12 @@ def _unwired_traffic() -> list[Patch]:
 
 @bug(
     "unlistening-traffic",
-    "a task is said to run before its program listens",
+    "a task is reported running before it listens on its ports",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )
 def _unlistening_traffic() -> list[Patch]:
-    return [(readiness, "missing_ports", lambda assigned, health, looked: (frozenset(), 0.0))]
+    return [(readiness, "missing_ports", lambda assigned, health, sockets: (frozenset(), 0.0))]
 
 
 @bug("port-twice", "a port is published by two services", scenario="cluster", faults=BENIGN_FAULTS)
@@ -194,17 +197,21 @@ def _port_twice() -> list[Patch]:
     return [(ports, "_check_conflict", lambda port, taken: None)]
 
 
-@bug("flushed-unseen", "an agent never looks at what others did to its balancers", scenario="cluster",
+@bug("flushed-unseen", "an agent never checks its load balancers for drift", scenario="cluster",
      faults=("rules-flushed",))  # fmt: skip
 def _flushed_unseen() -> list[Patch]:
-    async def mutated(self: NetworkReconciler, *, whole: bool) -> None:
+    async def mutated(self: NetworkReconciler, *, full: bool) -> None:
         return None
 
     return [(NetworkReconciler, "_verify", mutated)]
 
 
-@bug("engine-network-kept", "the Engine's networks stay when the cluster's are removed", scenario="cluster",
-     faults=BENIGN_FAULTS)  # fmt: skip
+@bug(
+    "engine-network-kept",
+    "Engine networks remain after their cluster networks are removed",
+    scenario="cluster",
+    faults=BENIGN_FAULTS,
+)
 def _engine_network_kept() -> list[Patch]:
     async def mutated(self: EngineNetworks, needed: Any) -> None:
         self.stale = False
@@ -212,7 +219,7 @@ def _engine_network_kept() -> list[Patch]:
     return [(EngineNetworks, "prune", mutated)]
 
 
-@bug("ipv6-unreturned", "a container cannot answer clients of the mesh over IPv6", scenario="cluster",
+@bug("ipv6-unreturned", "a container has no IPv6 return route to routing mesh clients", scenario="cluster",
      faults=BENIGN_FAULTS)  # fmt: skip
 def _ipv6_unreturned() -> list[Patch]:
     original = local_tables._return_routes
@@ -221,7 +228,7 @@ def _ipv6_unreturned() -> list[Patch]:
 
 @bug(
     "targets-together",
-    "the mesh reaches old tasks where the new ones listen",
+    "the routing mesh sends to old tasks on the new target port",
     scenario="cluster",
     faults=BENIGN_FAULTS,
 )

@@ -1,8 +1,4 @@
-"""Planted bugs of updates, and of the events that tell of them (see base.py).
-
-What belongs here: mistakes in an update's pace and order, in its end, in the way back; in what the API's
-stream of events tells. What does not: their discovery.
-"""
+"""Planted bugs in updates, rollbacks and the event stream."""
 
 from __future__ import annotations
 
@@ -40,17 +36,17 @@ def _start_first_stops() -> list[Patch]:
     return [(update, "_update_slot", mutated)]
 
 
-@bug("pause-forgotten", "an update goes on by itself after a pause", scenario="cluster")
+@bug("pause-forgotten", "a paused update resumes without a request", scenario="cluster")
 def _pause_forgotten() -> list[Patch]:
     return [(update, "PAUSED_STATES", frozenset())]
 
 
-@bug("failures-unseen", "an update goes through the whole service, whatever fails", scenario="cluster")
+@bug("failures-unseen", "an update ignores task failures", scenario="cluster")
 def _failures_unseen() -> list[Patch]:
     return [(update_failures, "apply_failure_action", lambda *args: None)]
 
 
-@bug("rollback-in-name", "a rollback brings back the spec and leaves the tasks", scenario="cluster")
+@bug("rollback-in-name", "a rollback restores the spec but does not replace the tasks", scenario="cluster")
 def _rollback_in_name() -> list[Patch]:
     original = update_failures._roll_back
 
@@ -60,19 +56,19 @@ def _rollback_in_name() -> list[Patch]:
     return [(update_failures, "_roll_back", mutated)]
 
 
-@bug("reboots-blamed", "an agent says of containers that went down with the machine that they failed",
+@bug("reboots-blamed", "an agent reports containers lost in a reboot as task failures",
      scenario="cluster", faults=POWER_FAULTS)  # fmt: skip
 def _reboots_blamed() -> list[Patch]:
     return [(SimClock, "boot_time", lambda self: 0)]
 
 
-@bug("events-merged", "the stream of events looks at the newest world only", scenario="cluster")
+@bug("events-merged", "the event stream skips intermediate cluster states", scenario="cluster")
 def _events_merged() -> list[Patch]:
     async def mutated(self: Any, control: Any, since: asyncio.Future[int]) -> None:
         old = await self._initial_state(control)
         since.set_result(old.version)
         while True:
-            new = await control.changed(old.version)
+            new = await control.wait_changed(old.version)
             if new.version > old.version:
                 for event in events.diff_events(old, new):
                     self._publish(event)
@@ -81,8 +77,12 @@ def _events_merged() -> list[Patch]:
     return [(events.EventHub, "_follow", mutated)]
 
 
-@bug("snapshot-is-news", "events tell of everything anew after a snapshot was installed", scenario="cluster",
-     max_seeds=100)  # fmt: skip
+@bug(
+    "snapshot-is-news",
+    "installing a snapshot emits update events for unchanged objects",
+    scenario="cluster",
+    max_seeds=100,
+)
 def _snapshot_is_news() -> list[Patch]:
     original = events._diff_kind
 

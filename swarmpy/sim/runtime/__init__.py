@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""The deterministic runtime: event loop, clocks, network and trace."""

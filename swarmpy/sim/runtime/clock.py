@@ -1,7 +1,4 @@
-"""A node's clocks and its chance, both from the simulation.
-
-What belongs here: SimClock and SimEntropy. What does not: the passing of time itself (loop.py).
-"""
+"""Simulated clocks and random source of a node."""
 
 from __future__ import annotations
 
@@ -9,16 +6,16 @@ import random
 from collections.abc import Callable
 
 EPOCH_NS = 1_700_000_000 * 1_000_000_000
-"""The wall clock at virtual time zero, ns since 1970."""
+"""Wall clock at virtual time zero, in nanoseconds since the Unix epoch."""
 
 LONGER_THAN_ANY_RUN = 3600 * 10**9
 """A duration, in nanoseconds, that never elapses in a simulation."""
 
 
 class SimClock:
-    """Clocks of one node: the wall clock may be wrong and may jump, the monotonic one may only drift.
+    """One node's clocks. The wall clock can be skewed and can jump; the monotonic clock can only drift.
 
-    `skew` is in ns; `drift` is relative (1e-4 gains 0.1 ms a second).
+    `skew` is in nanoseconds. `drift` is relative: 1e-4 gains 0.1 ms per second.
     """
 
     def __init__(self, time: Callable[[], float], *, skew: int = 0, drift: float = 0.0) -> None:
@@ -30,41 +27,41 @@ class SimClock:
         self._booted_at = time()
 
     def now(self) -> int:
-        """Wall clock, ns since the epoch."""
+        """Return the wall clock time in nanoseconds since the epoch."""
         return EPOCH_NS + self._skew + int(self.monotonic() * 1_000_000_000)
 
     def monotonic(self) -> float:
-        """Seconds since the node was built; never decreases."""
+        """Return the monotonic time in seconds."""
         return self._base + (self._time() - self._since) * (1.0 + self._drift)
 
     def boot_time(self) -> int:
-        """When the machine was started, by the wall clock."""
+        """Return the wall clock time of the last boot."""
         return self.now() - int((self._time() - self._booted_at) * 1_000_000_000)
 
     def reboot(self) -> None:
-        """The machine lost its power: it is started anew from now on."""
+        """Reset the boot time to now."""
         self._booted_at = self._time()
 
     def jump(self, offset: int) -> None:
-        """Set the wall clock forward or back by `by` ns."""
+        """Step the wall clock by `offset` nanoseconds."""
         self._skew += offset
 
     def set_drift(self, drift: float) -> None:
-        """Change the rate from now on."""
+        """Change the clock rate without a discontinuity."""
         self._base, self._since = self.monotonic(), self._time()
         self._drift = drift
 
 
 class SimEntropy:
-    """A node's random numbers, from its seed."""
+    """A node's seeded random source."""
 
     def __init__(self, seed: str) -> None:
-        self.random = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.random = random.Random(seed)  # noqa: S311  must be deterministic
 
     def token(self, size: int) -> bytes:
-        """`size` bytes."""
+        """Return `size` random bytes."""
         return self.random.randbytes(size)
 
     def uniform(self, low: float, high: float) -> float:
-        """A float from [low, high)."""
+        """Return a random float in [low, high)."""
         return self.random.uniform(low, high)

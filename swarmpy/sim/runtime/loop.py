@@ -1,12 +1,11 @@
-"""The event loop in virtual time: waiting costs nothing, and a seed replays exactly.
+"""Deterministic asyncio event loop in virtual time.
 
-What belongs here: time, the order in which callbacks run, and processes (a group of callbacks that can be
-killed or paused as one, which is how a simulated node dies without a goodbye). What does not: anything that
-the callbacks do (the other files of this package).
+Waiting takes no real time, and a seed replays exactly. Callbacks are grouped into processes, which can be
+killed or paused as a unit to simulate node failures.
 
-Order is fixed: callbacks that are ready run first in, first out; timers run by time, then by age. Tasks hash
-by their number, so sets of tasks iterate alike in every run. No sockets, no threads: `run_in_executor` runs
-the function on the loop, one turn later.
+Ready callbacks run in FIFO order, and timers by deadline and then creation order. Tasks hash by their
+sequence number, so sets of tasks iterate in the same order in every run. There are no sockets or threads:
+`run_in_executor` runs the function on the loop in the next iteration.
 """
 
 from __future__ import annotations
@@ -23,34 +22,33 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 LIVELOCK_LIMIT = 200_000
-"""Callbacks at one instant after which the simulated program is said to spin."""
+"""Number of callbacks at one virtual instant that counts as a livelock."""
 
 
 class SimStop(Exception):
-    """Base of the reasons for which the simulator itself ends a run. Never raised itself."""
+    """Base class of the exceptions with which the simulator ends a run."""
 
 
 class Deadlock(SimStop):
-    """Nothing is ready and no timer is set: what is awaited can never happen."""
+    """No callback is ready and no timer is pending."""
 
 
 class Livelock(SimStop):
-    """The program runs for ever without letting time pass."""
+    """Callbacks keep running without virtual time advancing."""
 
 
 class LimitExceeded(SimStop):
-    """The bound on steps or on virtual time is reached."""
+    """The step or virtual time limit was exceeded."""
 
 
 class Killed(BaseException):
-    """Raised inside a process that dies in the middle of a callback; never caught by honest code."""
+    """Unwinds a process that is killed during a callback. Production code must not catch it."""
 
 
 class Process:
-    """One life of a simulated program, from its start to its exit or kill.
+    """One run of a simulated program, from start to exit or kill.
 
-    Callbacks scheduled in its context run only while it lives and is not paused. `died` is called once, when
-    it is killed.
+    Callbacks scheduled in its context run only while it is alive and not paused.
     """
 
     def __init__(self, name: str, incarnation: int = 0) -> None:
@@ -64,26 +62,26 @@ class Process:
 
     @property
     def halted(self) -> bool:
-        """Whether its callbacks may not run at the moment."""
+        """Whether the process is paused or dead."""
         return self.paused or not self.alive
 
     def context(self) -> Context:
-        """A fresh context that belongs to this process."""
+        """Return a new context that belongs to this process."""
         return self._context.copy()
 
 
 _CURRENT: ContextVar[Process | None] = ContextVar("process", default=None)
 SIMULATOR_CONTEXT = Context()
-"""The context of the simulator itself: callbacks in it belong to no process."""
+"""Context for the simulator's own callbacks, which belong to no process."""
 
 
 def current_process() -> Process | None:
-    """The process whose callback runs now; None for the simulator's own."""
+    """Return the process of the running callback, or None for the simulator's own."""
     return _CURRENT.get()
 
 
 class SimTask(asyncio.Task[T]):
-    """A task that hashes by its number, so that no iteration order depends on memory addresses."""
+    """A task that hashes by sequence number, so that iteration order is independent of memory addresses."""
 
     def __init__(
         self, coro: Any, *, loop: SimLoop, context: Context | None = None, name: str | None = None
@@ -101,7 +99,7 @@ class SimTask(asyncio.Task[T]):
 
 
 class SimFuture(asyncio.Future[T]):
-    """A future that hashes by its number, for the same reason."""
+    """A future that hashes by sequence number, like `SimTask`."""
 
     number: int
 
@@ -112,12 +110,12 @@ class SimFuture(asyncio.Future[T]):
 def _new_task(
     loop: Any, coro: Any, context: Context | None = None, name: str | None = None, **_options: Any
 ) -> SimTask[Any]:
-    # From Python 3.13.3 on the factory gets all that create_task was given; before, the loop sets the name.
+    # Python 3.13.3 and later pass all create_task arguments to the factory. Earlier, the loop sets the name.
     return SimTask(coro, loop=loop, context=context, name=name)
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """An asyncio loop whose clock jumps to the next timer. Times are seconds since the run began."""
+    """An asyncio loop whose clock jumps to the next timer. Times are seconds since the start of the run."""
 
     def __init__(self, *, max_steps: int = 50_000_000, max_time: float = 1e9) -> None:
         super().__init__()
@@ -128,7 +126,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self.max_steps = max_steps
         self.max_time = max_time
         self.unhandled_errors: list[str] = []
-        """What asyncio reported as unhandled, one sentence each."""
+        """Messages of the errors that asyncio reported as unhandled."""
         self._heap: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._timer_count = 0
         self._steps_since_advance = 0
@@ -136,18 +134,18 @@ class SimLoop(asyncio.BaseEventLoop):
         self._fatal: BaseException | None = None
         self.last_error: BaseException | None = None
         self.after_callback: Callable[[Process], None] | None = None
-        """Called after each callback of a process: where invariants look."""
+        """Hook for invariant checks, called after each callback of a process."""
         self.set_task_factory(_new_task)
         self.set_exception_handler(self._handle_exception)
 
-    # ------------------------------------------------------------ what asyncio asks of a loop
+    # ------------------------------------------------------------ asyncio interface
 
     def time(self) -> float:
-        """Virtual seconds since the run began."""
+        """Return the virtual seconds since the start of the run."""
         return self.now
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future of this loop."""
+        """Create a future with a deterministic hash."""
         future: SimFuture[Any] = SimFuture(loop=self)
         self.future_count = future.number = self.future_count + 1
         return future
@@ -155,30 +153,30 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_soon(  # type: ignore[override]  # the callback's variadic types do not matter here
         self, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """Run the callback in the next turn: as asyncio does, without its checks of the caller."""
+        """Schedule `callback` for the next iteration, skipping asyncio's debug checks."""
         handle = asyncio.Handle(callback, args, self, context)
-        self._ready.append(handle)  # type: ignore[attr-defined]  # the standard loop's own
+        self._ready.append(handle)  # type: ignore[attr-defined]  # asyncio internal
         return handle
 
-    def call_at(  # type: ignore[override]  # the same
+    def call_at(  # type: ignore[override]  # as for call_soon
         self, when: float, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """Run the callback at that virtual time."""
+        """Schedule `callback` at virtual time `when`."""
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         self._timer_count += 1
         heapq.heappush(self._heap, (when, self._timer_count, handle))
         return handle
 
-    def call_soon_threadsafe(  # type: ignore[override]  # narrower than typeshed says
+    def call_soon_threadsafe(  # type: ignore[override]  # narrower than in typeshed
         self, callback: Callable[..., Any], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """There is one thread: the same as call_soon."""
+        """Same as `call_soon`, because there is only one thread."""
         return self.call_soon(callback, *args, context=context)
 
-    def run_in_executor(  # type: ignore[override]  # narrower than typeshed says
+    def run_in_executor(  # type: ignore[override]  # narrower than in typeshed
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run the function on the loop, one turn later: threads would end determinism."""
+        """Run `func` on the loop in the next iteration. Threads would break determinism."""
         future: asyncio.Future[T] = self.create_future()
 
         def run() -> None:
@@ -193,16 +191,16 @@ class SimLoop(asyncio.BaseEventLoop):
         return future
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Cancelled timers are dropped when their time comes."""
+        """Do nothing: cancelled timers are dropped when they reach the top of the heap."""
 
     def _process_events(self, event_list: Any) -> None:
-        """There are no sockets, so no events."""
+        """Do nothing: there are no I/O events."""
 
     def _write_to_self(self) -> None:
-        """Nobody waits in a system call that would need waking."""
+        """Do nothing: the loop never blocks in a system call."""
 
     def _run_once(self) -> None:
-        ready: Any = self._ready  # type: ignore[attr-defined]  # the standard loop's own
+        ready: Any = self._ready  # type: ignore[attr-defined]  # asyncio internal
         if not ready:
             self._advance_time()
         for _ in range(len(ready)):
@@ -221,30 +219,28 @@ class SimLoop(asyncio.BaseEventLoop):
                 self.after_callback(process)
         if self._steps_since_advance > LIVELOCK_LIMIT:
             raise Livelock(
-                f"{self._steps_since_advance} callbacks ran at {self.now:.6f} s and time did not pass"
+                f"{self._steps_since_advance} callbacks ran at {self.now:.6f} s without time advancing"
             )
         if self.steps > self.max_steps:
-            raise LimitExceeded(f"{self.steps} callbacks ran; the bound is {self.max_steps}")
+            raise LimitExceeded(f"{self.steps} callbacks ran; the limit is {self.max_steps}")
         if self._fatal is not None:
             fatal, self._fatal = self._fatal, None
             raise fatal
 
     def _advance_time(self) -> None:
-        heap, ready = self._heap, self._ready  # type: ignore[attr-defined]  # the standard loop's own
+        heap, ready = self._heap, self._ready  # type: ignore[attr-defined]  # asyncio internal
         while heap and heap[0][2]._cancelled:
             heapq.heappop(heap)
         if not heap:
-            if self._stopping:  # type: ignore[attr-defined]  # the standard loop's own
+            if self._stopping:  # type: ignore[attr-defined]  # asyncio internal
                 return
-            raise Deadlock(
-                f"nothing can happen any more at {self.now:.6f} s; waiting: {self._describe_waiting()}"
-            )
+            raise Deadlock(f"deadlock at {self.now:.6f} s; waiting: {self._describe_waiting()}")
         when = heap[0][0]
         if when > self.now:
             self.now = when
             self._steps_since_advance = 0
         if self.now > self.max_time:
-            raise LimitExceeded(f"virtual time passed {self.max_time} s")
+            raise LimitExceeded(f"virtual time exceeded {self.max_time} s")
         while heap and heap[0][0] <= self.now:
             handle = heapq.heappop(heap)[2]
             if not handle._cancelled:
@@ -267,44 +263,44 @@ class SimLoop(asyncio.BaseEventLoop):
         self.unhandled_errors.append(f"{self.now:.6f} {context.get('message')}{cause}")
         self.last_error = error
 
-    # ------------------------------------------------------------ what the simulator adds
+    # ------------------------------------------------------------ simulator extensions
 
     def stop_with(self, reason: BaseException) -> None:
-        """End the run with this exception after the present turn."""
+        """End the run by raising `reason` after the current iteration."""
         if self._fatal is None:
             self._fatal = reason
 
     def spawn(self, process: Process | None, coro: Coroutine[Any, Any, T]) -> SimTask[T]:
-        """Start a task inside a process (None: the simulator's own)."""
+        """Start a task in `process`, or in the simulator's own context if it is None."""
         context = process.context() if process is not None else SIMULATOR_CONTEXT.copy()
         task = self.create_task(coro, context=context)
         assert isinstance(task, SimTask)
         return task
 
     def kill(self, process: Process) -> None:
-        """The process is gone: none of its callbacks ever runs again, not even a `finally`."""
+        """Kill `process`. None of its callbacks run again, not even `finally` blocks."""
         process.alive = False
         self._zombies += [task for task in asyncio.all_tasks(self)
                           if isinstance(task, SimTask) and task.process is process]  # fmt: skip
         process.deferred.clear()
 
     def add_zombie(self, task: SimTask[Any]) -> None:
-        """A task of a dead process: it never runs, and is disposed of at the end."""
+        """Keep a dead process's task for disposal at the end of the run."""
         self._zombies.append(task)
 
     def pause(self, process: Process) -> None:
-        """Stop the process where it is (SIGSTOP); its callbacks wait."""
+        """Suspend `process`, like SIGSTOP. Its callbacks are deferred."""
         process.paused = True
 
     def resume(self, process: Process) -> None:
-        """Let a paused process go on: everything that waited runs now, in order."""
+        """Resume `process` and schedule its deferred callbacks in order."""
         process.paused = False
         if process.alive:
-            self._ready.extend(process.deferred)  # type: ignore[attr-defined]  # the standard loop's own
+            self._ready.extend(process.deferred)  # type: ignore[attr-defined]  # asyncio internal
         process.deferred = []
 
     def run(self, main: Coroutine[Any, Any, T]) -> T:
-        """Run to the end of `main` and dispose of everything else. Raises Deadlock, Spinning, TooLong."""
+        """Run `main` to completion and dispose of the loop. Raises Deadlock, Livelock or LimitExceeded."""
         with _gc_disabled():
             try:
                 return self.run_until_complete(main)
@@ -312,7 +308,7 @@ class SimLoop(asyncio.BaseEventLoop):
                 self.dispose()
 
     def dispose(self) -> None:
-        """Close the loop and every coroutine left in it, quietly."""
+        """Close the loop and all remaining coroutines, suppressing warnings."""
         remaining = {task.number: task for task in (*self._zombies, *asyncio.all_tasks(self))
                 if isinstance(task, SimTask)}  # fmt: skip
         self._zombies = []
@@ -321,20 +317,20 @@ class SimLoop(asyncio.BaseEventLoop):
             warnings.simplefilter("ignore")
             for number in sorted(remaining):
                 task = remaining[number]
-                task._log_destroy_pending = False  # type: ignore[attr-defined]  # the standard loop's own
+                task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio internal
                 _close_coroutine(task.get_coro())
             self._heap.clear()
             remaining.clear()
             if not self.is_closed():
                 self.close()
-            # What closing left half-done is complained of when it is collected: here, where nobody listens.
+            # Collect now, while warnings about half-closed coroutines are suppressed.
             gc.collect()
 
 
 def _close_coroutine(coro: Any) -> None:
-    """Close a coroutine even when its `finally` blocks await: each close gets past one of them."""
+    """Close a coroutine even if its `finally` blocks await. Each attempt gets past one of them."""
     for _ in range(20):
-        # Whatever a dead program says has no listener; a task group says it of its body's end, too.
+        # Ignore errors from dead processes. A task group wraps GeneratorExit in an exception group.
         with suppress(Exception, Killed, BaseExceptionGroup):
             coro.close()
             return
@@ -342,7 +338,7 @@ def _close_coroutine(coro: Any) -> None:
 
 @contextmanager
 def _gc_disabled() -> Generator[None, None, None]:
-    """Collect between runs, never inside: finalizers must not run at moments that depend on memory."""
+    """Disable garbage collection, so that finalizers never run at allocation-dependent times."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,10 +1,7 @@
-"""The simulated network between machines: who can reach whom, how late, how badly.
+"""Simulated network between machines: reachability, latency, loss and partitions.
 
-What belongs here: hosts, link conditions, walls (partitions) and the flight of packets. What does not: calls
-and channels (sim/fakes/transport.py), deciding when the network misbehaves (sim/faults/base.py).
-
-Links carry TCP: a lost packet is a late one (it is sent again), a blocked link holds what was sent until it
-heals or the connection is given up.
+Links model TCP. A lost packet is retransmitted and so arrives late. A blocked link holds data until it heals
+or the connection times out.
 """
 
 from __future__ import annotations
@@ -20,19 +17,19 @@ from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 RETRANSMIT_TIMEOUT = 0.2
-"""Seconds after which TCP first sends a lost packet again."""
+"""TCP's initial retransmission timeout, in seconds."""
 
 
 @dataclass(slots=True)
 class LinkConditions:
-    """Of one direction of a link. Seconds and probabilities per message."""
+    """Conditions on one direction of a link, in seconds and per-message probabilities."""
 
     latency: tuple[float, float] = (0.0005, 0.003)
     loss: float = 0.0
     duplicate: float = 0.0
-    """A call whose answer is late is sent again, as an impatient client library would."""
+    """Probability that a call is delivered twice, as if the client had retried it."""
     reset: float = 0.0
-    """The connection breaks under the message, which may or may not have arrived."""
+    """Probability that the connection is reset. The message may or may not have arrived."""
 
 
 class Endpoint(Protocol):
@@ -59,46 +56,47 @@ class ChannelEnd(Protocol):
 
 
 class SimNet:
-    """All hosts and the links between them. A host is an IP address."""
+    """All hosts and the links between them. Hosts are identified by IP address."""
 
     def __init__(self, loop: SimLoop, seed: str, trace: Trace) -> None:
         self.loop = loop
-        self.rng = random.Random(seed)  # noqa: S311  a simulation must be repeatable
+        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.trace = trace
         self.default_conditions = LinkConditions()
         self.links: dict[tuple[str, str], LinkConditions] = {}
         self.listeners: dict[str, Endpoint] = {}
         self.channels: dict[int, ChannelEnd] = {}
-        """Every end of every channel that has not ended, by number."""
+        """Both ends of all open channels, by ID."""
         self.powered_off: set[str] = set()
-        """Hosts without power: they answer nothing, not even with a reset."""
+        """Hosts without power. They send nothing, not even resets."""
         self.last_error: BaseException | None = None
         self.handler_errors: list[str] = []
-        """Handlers that failed in a way that they should not."""
+        """Unexpected exceptions from RPC handlers."""
         self.delivered = 0
         self.on_message: Callable[[str, str, Any], None] | None = None
-        """Sees every body as it is sent on a channel: (from host, to host, body)."""
+        """Called with (source host, target host, body) for each body sent on a channel."""
         self.on_request: Callable[[Endpoint, Peer, str], Callable[[], None]] | None = None
-        """Told of every request and every message of a served channel; what it returns is called when it was
-        served: (the server's wire, who asks, method)."""
+        """Called with (server transport, peer, method) before each request or channel message is served. The
+        callback that it returns is called afterwards.
+        """
         self._blocked_pairs: dict[tuple[str, str], int] = {}
         self._last_id = 0
         self._last_port = 40_000
 
-    # ------------------------------------------------------------ what the network does
+    # ------------------------------------------------------------ delivery
 
     def next_id(self) -> int:
-        """A fresh number for a call or an end of a channel."""
+        """Return a new ID for a call or channel end."""
         self._last_id += 1
         return self._last_id
 
     def ephemeral_address(self, host: str) -> str:
-        """An ephemeral address of a host."""
+        """Return `host` with the next ephemeral port."""
         self._last_port = self._last_port + 1 if self._last_port < 60_000 else 40_000
         return f"{host}:{self._last_port}"
 
     def is_blocked(self, source: str, target: str) -> bool:
-        """Whether packets from one host to the other vanish."""
+        """Whether packets from `source` to `target` are dropped."""
         return (
             (source, target) in self._blocked_pairs
             or target in self.powered_off
@@ -106,11 +104,11 @@ class SimNet:
         )
 
     def link(self, source: str, target: str) -> LinkConditions:
-        """The conditions of that direction."""
+        """Return the link conditions from `source` to `target`."""
         return self.links.get((source, target), self.default_conditions)
 
     def delay(self, source: str, target: str) -> float:
-        """How long the next message takes, resends included."""
+        """Draw the delay of the next message, including retransmissions."""
         link = self.link(source, target)
         rng = self.rng
         low, high = link.latency
@@ -123,16 +121,18 @@ class SimNet:
         return delay
 
     def schedule(self, delay: float, action: Callable[..., None], *args: Any) -> None:
-        """Do something in the network, outside every process."""
+        """Schedule `action` outside any simulated process."""
         self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
 
-    # ------------------------------------------------------------ walls
+    # ------------------------------------------------------------ partitions
 
     def partition(
         self, sources: Iterable[str], targets: Iterable[str], *, symmetric: bool = True
     ) -> Callable[[], None]:
-        """Block packets from each source to each target (`both`: and back). Returns what takes the wall
-        down; walls add up."""
+        """Block packets from each source to each target, and in reverse if `symmetric`.
+
+        Return a function that heals the partition. Overlapping partitions are reference-counted.
+        """
         pairs = [pair for pair in product(sorted(sources), sorted(targets)) if pair[0] != pair[1]]
         if symmetric:
             pairs += [(target, source) for source, target in pairs]
@@ -152,7 +152,7 @@ class SimNet:
         return heal
 
     def heal_all(self) -> None:
-        """Take every wall down and make every link good."""
+        """Heal all partitions and reset all link conditions."""
         self._blocked_pairs.clear()
         self.links.clear()
         self.default_conditions = LinkConditions()
@@ -165,7 +165,7 @@ class SimNet:
                 end.deliver_stalled()
 
     def reset(self, one: str, other: str) -> int:
-        """Break every channel between two hosts; how many ends broke."""
+        """Abort all channels between two hosts and return the number of ends aborted."""
         ends = [end for _, end in sorted(self.channels.items()) if end.connects(one, other)]
         for end in ends:
             end.abort("the connection was reset")

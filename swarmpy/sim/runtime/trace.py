@@ -1,7 +1,6 @@
-"""The trace: what happened, as lines for people and as one hash for machines.
+"""The trace of a run: human-readable lines, and a hash of all events.
 
-What belongs here: recording. What does not: deciding whether what happened is right (sim/checkers/tasks.py).
-Two runs of a seed are the same run if and only if their hashes are equal.
+Two runs of a seed are identical if and only if their hashes are equal.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from collections.abc import Callable
 
 
 class Trace:
-    """Lines with virtual time, the last `keep` of them kept, all of them hashed."""
+    """Hashes all events and keeps the last `max_lines` lines, stamped with virtual time."""
 
     def __init__(self, time: Callable[[], float], *, max_lines: int = 400,
                  sink: Callable[[str], None] | None = None) -> None:  # fmt: skip
@@ -23,7 +22,7 @@ class Trace:
         self.count = 0
 
     def emit(self, source: str, message: str) -> None:
-        """Record an event worth a person's eye."""
+        """Record a human-readable event."""
         line = f"{self._time():10.4f}  {source:<8} {message}"
         self._hash.update(line.encode())
         self.count += 1
@@ -32,10 +31,10 @@ class Trace:
             self._sink(line)
 
     def mark(self, data: bytes) -> None:
-        """Record an event that only the hash remembers (a message, a write)."""
+        """Add an event, such as a message or a disk write, to the hash only."""
         self._hash.update(b"%.6f%b" % (self._time(), data))
 
     @property
     def hash(self) -> str:
-        """The hash of everything so far, 16 hexadecimal digits."""
+        """The hash of all events so far, as 16 hexadecimal digits."""
         return self._hash.hexdigest()

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Simulation scenarios: a whole cluster, or a Raft group alone."""

@@ -1,8 +1,4 @@
-"""The whole cluster in one process: real nodes, managers and agents on simulated machines.
-
-What belongs here: building the cluster, its programs, the watch over its store, the end of a run. What does
-not: what clients do (sim/workloads/clients.py), what goes wrong (sim/faults/base.py), what must hold (sim/checkers/tasks.py, sim/checkers/raft.py).
-"""
+"""The cluster scenario: real nodes, managers and agents on simulated machines, in one process."""
 
 from __future__ import annotations
 
@@ -57,17 +53,17 @@ from swarmpy.state.serialization import load as load_state
 from swarmpy.state.snapshot import ClusterState
 
 FORMATION_TIMEOUT = 60.0
-"""Virtual seconds within which the cluster forms."""
+"""Virtual seconds within which the cluster must form."""
 PLANNER_YIELD_RATE = 0.3
-"""Share of the runs in which leaders give way while they plan."""
+"""Fraction of runs in which leaders yield to the event loop while planning."""
 SHORT_LOG_RATE = 0.25
-"""Share of the runs in which managers that were away for a second or two are sent snapshots."""
+"""Fraction of runs with a log so short that a manager needs a snapshot after 1 to 2 s offline."""
 CONVERGENCE_TIMEOUT = 90.0
-"""Virtual seconds after the last fault within which everything is as it should be."""
+"""Virtual seconds after the last fault within which the cluster must converge."""
 
 
 class ClusterScenario:
-    """One simulated cluster: m1 begins it, the others join."""
+    """One simulated cluster. m1 initializes it and the other machines join."""
 
     def __init__(
         self, seed: int | str, *, managers: int = 3, workers: int = 2, clients: int = 2,
@@ -84,9 +80,9 @@ class ClusterScenario:
         self.history_limit = rng.choice((1, 2, 5))
         self.raft_checker = RaftChecker(sim)
         self.latest = ClusterState()
-        """The world after the newest entry that any manager applied."""
+        """The cluster state after the latest entry that any manager has applied."""
         self.encoders: dict[str, SnapshotEncoder] = {}
-        """By machine."""
+        """Keyed by machine name."""
         self.states: dict[int, dict[str, Any]] = {0: {}}
         self.formed = False
         self.tokens: dict[str, str] = {}
@@ -120,21 +116,21 @@ class ClusterScenario:
     # ------------------------------------------------------------ programs
 
     async def program(self, machine: SimMachine) -> None:
-        """A node's daemon."""
+        """Run a node's daemon on `machine`."""
         changed = asyncio.Event()
         node = Node(SimDependencies(machine, self.settings, self._instrument_log), changed.set)
         machine.program_state |= {"node": node, "leads": lambda: self._is_leader(node)}
         machine.program_state["listener"] = asyncio.create_task(self.event_checker.listen(machine, node))
         await node.start()
-        if machine.disk_corrupted:  # where there is no room, damage is seen only once there is
+        if machine.disk_corrupted:  # on a full disk, corruption is detected only once space is freed
             await self._wait_until(
-                lambda: DISK_FULL not in node.view().error, f"{machine.name} has room on its disk"
+                lambda: DISK_FULL not in node.view().error, f"{machine.name} has free disk space"
             )
         view = node.view()
         if view.state == "error" and machine.disk_corrupted:
             self._fail_corrupted(machine, view.error)
         if view.state == "active" and machine.disk_corrupted:
-            self.sim.trace.emit(machine.name, "what rotted was of no use any more, or can be done without")
+            self.sim.trace.emit(machine.name, "disk corruption was harmless")
             machine.disk_corrupted = False
         while True:
             changed.clear()
@@ -145,15 +141,16 @@ class ClusterScenario:
             await self._wait_to_rejoin(machine, node)
 
     def _fail_corrupted(self, machine: SimMachine, reason: str) -> NoReturn:
-        """A damaged node does not take part, and its sentence says what would help."""
+        """Fail a node with a corrupt disk, checking that its error message explains how to recover."""
         if "join" not in reason:
             self.sim.report_violation(
-                "damage-is-explained", f"{machine.name} refuses its disk without a way out: {reason}"
+                "damage-is-explained",
+                f"{machine.name} reports a corrupt disk without recovery advice: {reason}",
             )
         raise CorruptError(reason)
 
     async def _wait_to_rejoin(self, machine: SimMachine, node: Node) -> None:
-        """The node left or was removed: after a while its machine is used again."""
+        """If the node has left or was removed, wait a random time and prepare it to rejoin."""
         while node._member is None and node.view().state in ("inactive", "error"):
             machine.program_state["joined"] = False
             await asyncio.sleep(self.operator.rng.uniform(0.2, 3.0))
@@ -170,13 +167,17 @@ class ClusterScenario:
             )
             return
         while node.view().state != "active":
-            request = JoinRequest((self.operator.join_address(machine),), self.tokens[machine.role], listen_address=machine.address,
-                                  advertise_address=machine.address)  # fmt: skip
+            request = JoinRequest(
+                (self.operator.join_address(machine),),
+                self.tokens[machine.role],
+                listen_address=machine.address,
+                advertise_address=machine.address,
+            )
             try:
                 await node.join(request)
             except ClusterError as error:
-                self.sim.trace.emit(machine.name, f"cannot join yet: {error}")
-                if node.view().state == "error":  # let in, and removed before it had its place
+                self.sim.trace.emit(machine.name, f"join failed, retrying: {error}")
+                if node.view().state == "error":  # admitted, but removed before the join completed
                     with suppress(ClusterError):
                         await node.leave(force=True)
                 await asyncio.sleep(0.5)
@@ -222,11 +223,11 @@ class ClusterScenario:
             await start()
             self.raft_checker.attach(host, log)
 
-        machine.apply = checked_apply  # type: ignore[method-assign]  # only this instance is watched
-        machine.load = checked_load  # type: ignore[method-assign]  # the same
-        log.start = checked_start  # type: ignore[method-assign]  # the simulator listens in
+        machine.apply = checked_apply  # type: ignore[method-assign]  # instruments this instance only
+        machine.load = checked_load  # type: ignore[method-assign]  # as above
+        log.start = checked_start  # type: ignore[method-assign]  # as above
 
-    # ------------------------------------------------------------ what must hold at each step
+    # ------------------------------------------------------------ safety checks
 
     def _on_applied(
         self, name: str, index: int, entry: bytes, before: ClusterState, after: ClusterState
@@ -242,18 +243,21 @@ class ClusterScenario:
             return
         batch = codec.decode(Batch, entry)
         if batch.based_on != before.version:
-            self.sim.report_violation("deposed-writes-nothing", f"entry {index} was decided on world "
-                               f"{batch.based_on} but changes world {before.version}")  # fmt: skip
+            self.sim.report_violation(
+                "deposed-writes-nothing",
+                f"entry {index} is based on state version {batch.based_on} but changed version "
+                f"{before.version}",
+            )
         self.latest = after
         transition = Transition(name, before, after, batch.changes)
         for checker in self.checkers:
             for rule, message in checker.check_transition(transition):
                 self.sim.report_violation(rule, message)
 
-    # ------------------------------------------------------------ looking at it
+    # ------------------------------------------------------------ cluster view
 
     def control(self, machine: SimMachine) -> ControlPlane | None:
-        """The control plane of that machine, if it has one now."""
+        """Return the machine's control API, or None if it runs no manager."""
         node: Node | None = machine.program_state.get("node") if machine.running else None
         return node.control if node is not None else None
 
@@ -266,37 +270,41 @@ class ClusterScenario:
         return machine
 
     def _on_container_start(self, machine: SimMachine, container: Container) -> None:
-        running = [(item, other.name) for other in self.sim.machines.values() for item in other.dockerd.all_containers
-                   if item.state == "running" and item is not container]  # fmt: skip
+        running = [
+            (item, other.name)
+            for other in self.sim.machines.values()
+            for item in other.dockerd.all_containers
+            if item.state == "running" and item is not container
+        ]
         for rule, message in self.slot_checker.check_container_start(container, machine.name, running):
             self.sim.report_violation(rule, message)
         self.network_checker.on_container_start(machine, container)
 
     def latest_state(self) -> ClusterState:
-        """The world after the newest entry that any manager applied."""
+        """Return the cluster state after the latest entry that any manager has applied."""
         return self.latest
 
     def state_of(self, machine: SimMachine) -> ClusterState | None:
-        """The world as that machine's manager has it."""
+        """Return the cluster state that the machine has applied, or None if it runs no manager."""
         member: Any = getattr(machine.program_state.get("node"), "_member", None)
         return member._manager.store.state if member is not None and member._manager is not None else None
 
     def log_of(self, machine: SimMachine) -> ReplicatedLog | None:
-        """The log of that machine's manager."""
+        """Return the machine's Raft log, or None if it runs no manager."""
         member: Any = getattr(machine.program_state.get("node"), "_member", None)
         return member._manager.log if member is not None and member._manager is not None else None
 
     def leader_state(self) -> ClusterState | None:
-        """The world as the leader has it."""
+        """Return the leader's cluster state, or None if there is no leader."""
         machine = next((host for host in self.sim.running if host.is_leader()), None)
         if machine is None:
             return None
         return self.state_of(machine)
 
-    # ------------------------------------------------------------ the run
+    # ------------------------------------------------------------ run phases
 
     async def main(self) -> None:
-        """Form, suffer, heal, settle."""
+        """Form the cluster, run clients under faults, heal, and check convergence."""
         sim = self.sim
         await self.form()
         until = sim.loop.now + self.duration
@@ -304,7 +312,7 @@ class ClusterScenario:
         await self.nemesis.run(self.duration)
         await asyncio.wait(clients)
         sim.heal()
-        sim.trace.emit("operator", "all faults are over")
+        sim.trace.emit("operator", "all faults healed")
         repair_task = asyncio.create_task(self.operator.repair_forever())
         await self.wait_converged()
         repair_task.cancel()
@@ -312,11 +320,11 @@ class ClusterScenario:
         self.run_final_checks()
 
     async def form(self) -> None:
-        """m1 begins the cluster, all others join it."""
+        """Initialize the cluster on m1 and join all other machines."""
         sim = self.sim
         first = sim.machines["m1"]
         first.start()
-        await self._wait_until(lambda: bool(first.program_state.get("joined")), "m1 begins the cluster")
+        await self._wait_until(lambda: bool(first.program_state.get("joined")), "m1 initializes the cluster")
         state = self.leader_state()
         await self._wait_until(lambda: self.leader_state() is not None, "m1 leads")
         state = self.leader_state()
@@ -330,7 +338,7 @@ class ClusterScenario:
         self.formed = True
         for checker in self.checkers:
             checker.start()
-        sim.trace.emit("operator", f"{len(sim.machines)} nodes are ready")
+        sim.trace.emit("operator", f"cluster formed: nodes={len(sim.machines)}")
 
     def _all_ready(self) -> bool:
         state = self.leader_state()
@@ -345,15 +353,15 @@ class ClusterScenario:
         while not condition():
             if self.sim.loop.now > deadline:
                 self.sim.report_violation(
-                    "forms", f"within {FORMATION_TIMEOUT:g} s it does not happen that {description}"
+                    "forms", f"timed out after {FORMATION_TIMEOUT:g} s waiting until {description}"
                 )
             await asyncio.sleep(0.1)
 
     async def wait_converged(self) -> None:
-        """Without faults everything becomes as it should be, in time."""
+        """Wait until all convergence checks pass. Report a violation on timeout."""
         sim = self.sim
         deadline = sim.loop.now + CONVERGENCE_TIMEOUT
-        failure = ("converges", "no manager leads")
+        failure = ("converges", "no leader")
         while sim.loop.now < deadline:
             await asyncio.sleep(0.5)
             state = self.leader_state()
@@ -361,7 +369,7 @@ class ClusterScenario:
                 continue
             found = next(self._check_converged(state), None)
             if found is None:
-                sim.trace.emit("operator", "everything is as it should be")
+                sim.trace.emit("operator", "cluster converged")
                 return
             failure = found
         sim.report_violation(failure[0], f"{CONVERGENCE_TIMEOUT:g} s after the last fault: {failure[1]}")
@@ -375,7 +383,7 @@ class ClusterScenario:
             yield from checker.check_converged(state, lacking_addresses | lacking_resources)
 
     def run_final_checks(self) -> None:
-        """Histories are linearizable; no container was ever started twice; no handler failed."""
+        """Check that the history is linearizable, no container started twice and no handler failed."""
         sim = self.sim
         reason = check_indexed(self.workload.history, self.states) or self.workload.check_writes(self.states)
         if reason is not None:
@@ -392,8 +400,10 @@ class ClusterScenario:
             sim.report_violation("no-crash", sim.loop.unhandled_errors[0])
 
     def _planner_yield_patches(self) -> list[Patch]:
-        """Thinking takes no time here. In some runs leaders give way in the middle of it all the same, as
-        those do that plan for thousands of tasks."""
+        """Return patches that make the leader yield while planning, in some runs.
+
+        Planning takes no virtual time, so it would otherwise never yield as it does with thousands of tasks.
+        """
         return (
             [(writer, "PLAN_TIME_SLICE", -1.0)]
             if self.sim.make_rng("minds").random() < PLANNER_YIELD_RATE
@@ -401,7 +411,7 @@ class ClusterScenario:
         )
 
     def run(self) -> Outcome:
-        """The whole run."""
+        """Run the scenario and return its outcome."""
         sim = self.sim
         try:
             with deterministic_pki(str(sim.seed)), patched(self._planner_yield_patches()):

@@ -1,8 +1,4 @@
-"""The consensus simulation: members of one replicated log, clients, faults, and what must hold.
-
-What belongs here: RaftLog over simulated disks and wires with a trivial machine. What does not: managers and
-agents (cluster.py).
-"""
+"""The consensus scenario: `RaftLog` with a register state machine, clients and faults."""
 
 from __future__ import annotations
 
@@ -25,15 +21,15 @@ from swarmpy.sim.scenarios.outcome import Outcome
 
 CLUSTER_ID = "sim"
 CONVERGENCE_TIMEOUT = 20.0
-"""Virtual seconds after the last fault within which all members agree and writes succeed."""
+"""Virtual seconds after the last fault within which a write must succeed and reach all members."""
 
 
 class LogDied(OSError):
-    """The log stopped by itself; the program ends and is started again."""
+    """The Raft log failed. The program exits and is restarted."""
 
 
 class ConsensusScenario:
-    """One simulated log."""
+    """One simulated Raft group."""
 
     def __init__(
         self, seed: int | str, *, members: int = 3, clients: int = 4, duration: float = 10.0,
@@ -53,9 +49,9 @@ class ConsensusScenario:
         self.history: list[Op] = []
         self.states: dict[int, dict[str, Any]] = {0: {}}
         self.effects: dict[str, int] = {}
-        """Request id to the index at which it took effect."""
+        """Maps a request ID to the index at which it took effect."""
         self.proposed: dict[str, bool | None] = {}
-        """Request id to whether it may have been appended (False: definitely not)."""
+        """Maps a request ID to whether it was appended, or None if that is unknown."""
         self.keys = [f"k{number}" for number in range(3)]
         bootstrap = [self._member(number) for number in range(1, members + 1)]
         self.bootstrap = tuple(bootstrap)
@@ -79,25 +75,34 @@ class ConsensusScenario:
         machine.identity = Peer(name, "manager", CLUSTER_ID, name)
         return machine
 
-    # ------------------------------------------------------------ the members
+    # ------------------------------------------------------------ members
 
     async def program(self, host: SimMachine) -> None:
-        """A member's life."""
+        """Run a Raft member on `host` until its log fails."""
         name = host.name
         machine = Registers(lambda *args: self._on_applied(name, *args),
                             lambda *args: self.raft_checker.on_snapshot_loaded(name, *args))  # fmt: skip
         transport = host.make_transport()
         await transport.start(host.address)
         log = RaftLog(
-            name, host.address, host.make_disk(), transport, host.clock, host.make_entropy(), machine, PlaintextEncryptor(),
-            bootstrap_members=self._bootstrap_of(name), settings=self.settings, snapshot_disk=host.make_disk(),
-        )  # fmt: skip
+            name,
+            host.address,
+            host.make_disk(),
+            transport,
+            host.clock,
+            host.make_entropy(),
+            machine,
+            PlaintextEncryptor(),
+            bootstrap_members=self._bootstrap_of(name),
+            settings=self.settings,
+            snapshot_disk=host.make_disk(),
+        )
         try:
             await log.start()
         except CorruptError as error:
             if not host.disk_corrupted:
                 self.sim.report_violation(
-                    "honest-disk", f"{name} refuses a disk that only lost power: {error}"
+                    "honest-disk", f"{name} reports corruption after a plain power loss: {error}"
                 )
             raise
         self.raft_checker.attach(host, log)
@@ -113,7 +118,7 @@ class ConsensusScenario:
     def _check_failure(self, machine: SimMachine, reason: str) -> None:
         expected = ("Input/output", "No space", "is dead")
         if not machine.disk_corrupted and not any(fragment in reason for fragment in expected):
-            self.sim.report_violation("no-crash", f"the log of {machine.name} stopped: {reason}")
+            self.sim.report_violation("no-crash", f"the Raft log on {machine.name} failed: {reason}")
 
     def _on_applied(self, name: str, index: int, data: bytes, digest: bytes) -> None:
         is_new = index not in self.raft_checker.applied
@@ -132,10 +137,10 @@ class ConsensusScenario:
                 "applies-once", f"request {request} took effect at {known} and again at {at}"
             )
 
-    # ------------------------------------------------------------ the clients
+    # ------------------------------------------------------------ clients
 
     async def client(self, number: int, until: float) -> None:
-        """One client: one operation after the other, on any member."""
+        """Issue sequential operations to random members until virtual time `until`."""
         sim, rng = self.sim, self.sim.make_rng(f"client {number}")
         count = 0
         while sim.loop.now < until:
@@ -147,7 +152,7 @@ class ConsensusScenario:
         up = [host for host in self.sim.running if _is_serving(host)]
         if not up:
             return
-        leading = [host for host in up if host.is_leader()]  # a deposed one may not know it yet
+        leading = [host for host in up if host.is_leader()]  # may include a deposed leader
         machine = rng.choice(leading if leading and rng.random() < 0.8 else up)
         kind = rng.choice(("read", "write", "write", "cas"))
         key = rng.choice(self.keys)
@@ -166,7 +171,7 @@ class ConsensusScenario:
             await self._run_in_process(machine, self._write(machine, retry, request), retry)
 
     async def _run_in_process(self, machine: SimMachine, work: Coroutine[Any, Any, None], op: Op) -> None:
-        """Run a client's request inside the member's process; the process may die over it."""
+        """Run a client request inside the member's process, which may die in the meantime."""
         task = self.sim.loop.spawn(machine.process, work)
         await asyncio.wait({task}, timeout=4.0)
         op.ended_at = self.sim.loop.now
@@ -187,7 +192,7 @@ class ConsensusScenario:
         except AmbiguousError:
             return
         self.proposed[request] = True
-        if op.ended_at == INFINITY:  # else the client has given up, and hears nothing of it
+        if op.ended_at == INFINITY:  # otherwise the client has timed out and gets no response
             op.ok, op.matched, op.index = True, matched, at
         self._check_acked(machine.name, index, data)
 
@@ -195,7 +200,7 @@ class ConsensusScenario:
         known = self.raft_checker.applied.get(index)
         if known is None or known[0] != data:
             self.sim.report_violation(
-                "acked-stays", f"{name} confirmed an entry at {index} that is not there"
+                "acked-stays", f"{name} acknowledged an entry that was not applied at index {index}"
             )
 
     async def _read(self, host: SimMachine, op: Op) -> None:
@@ -211,10 +216,10 @@ class ConsensusScenario:
         machine: Registers = host.program_state["machine"]
         op.value, op.index, op.ok = machine.values.get(op.key), machine.index, True
 
-    # ------------------------------------------------------------ the run
+    # ------------------------------------------------------------ run phases
 
     async def change_membership(self, until: float) -> None:
-        """Now and then the leader adds a member, removes one, or hands over."""
+        """Add a member, remove one or transfer leadership, at random intervals."""
         sim, rng = self.sim, self.sim.make_rng("reshape")
         while sim.loop.now < until:
             await asyncio.sleep(rng.uniform(0.5, 3.0))
@@ -238,7 +243,7 @@ class ConsensusScenario:
             await asyncio.wait({task}, timeout=8.0)
 
     async def main(self) -> None:
-        """Faults and clients for the duration; then peace, convergence, and the last checks."""
+        """Run clients under faults, heal, then check convergence and the history."""
         sim = self.sim
         for machine in sim.machines.values():
             machine.start()
@@ -253,12 +258,12 @@ class ConsensusScenario:
         self.check_history()
 
     async def wait_converged(self) -> None:
-        """A write succeeds and every member in force applies it, in time."""
+        """Wait until a write succeeds and all voters apply it. Report a violation on timeout."""
         sim = self.sim
         deadline = sim.loop.now + CONVERGENCE_TIMEOUT
         rng = sim.make_rng("last")
         number = 0
-        reason = "no member leads"
+        reason = "no leader"
         while sim.loop.now < deadline:
             await asyncio.sleep(0.1)
             leader = next((machine for machine in sim.running if machine.is_leader()), None)
@@ -286,19 +291,17 @@ class ConsensusScenario:
         return machine is not None and machine.index >= index
 
     def check_history(self) -> None:
-        """What clients saw is linearizable; what was definitely refused never took effect."""
+        """Check that the history is linearizable and that no rejected request took effect."""
         reason = check_indexed(self.history, self.states) or check_effects(self.history, self.states)
         if reason is not None:
             self.sim.report_violation("linearizable", reason)
         refused = {request for request, appended in self.proposed.items() if appended is False}
         for index, (data, _) in self.raft_checker.applied.items():
             if msgpack.unpackb(data)[0] in refused:
-                self.sim.report_violation(
-                    "refused-stays-out", f"entry {index} was refused, yet it was applied"
-                )
+                self.sim.report_violation("refused-stays-out", f"entry {index} was rejected but applied")
 
     def run(self) -> Outcome:
-        """The whole run."""
+        """Run the scenario and return its outcome."""
         sim = self.sim
         try:
             sim.loop.run(self.main())
@@ -310,7 +313,7 @@ class ConsensusScenario:
 
 
 async def _ignore_errors(work: Coroutine[Any, Any, Any]) -> None:
-    """An operator's wish may be refused."""
+    """Await a membership operation, which is allowed to fail."""
     try:
         await work
     except (RaftError, MembershipError):
@@ -318,5 +321,5 @@ async def _ignore_errors(work: Coroutine[Any, Any, Any]) -> None:
 
 
 def _is_serving(machine: SimMachine) -> bool:
-    """Whether its program runs, and is past its start: one that a client asks again may have begun anew."""
+    """Whether the member is running and has finished starting. It may have restarted before a retry."""
     return machine.running and "log" in machine.program_state

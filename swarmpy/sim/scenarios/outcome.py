@@ -9,7 +9,7 @@ from swarmpy.sim.fakes.environment import Violation
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run was: `violation` None when nothing was wrong."""
+    """The result of a run. `violation` is None if it passed."""
 
     seed: int | str
     violation: Violation | None

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Random client and operator workloads for the cluster scenario."""

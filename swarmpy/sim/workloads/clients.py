@@ -1,7 +1,4 @@
-"""What clients ask of a simulated cluster, and what they were told.
-
-What belongs here: random commands and their history. What does not: judging it (sim/checkers/linearizability.py).
-"""
+"""Clients that send random commands to a simulated cluster and record their history."""
 
 from __future__ import annotations
 
@@ -33,22 +30,24 @@ if TYPE_CHECKING:
     from swarmpy.state.snapshot import ClusterState
 
 REQUEST_TIMEOUT = 15.0
-"""Virtual seconds after which a client gives up on an answer."""
+"""Client request timeout, in virtual seconds."""
 SECOND = 10**9
 
 
 RESERVATION_RATE = 0.25
-"""The part of all services that reserve something."""
+"""Fraction of services that reserve resources."""
 RESERVATIONS = (("NanoCPUs", 10**9), ("NanoCPUs", 5 * 10**9 // 2), ("MemoryBytes", 3 << 30))
-"""Of nodes with 4 processors and 8 GiB."""
+"""Sized for nodes with 4 CPUs and 8 GiB."""
 MAX_RESTART_ATTEMPTS = 2
-"""Restarts of a task of a service that only crashes."""
+"""Restart limit of a service that always crashes."""
 
 
 def service_spec(name: str, *, replicas: int | None, image: str, mark: str,
                  constraints: tuple[str, ...] = ()) -> str:  # fmt: skip
-    """A small service; `replicas` None makes it global, `mark` makes the spec unique. What only crashes is
-    given up after some attempts."""
+    """Return a small service spec. `replicas=None` makes it global, and `mark` makes it unique.
+
+    A crashing image gets a limit on restart attempts.
+    """
     policy: dict[str, Any] = {"Condition": "any", "Delay": SECOND // 5}
     if image.startswith("crash"):
         policy["MaxAttempts"] = MAX_RESTART_ATTEMPTS
@@ -67,12 +66,12 @@ def service_spec(name: str, *, replicas: int | None, image: str, mark: str,
 
 @lru_cache(maxsize=256)
 def mark_of(spec: str | None) -> str | None:
-    """What makes a service's spec unlike all others, None for none."""
+    """Return the label that uniquely identifies `spec`, or None if `spec` is None."""
     return str(json.loads(spec)["Labels"]["mark"]) if spec is not None else None
 
 
 class Workload:
-    """Several clients, each with one request at a time, against any manager."""
+    """Concurrent clients, each sending one request at a time to a random manager."""
 
     def __init__(self, cluster: ClusterView, count: int, *, networks: bool = False) -> None:
         self.networks = networks
@@ -83,7 +82,7 @@ class Workload:
         self._service_count = 0
 
     def clients(self, until: float) -> Iterator[Coroutine[Any, Any, None]]:
-        """The clients' lives."""
+        """Yield one coroutine per client, each running until virtual time `until`."""
         for number in range(self.count):
             yield self._client(number, until)
 
@@ -142,12 +141,12 @@ class Workload:
         except ClusterError as error:
             if op.kind != "read":
                 op.ok = False
-            self.cluster.sim.trace.emit(f"client{op.client}", f"refused: {error}")
+            self.cluster.sim.trace.emit(f"client{op.client}", f"rejected: {error}")
             return
         op.index, op.ok = result.index, True
 
     def _record_read(self, op: Op, state: Any, services: list[Any]) -> None:
-        """Every request begins with a read: that counts too."""
+        """Add the read that precedes every request to the history."""
         now = self.cluster.sim.loop.now
         for service in services[:1]:
             read = Op(op.client, "read", service.id, op.started_at, now, value=service.spec, ok=True)
@@ -155,8 +154,10 @@ class Workload:
             self.history.append(read)
 
     def check_writes(self, states: StatesByIndex) -> str | None:
-        """What check_effects says. Services are known by their marks: Docker adds to a spec.
-        Those that a test made are its own business."""
+        """Run `check_effects` on the services that this workload created.
+
+        Specs are compared by their marks, because defaults are added to them as in Docker.
+        """
         created = {op.key for op in self.history if op.kind == "write" and op.value is not None}
         marks = {
             index: {key: mark_of(spec) for key, spec in specs.items() if key in created}
@@ -176,17 +177,20 @@ class Workload:
             if op.key in created
         ]
         hidden = []
-        for op in writes:  # who had to ask again is told the index of the second answer
+        for op in writes:  # a retried request reports the index of the second response
             known = set_at.get((op.key, op.value), ())
             at = next((at for at in known if op.read_index < at <= op.index), None)
             if at is None and op.kind == "cas":
                 hidden.append(op)
             op.index = at or op.index
-        for op in hidden:  # maybe another one followed it in the same entry: nobody ever saw its value
+        for op in hidden:  # possibly overwritten within the same entry, and so never visible
             after = {
-                write.index for write in writes
-                if write.key == op.key and write is not op and (write.kind == "write" or write.expected == op.value)
-            }  # fmt: skip
+                write.index
+                for write in writes
+                if write.key == op.key
+                and write is not op
+                and (write.kind == "write" or write.expected == op.value)
+            }
             known = replaced_at.get((op.key, op.expected), ())
             op.index = next((at for at in known if op.read_index < at <= op.index and at in after), op.index)
         return check_effects(writes, marks, allow_rollback=True)
@@ -206,7 +210,7 @@ class Workload:
         return CreateService(id=op.key, spec=op.value)
 
     def _constraints(self, replicas: int | None, rng: random.Random) -> tuple[str, ...]:
-        """Now and then a service may not run on a certain machine."""
+        """Occasionally return a constraint that excludes one node."""
         if replicas is None or rng.random() < 0.8:
             return ()
         return (f"node.hostname!={rng.choice(sorted(self.cluster.sim.machines))}",)
@@ -227,7 +231,9 @@ class Workload:
         return spec
 
     def _add_reservations(self, spec: dict[str, Any]) -> None:
-        """Some want a good part of a node for themselves, some a GPU. Dice of its own, as in `take_time`."""
+        """Randomly reserve a large share of a node, or a GPU. A separate RNG keeps other choices
+        unchanged.
+        """
         rng = self.cluster.sim.make_rng(f"reserving {spec['Name']}")
         reservations: dict[str, Any] = (
             dict([rng.choice(RESERVATIONS)]) if rng.random() < RESERVATION_RATE else {}

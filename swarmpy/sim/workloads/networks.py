@@ -1,8 +1,4 @@
-"""What clients ask of a simulated cluster's networks: to be made, removed, used by services, left by them.
-
-What belongs here: specs of networks, and what of a service's spec is about networks. What does not: asking
-(clients.py), judging (sim/checkers/network.py).
-"""
+"""Random network operations, and the network settings of service specs."""
 
 from __future__ import annotations
 
@@ -17,14 +13,14 @@ from swarmpy.plan.agent.tasks import readiness
 from swarmpy.state.snapshot import ClusterState
 
 NETWORK_NAMES = ("blue", "green", "red")
-"""Few names, so that one is soon used again for another network."""
+"""Few names, so that they are soon reused for new networks."""
 SMALL_SUBNETS = ("10.90.0.0/29", "10.90.0.8/29")
-"""Subnets with room for five."""
+"""Subnets with five usable addresses."""
 PUBLISHED_PORTS = (8080, 8081)
 
 
 def network_spec(name: str, rng: random.Random) -> str:
-    """The spec of a network."""
+    """Return a random overlay network spec."""
     spec: dict[str, Any] = {"Name": name, "Driver": "overlay", "Scope": "swarm"}
     if rng.random() < 0.2:
         spec["Internal"] = True
@@ -36,7 +32,7 @@ def network_spec(name: str, rng: random.Random) -> str:
 
 
 def change_networks(state: ClusterState, mark: str, rng: random.Random) -> AnyCommand | None:
-    """Make a network that is not there, or remove one."""
+    """Return a command that creates or removes a random network."""
     known = {network.name: network for network in state.listed(NETWORK) if not network.view.ingress}
     free = [name for name in NETWORK_NAMES if name not in known]
     used = {network.target for service in state.services for network in service.view.task_template.networks}
@@ -49,8 +45,10 @@ def change_networks(state: ClusterState, mark: str, rng: random.Random) -> AnyCo
 
 
 def randomize_listen_delay(spec: dict[str, Any], rng: random.Random) -> None:
-    """Of what serves, some listens only after a while, and some never. Dice of its own: everything else that
-    is asked for stays as it was."""
+    """Randomly switch a server image to one that listens late or never.
+
+    Pass a separate `rng` to leave other random choices unchanged.
+    """
     container = spec["TaskTemplate"]["ContainerSpec"]
     name, _, tag = container["Image"].partition(":")
     if name != "web":
@@ -62,13 +60,13 @@ def randomize_listen_delay(spec: dict[str, Any], rng: random.Random) -> None:
 
 
 def randomize_target_ports(spec: dict[str, Any], rng: random.Random) -> None:
-    """Now and then a new version listens at another port than the one before. Dice of its own."""
+    """Randomize target ports so that they can differ between versions. Pass a separate `rng`."""
     for port in (spec.get("EndpointSpec") or {}).get("Ports") or ():
         port["TargetPort"] = rng.choice((80, 80, 8080))
 
 
 def attach_networks(spec: dict[str, Any], state: ClusterState, rng: random.Random) -> None:
-    """Put the service on some networks, and perhaps on the routing mesh."""
+    """Attach the service to random networks, and sometimes publish a port on the routing mesh."""
     known = sorted(
         (network.name, network.id) for network in state.listed(NETWORK) if not network.view.ingress
     )

@@ -1,8 +1,6 @@
-"""The operator of a simulated cluster: lets machines in, promotes, demotes, removes, wipes and puts back.
+"""A simulated cluster operator that adds, promotes, demotes, removes, wipes and repairs nodes.
 
-What belongs here: what a careful person would do, and the care itself: a disk is never given up for good
-where the managers left could not go on without it. What does not: when it is done (sim/faults/membership.py), what
-must hold afterwards (sim/checkers/membership.py).
+The operator is careful: it never gives up a disk that the remaining managers need for quorum.
 """
 
 from __future__ import annotations
@@ -27,11 +25,11 @@ from swarmpy.sim.fakes.transport import ANONYMOUS_PEER
 from swarmpy.state.snapshot import ClusterState
 
 REQUEST_TIMEOUT = 15.0
-"""Virtual seconds after which the operator gives up on an answer."""
+"""Operator request timeout, in virtual seconds."""
 REPAIR_INTERVAL = 1.0
-"""Virtual seconds between two looks at what is left to put right."""
+"""Virtual seconds between repair passes."""
 MAX_NEW_MACHINES = 3
-"""Machines that may be added to the cluster in one run."""
+"""Maximum number of machines added in one run."""
 
 CommandBuilder = Callable[[ClusterState], AnyCommand | None]
 AddMachine = Callable[[str, str, str], SimMachine]
@@ -39,7 +37,7 @@ AddMachine = Callable[[str, str, str], SimMachine]
 
 
 class Operator:
-    """See the file's charter."""
+    """Performs membership operations on behalf of faults, and repairs the cluster afterwards."""
 
     def __init__(self, cluster: ClusterView, raft: RaftChecker, add_machine: AddMachine) -> None:
         self.cluster = cluster
@@ -51,10 +49,10 @@ class Operator:
         self._leaving: set[str] = set()
         self._tasks: list[asyncio.Task[Any]] = []
 
-    # ------------------------------------------------------------ looking
+    # ------------------------------------------------------------ queries
 
     def node_of(self, machine: SimMachine) -> str:
-        """The id of the node that the machine's disk says it is; "" for none."""
+        """Return the node ID stored on the machine's disk, or ""."""
         if machine.disk_corrupted or machine.fatal_error:
             return ""
         try:
@@ -64,27 +62,35 @@ class Operator:
         return found.node_id if found is not None else ""
 
     def machines_by_node(self) -> dict[str, SimMachine]:
-        """The machines by the id of the node that they are."""
+        """Return the machines, keyed by node ID."""
         found = {self.node_of(machine): machine for machine in self.sim.machines.values()}
         found.pop("", None)
         return found
 
     def join_address(self, machine: SimMachine) -> str:
-        """The address of a manager at which the machine may ask to be let in."""
+        """Return the address of a manager through which `machine` can join."""
         addresses = [other.address for other in self.sim.running
                  if other is not machine and self.cluster.control(other) is not None]  # fmt: skip
         return self.rng.choice(addresses) if addresses else self.sim.machines["m1"].address
 
     def managers(self) -> list[SimMachine]:
-        """Machines that run a manager now."""
+        """Return the machines that are running a manager."""
         return [machine for machine in self.sim.running if self.cluster.control(machine) is not None]
 
     def can_spare(self, machine: SimMachine | None, *, demoted: int = 0) -> bool:
-        """Whether the managers can go on for good without this machine's disk, and with so many living
-        managers fewer, whatever change of seats is under way."""
-        healthy = {other.identity.node_id for other in self.sim.machines.values()
-                   if other is not machine and other.identity is not ANONYMOUS_PEER and other.name not in self._leaving
-                   and not other.disk_corrupted and not other.fatal_error}  # fmt: skip
+        """Whether quorum survives permanently losing the machine's disk and `demoted` live managers.
+
+        This must hold for every membership in use, including changes in progress.
+        """
+        healthy = {
+            other.identity.node_id
+            for other in self.sim.machines.values()
+            if other is not machine
+            and other.identity is not ANONYMOUS_PEER
+            and other.name not in self._leaving
+            and not other.disk_corrupted
+            and not other.fatal_error
+        }
         state = self.cluster.latest_state()
         leaving = demoted + sum(
             bool(node.manager_address) and node.view.role == "worker" for node in state.nodes
@@ -97,21 +103,21 @@ class Operator:
                     return False
         return True
 
-    # ------------------------------------------------------------ asking
+    # ------------------------------------------------------------ requests
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Have something done beside everything else."""
+        """Run `work` in the background."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.append(task)
         return task
 
     async def wait_idle(self) -> None:
-        """Wait for all that was begun."""
+        """Wait for all background work to finish."""
         while self._tasks:
             await self._tasks.pop()
 
     async def submit(self, build: CommandBuilder, description: str) -> bool:
-        """Ask any manager for a change, made from the world as it sees it; whether it was granted."""
+        """Build a command from a random manager's state and submit it there. Return whether it succeeded."""
         managers = self.managers()
         if not managers:
             return False
@@ -119,10 +125,10 @@ class Operator:
         return await self.run_on(machine, self._submit_on(machine, build), f"{description} on {machine.name}")
 
     async def run_on(self, machine: SimMachine, work: Coroutine[Any, Any, str], description: str) -> bool:
-        """Have a machine's program do something, which may end with it; whether nothing was refused."""
+        """Run `work` in the machine's process, which may die in the meantime. Return whether it succeeded."""
         task = self.sim.loop.spawn(machine.process, work)
         await asyncio.wait({task}, timeout=REQUEST_TIMEOUT)
-        failure = "no answer"
+        failure = "no response"
         if task.done():
             error = task.exception()
             if error is not None:
@@ -135,7 +141,7 @@ class Operator:
     async def _submit_on(self, machine: SimMachine, build: CommandBuilder) -> str:
         control = self.cluster.control(machine)
         if control is None:
-            return "no manager any more"
+            return "no longer a manager"
         try:
             command = build(await control.read_state())
             if command is None:
@@ -145,7 +151,7 @@ class Operator:
             return str(error)
         return ""
 
-    # ------------------------------------------------------------ changes of the cluster
+    # ------------------------------------------------------------ membership operations
 
     async def set_role(self, node_id: str, role: str) -> bool:
         """Promote or demote a node."""
@@ -157,22 +163,22 @@ class Operator:
             spec = {**json.loads(node.spec), "Role": role}
             return UpdateNode(node=node.id, version=node.version, spec=json.dumps(spec))
 
-        accepted = await self.submit(build, f"make {node_id[:6]} a {role}")
+        accepted = await self.submit(build, f"set role of {node_id[:6]} to {role}")
         machine = self.machines_by_node().get(node_id)
         if accepted and machine is not None:
             machine.role = role
         return accepted
 
     async def demote(self, node_id: str) -> None:
-        """Demote a node, whatever comes of it."""
+        """Demote a node, ignoring the result."""
         await self.set_role(node_id, "worker")
 
     async def remove(self, node_id: str, *, force: bool) -> bool:
-        """`node rm`."""
+        """Remove a node, like `node rm`."""
         return await self.submit(lambda state: RemoveNode(node=node_id, force=force), f"remove {node_id[:6]}")
 
     async def transfer_leadership(self, machine: SimMachine) -> None:
-        """Have the leader hand over."""
+        """Transfer leadership away from `machine`."""
         log = self.cluster.log_of(machine)
         if log is None:
             return
@@ -184,10 +190,10 @@ class Operator:
                 return str(error)
             return ""
 
-        await self.run_on(machine, work(), f"transfer from {machine.name}")
+        await self.run_on(machine, work(), f"transfer leadership from {machine.name}")
 
     async def leave(self, machine: SimMachine) -> None:
-        """The node leaves, whatever it is."""
+        """Force the node to leave, regardless of its role."""
         node, state = machine.program_state["node"], machine.program_state
 
         async def work() -> str:
@@ -201,11 +207,11 @@ class Operator:
             return ""
 
         self._leaving.add(machine.name)
-        await self.run_on(machine, work(), f"{machine.name} leaves")
+        await self.run_on(machine, work(), f"leave on {machine.name}")
         self._leaving.discard(machine.name)
 
     async def stop_daemon(self, machine: SimMachine) -> None:
-        """The node's program is told to end, as before an upgrade; it stays down."""
+        """Stop the daemon gracefully, as before an upgrade, and keep it down."""
         node = machine.program_state["node"]
 
         async def work() -> str:
@@ -213,13 +219,13 @@ class Operator:
             return ""
 
         machine.auto_restart = False
-        await self.run_on(machine, work(), f"{machine.name} is told to end")
-        machine.kill(reason="ends as it was told to")
+        await self.run_on(machine, work(), f"stop daemon on {machine.name}")
+        machine.kill(reason="stopped gracefully")
 
     # ------------------------------------------------------------ machines
 
     def add_machine(self, role: str) -> SimMachine | None:
-        """A new machine that will join with the token of its kind; None when there were enough."""
+        """Add a stopped machine that will join as `role`. Return None if the limit is reached."""
         if self.added_machines >= MAX_NEW_MACHINES:
             return None
         self.added_machines += 1
@@ -227,8 +233,8 @@ class Operator:
         return self._add_machine(f"n{self.added_machines}", f"192.168.2.{number}", role)
 
     def wipe(self, machine: SimMachine) -> None:
-        """The machine's disk is replaced by an empty one while it is down; its containers may be gone too."""
-        self.sim.trace.emit(machine.name, "its disk is wiped")
+        """Wipe a stopped machine's disk, and randomly its containers too."""
+        self.sim.trace.emit(machine.name, "disk wiped")
         machine.storage.wipe()
         machine.identity, machine.disk_corrupted, machine.fatal_error = ANONYMOUS_PEER, False, ""
         if self.rng.random() < 0.5:
@@ -237,11 +243,10 @@ class Operator:
                     machine.dockerd.exit_container(container, 137, quiet=True)
             machine.dockerd.containers.clear()
 
-    # ------------------------------------------------------------ putting right
+    # ------------------------------------------------------------ repair
 
     async def repair_forever(self) -> None:
-        """For ever: put damaged machines back empty, remove nodes whose machines are lost, and see that
-        somebody takes tasks."""
+        """Periodically wipe and restart corrupted machines, remove lost nodes and keep one node active."""
         while True:
             await asyncio.sleep(REPAIR_INTERVAL)
             for machine in self.sim.machines.values():

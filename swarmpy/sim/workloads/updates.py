@@ -1,9 +1,6 @@
-"""What clients ask of updates: settings of all kinds, versions whose containers fail, the way back.
+"""Random update settings, failing service versions and manual rollbacks.
 
-What belongs here: what of a service's spec is about updates, and rollbacks by hand. What does not: asking
-(clients.py), judging (sim/checkers/updates.py).
-
-All dice are of their own: everything else that is asked for stays as it was.
+Callers pass a separate RNG, which leaves the workload's other random choices unchanged.
 """
 
 from __future__ import annotations
@@ -17,19 +14,19 @@ from swarmpy.sim.runtime.clock import LONGER_THAN_ANY_RUN
 
 SECOND = 10**9
 FAILING_UPDATE_RATE = 0.5
-"""The part of all new versions whose containers fail."""
+"""Fraction of new versions whose containers fail."""
 FAILING_IMAGES = ("crash", "fleeting", "sick", "broken", "missing")
-"""They end at once or soon after, never get healthy, cannot be started, are not to be had."""
+"""Images that exit at once, exit soon, never become healthy, fail to start or do not exist."""
 ROLLBACK_RATE = 0.15
-"""The part of all changes of a service that take back the one before."""
+"""Fraction of service changes that are rollbacks."""
 MAX_RESTART_ATTEMPTS = 2
 """Restart limit of a failing version."""
 RESTART_WINDOW_RATE = 0.3
-"""Share of those whose restart policy has a window. It outlasts the run, or they would restart forever."""
+"""Fraction of failing versions with a restart window. It outlasts the run, so that restarts end."""
 
 
 def randomize_update_config(spec: dict[str, Any], rng: random.Random) -> None:
-    """How the service is updated and rolled back from now on. Its order stays as it is."""
+    """Randomize the spec's update and rollback configs, keeping the update order."""
     spec["UpdateConfig"] = _random_config(rng, ("pause", "rollback", "continue")) | {
         "Order": spec["UpdateConfig"]["Order"]
     }
@@ -50,7 +47,7 @@ def _random_config(rng: random.Random, actions: tuple[str, ...]) -> dict[str, An
 
 
 def maybe_use_failing_image(spec: dict[str, Any], rng: random.Random) -> None:
-    """Some versions fail, and are given up after a while: else the cluster would never come to rest."""
+    """Randomly switch to a failing image, with limited restarts so that the cluster can converge."""
     if rng.random() >= FAILING_UPDATE_RATE:
         return
     container = spec["TaskTemplate"]["ContainerSpec"]
@@ -61,7 +58,7 @@ def maybe_use_failing_image(spec: dict[str, Any], rng: random.Random) -> None:
 
 
 def maybe_roll_back(service: Service, rng: random.Random) -> UpdateService | None:
-    """Now and then somebody wants the version before."""
+    """Occasionally return a command that rolls `service` back."""
     if not service.previous_spec or rng.random() >= ROLLBACK_RATE:
         return None
     return UpdateService(service=service.id, version=service.version, spec=service.spec, rollback="previous")

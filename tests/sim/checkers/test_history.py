@@ -1,4 +1,4 @@
-"""The two linearizability checkers, held against each other and against known histories."""
+"""Tests of the two linearizability checkers, against each other and against known histories."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_known_histories() -> None:
     assert not is_linearizable([write, Op(3, "cas", "k", 2, 3, value="b", expected="z", ok=True)])
 
 
-def test_the_search_agrees_with_brute_force() -> None:
+def test_search_agrees_with_brute_force() -> None:
     rng = random.Random(7)
     verdicts = []
     for _ in range(400):
@@ -80,9 +80,10 @@ def brute(ops: list[Op]) -> bool:
     return False
 
 
-def test_what_the_log_shows_agrees_with_the_search() -> None:
-    """An honest register's history is right for both; once it is spoilt, what the search finds wrong is wrong by the
-    log as well. (The log shows more: an answer that is wrong, and could have been right.)"""
+def test_indexed_check_agrees_with_search() -> None:
+    """Both accept a correct history. After corruption, the indexed check rejects whatever the search rejects.
+    It is stricter: it also rejects wrong results that some other order could explain.
+    """
     rng = random.Random(11)
     caught = 0
     for _ in range(3000):
@@ -100,7 +101,7 @@ def judged(ops: list[Op], states: StatesByIndex) -> str | None:
 
 
 def honest(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
-    """Clients of one register, each served at a moment of its own; some writes are never answered."""
+    """Return a linearizable history of one register, in which some writes get no response."""
     value, index, ops, states = None, 0, [], {0: dict[str, Any]()}
     for number in range(rng.randint(2, 6)):
         started, ended = 3 * number - rng.uniform(0, 5), 3 * number + rng.uniform(0, 5)
@@ -123,7 +124,7 @@ def honest(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
 
 
 def spoil(op: Op, ops: list[Op], rng: random.Random) -> None:
-    # That an unanswered write is read before it begins is not looked for: nobody could do that.
+    # The indexed check ignores reads of an unanswered write that has not started, which cannot happen.
     moved = ("early", "late") if all(op.ok for op in ops) else ()
     match rng.choice(("value", "took", "refused", *moved)):
         case "value":
@@ -144,18 +145,18 @@ def test_indexed_histories() -> None:
     two = Op(1, "write", "k", 2, 3, value="b", ok=True, index=2)
     assert check_indexed([one, two, Op(2, "read", "k", 4, 5, value="b", ok=True, index=2)], states) is None
     stale = Op(2, "read", "k", 4, 5, value="a", ok=True, index=1)
-    assert "before it" in str(check_indexed([one, two, stale], states))
+    assert "took effect before" in str(check_indexed([one, two, stale], states))
     wrong = Op(2, "read", "k", 4, 5, value="z", ok=True, index=2)
     assert "should have read" in str(check_indexed([one, two, wrong], states))
     lost = Op(1, "write", "k", 4, 5, value="c", ok=True, index=9)
     assert "no manager applied" in str(check_indexed([one, lost], states))
     hasty = Op(2, "write", "k", 3.5, 5, value="c", ok=True, index=2)
-    assert "already seen" in str(check_indexed([one, two, hasty], states))
+    assert "was observed by" in str(check_indexed([one, two, hasty], states))
 
 
-@pytest.mark.parametrize(("then", "judged"), [("2", None), ("3", "answered wrongly|no effect")])
-def test_a_change_that_another_one_followed_in_the_same_entry_was_made(then: str, judged: str | None) -> None:
-    """Both had to ask again, and were told the index of the second answer; no state ever showed the first one."""
+@pytest.mark.parametrize(("then", "judged"), [("2", None), ("3", "wrong result|no effect")])
+def test_write_overwritten_in_same_entry_is_accepted(then: str, judged: str | None) -> None:
+    """Both writes were retried and report the second response's index. No state shows the first value."""
 
     def spec(mark: str) -> str:
         return json.dumps({"Labels": {"mark": mark}})

@@ -1,4 +1,4 @@
-"""The simulated disk keeps what was promised and, by luck, some of the rest."""
+"""Tests of the simulated disk's durability model."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
 
 
 def many(number: int = 200) -> list[tuple[SimStorage, SimDisk]]:
-    platters = [SimStorage(f"seed {place}") for place in range(number)]
-    return [(platter, SimDisk(platter)) for platter in platters]
+    storages = [SimStorage(f"seed {place}") for place in range(number)]
+    return [(storage, SimDisk(storage)) for storage in storages]
 
 
 def test_synced_bytes_survive_and_unsynced_may_be_torn() -> None:
     seen = set()
-    for platter, disk in many():
+    for storage, disk in many():
         disk.append("log", b"first")
         disk.sync("log")
         disk.sync_dir("")
         disk.append("log", b"second")
-        platter.power_cut()
+        storage.power_cut()
         content = disk.read("log")
         assert content.startswith(b"first")
         seen.add(content)
@@ -30,29 +30,29 @@ def test_synced_bytes_survive_and_unsynced_may_be_torn() -> None:
     assert any(b"\0" in content for content in seen)
 
 
-def test_names_need_the_sync_of_their_folder() -> None:
+def test_names_need_directory_sync() -> None:
     outcomes = set()
-    for platter, disk in many():
+    for storage, disk in many():
         disk.mkdir("a/b")
         disk.append("a/b/file", b"x")
         disk.sync("a/b/file")
-        platter.power_cut()
+        storage.power_cut()
         outcomes.add(disk.exists("a/b/file"))
         assert disk.exists("a/b")
     assert outcomes == {True, False}
-    for platter, disk in many():
+    for storage, disk in many():
         disk.mkdir("a")
         disk.append("a/file", b"x")
         disk.sync("a/file")
         disk.sync_dir("a")
-        platter.power_cut()
+        storage.power_cut()
         assert disk.read("a/file") == b"x"
 
 
-def test_replace_is_all_or_nothing_at_every_crash_point() -> None:
+def test_replace_is_atomic_at_every_crash_point() -> None:
     for point in range(20):
-        platter = SimStorage(f"seed {point}")
-        disk = SimDisk(platter)
+        storage = SimStorage(f"seed {point}")
+        disk = SimDisk(storage)
         disk.replace("meta", b"old")
         left = [point]
 
@@ -69,43 +69,43 @@ def test_replace_is_all_or_nothing_at_every_crash_point() -> None:
         except Killed:
             pass
         disk.hook = None
-        platter.power_cut()
+        storage.power_cut()
         assert disk.read("meta") in ({b"new!"} if done else {b"old", b"new!"})
 
 
-def test_full_disk_writes_a_part() -> None:
-    platter = SimStorage("s")
-    disk = SimDisk(platter)
-    platter.capacity = 4
+def test_full_disk_writes_partially() -> None:
+    storage = SimStorage("s")
+    disk = SimDisk(storage)
+    storage.capacity = 4
     with pytest.raises(OSError, match="No space") as caught:
         disk.append("file", b"123456")
     assert caught.value.errno == errno.ENOSPC
     assert disk.read("file") == b"1234"
 
 
-def test_a_failed_sync_loses_its_pages_for_good() -> None:
-    platter = SimStorage("seed 3")
-    disk = SimDisk(platter)
+def test_failed_sync_loses_pages_permanently() -> None:
+    storage = SimStorage("seed 3")
+    disk = SimDisk(storage)
     disk.append("file", b"kept")
     disk.sync("file")
     disk.sync_dir("")
     disk.append("file", b"lost")
-    platter.failing_sync = 1
+    storage.failing_sync = 1
     with pytest.raises(OSError, match="Input/output"):
         disk.sync("file")
     disk.sync("file")
-    assert platter.live["file"].synced == 4
+    assert storage.live["file"].synced == 4
 
 
-def test_rot_changes_a_byte() -> None:
-    platter = SimStorage("s")
-    disk = SimDisk(platter)
+def test_flip_bits() -> None:
+    storage = SimStorage("s")
+    disk = SimDisk(storage)
     disk.append("file", b"\x00\x00")
-    platter.flip_bits("file", 1, 0x80)
+    storage.flip_bits("file", 1, 0x80)
     assert disk.read("file") == b"\x00\x80"
 
 
-def test_list_shows_files_and_folders_sorted() -> None:
+def test_list_is_sorted() -> None:
     disk = SimDisk(SimStorage("s"))
     disk.mkdir("raft/wal")
     disk.append("raft/meta", b"")
@@ -118,7 +118,7 @@ def test_list_shows_files_and_folders_sorted() -> None:
         disk.read("raft/none")
 
 
-def test_work_is_in_order_and_takes_time() -> None:
+def test_jobs_run_in_order_with_latency() -> None:
     loop = SimLoop()
     disk = SimDisk(SimStorage("s"))
     order: list[int] = []
@@ -138,7 +138,7 @@ def test_work_is_in_order_and_takes_time() -> None:
     assert order == [0, 1, 2, 4]
 
 
-def test_a_dead_process_cannot_write() -> None:
+def test_dead_process_cannot_write() -> None:
     process = Process("m1")
     disk = SimDisk(SimStorage("s"), process)
     process.alive = False

@@ -1,4 +1,4 @@
-"""The simulated Engine: containers, events, and a daemon that outlives its clients."""
+"""Tests of the simulated Engine: containers, events and daemon failures."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def make(engine: SimEngine, image: str, name: str = "c", **config: Any) ->
     return key
 
 
-def test_life_of_a_container() -> None:
+def test_container_lifecycle() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         with pytest.raises(EngineError, match="No such image"):
             await engine.create("c", {"Image": "web"})
@@ -50,7 +50,7 @@ def test_life_of_a_container() -> None:
     play(scenario)
 
 
-def test_images_decide_what_happens() -> None:
+def test_image_determines_behavior() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         with pytest.raises(EngineError, match="pull access denied"):
             await engine.pull("missing:1")
@@ -66,7 +66,7 @@ def test_images_decide_what_happens() -> None:
     play(scenario)
 
 
-def test_grace_ends_with_kill() -> None:
+def test_kill_after_grace_period() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         key = await make(engine, "stubborn")
         before = loop.time()
@@ -77,7 +77,7 @@ def test_grace_ends_with_kill() -> None:
     play(scenario)
 
 
-def test_ports_clash() -> None:
+def test_host_port_conflict() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         ports = {"PortBindings": {"80/tcp": [{"HostPort": "8080"}]}}
         key = await make(engine, "web", "one", HostConfig=ports)
@@ -88,14 +88,14 @@ def test_ports_clash() -> None:
     play(scenario)
 
 
-def test_events_and_death_with_live_restore() -> None:
+def test_events_and_crash_with_live_restore() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> list[str]:
         seen: list[str] = []
 
         async def watch() -> None:
             try:
                 async for event in engine.events():
-                    seen.append(event.action)  # noqa: PERF401  what came before the end counts
+                    seen.append(event.action)  # noqa: PERF401  keeps the events received before the error
             except EngineUnavailableError:
                 seen.append("gone")
 
@@ -119,7 +119,7 @@ def test_events_and_death_with_live_restore() -> None:
     assert play(scenario) == ["create", "start", "gone"]
 
 
-def test_requests_are_carried_out_for_dead_clients() -> None:
+def test_request_completes_after_client_dies() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         await engine.pull("web")
         process = Process("agent")
@@ -136,7 +136,7 @@ def test_requests_are_carried_out_for_dead_clients() -> None:
     play(scenario)
 
 
-def test_a_hanging_engine_answers_later() -> None:
+def test_hung_engine_responds_after_recovery() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         daemon.hang()
         with pytest.raises(TimeoutError):
@@ -150,7 +150,7 @@ def test_a_hanging_engine_answers_later() -> None:
     play(scenario)
 
 
-def test_logs_follow_until_the_stop() -> None:
+def test_logs_follow_until_exit() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> list[bytes]:
         key = await make(engine, "job")
         return [frame.data async for frame in engine.logs(key, LogQuery(follow=True))]

@@ -1,4 +1,4 @@
-"""The simulated Engine connects containers as libnetwork does: through the driver, before the process runs."""
+"""Tests of the simulated libnetwork, which connects containers through the driver before they run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LINK = Link("n1", 4096, 1450, "192.0.2.1", gateways=("10.0.1.1/24",))
 
 
 class Stand:
-    """An Engine, a kernel, and a plumber that plugs what it is asked to."""
+    """An Engine, a kernel and a minimal endpoint handler."""
 
     def __init__(self) -> None:
         self.loop = SimLoop()
@@ -82,7 +82,7 @@ class Stand:
 
     @property
     def free_ends(self) -> list[str]:
-        """Where the free ends of the pairs are."""
+        """The sandbox of each veth peer, or "" for the host."""
         return [port.sandbox for port in self.kernel.stack._ports()]
 
     def run(self, scenario: Callable[[Stand, str], Coroutine[Any, Any, None]]) -> None:
@@ -94,7 +94,7 @@ class Stand:
         assert not self.loop.unhandled_errors
 
 
-def test_a_container_is_connected_before_it_runs_and_given_back_when_it_ends() -> None:
+def test_container_is_connected_before_start_and_released_on_exit() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
         assert await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
@@ -110,10 +110,10 @@ def test_a_container_is_connected_before_it_runs_and_given_back_when_it_ends() -
     Stand().run(scenario)
 
 
-def test_a_start_fails_with_the_drivers_sentence_and_leaves_nothing() -> None:
+def test_driver_error_fails_start_without_leaks() -> None:
     async def scenario(stand: Stand, key: str) -> None:
-        stand.refuses = "no room in the kernel"
-        with pytest.raises(EngineError, match="no room in the kernel"):
+        stand.refuses = "out of kernel memory"
+        with pytest.raises(EngineError, match="out of kernel memory"):
             await stand.engine.start(key)
         await asyncio.sleep(0.5)
         assert stand.daemon.find(key).state == "created"
@@ -122,7 +122,7 @@ def test_a_start_fails_with_the_drivers_sentence_and_leaves_nothing() -> None:
     Stand().run(scenario)
 
 
-def test_without_a_driver_a_start_fails_after_a_while_and_an_end_leaves_links_behind() -> None:
+def test_unavailable_driver_fails_start_and_leaks_links_on_exit() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         await stand.engine.start(key)
         stand.die()
@@ -138,7 +138,7 @@ def test_without_a_driver_a_start_fails_after_a_while_and_an_end_leaves_links_be
     Stand().run(scenario)
 
 
-def test_an_engine_that_dies_during_a_start_cleans_up_when_it_is_back() -> None:
+def test_engine_crash_during_start_is_cleaned_up_on_restart() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
         await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
@@ -154,7 +154,7 @@ def test_an_engine_that_dies_during_a_start_cleans_up_when_it_is_back() -> None:
     Stand().run(scenario)
 
 
-def test_with_live_restore_an_engines_death_disturbs_nothing() -> None:
+def test_engine_crash_with_live_restore_keeps_links() -> None:
     async def scenario(stand: Stand, key: str) -> None:
         await stand.engine.start(key)
         path = stand.daemon.find(key).sandbox
@@ -163,7 +163,7 @@ def test_with_live_restore_an_engines_death_disturbs_nothing() -> None:
         assert stand.free_ends == [path]
         stand.daemon.exit_container(stand.daemon.find(key), 1)
         await asyncio.sleep(1.0)
-        assert stand.free_ends == [path], "nobody is there to clean up"
+        assert stand.free_ends == [path], "no cleanup while the Engine is down"
         stand.daemon.restart()
         await asyncio.sleep(1.0)
         assert stand.free_ends == list(stand.kernel.namespaces) == []

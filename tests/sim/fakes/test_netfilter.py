@@ -1,4 +1,4 @@
-"""The simulated balancer keeps the bookkeeping of the port's contract, and misbehaves as it is told."""
+"""Tests of the simulated load balancer: backend selection, fingerprints and injected failures."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def play(scenario: Callable[[SimLoop, Netfilter], Coroutine[Any, Any, Any]]) -> 
     return loop.run(scenario(loop, Netfilter(loop, "w1", "seed", Trace(loop.time), "gone".__ne__)))
 
 
-def test_what_connections_meet() -> None:
+def test_backend_selection() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
         assert kernel.pick_backend("s", "10.0.0.2") is None
@@ -57,7 +57,7 @@ def test_what_connections_meet() -> None:
     play(scenario)
 
 
-def test_the_mesh_over_ipv6() -> None:
+def test_mesh_over_ipv6() -> None:
     ipv6 = MeshTable(
         network_id="ingress", addresses=("10.1.0.2", "fd00::2"),
         ports=(MeshPort("tcp", 80, 8080, ("10.1.0.9", "fd00::9")), MeshPort("udp", 53, 53, ("10.1.0.9",))),
@@ -96,14 +96,14 @@ def test_fingerprints() -> None:
         await balancer.clear("s")
         await mesh.clear()
         assert await balancer.observe("s") == await mesh.observe() == ""
-        with pytest.raises(NetworkError, match="cannot be opened"):
+        with pytest.raises(NetworkError, match="cannot open network namespace"):
             await balancer.apply("gone", WANTED, None)
         await balancer.clear("gone")
 
     play(scenario)
 
 
-def test_refused_is_not_done_and_unsealed_is_done_without_a_fingerprint() -> None:
+def test_full_and_partial_failures() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
         print_of = await balancer.apply("s", LESS, None)
@@ -112,7 +112,7 @@ def test_refused_is_not_done_and_unsealed_is_done_without_a_fingerprint() -> Non
             await balancer.apply("s", WANTED, LESS)
         assert await balancer.observe("s") == print_of
         kernel.failure_rate, kernel.partial_failure_rate = 0.0, 1.0
-        with pytest.raises(NetworkError, match="does not answer"):
+        with pytest.raises(NetworkError, match="timed out"):
             await balancer.apply("s", WANTED, LESS)
         assert await balancer.observe("s") == ""
         assert kernel.pick_backend("s", "10.0.0.5") == ""
@@ -122,7 +122,7 @@ def test_refused_is_not_done_and_unsealed_is_done_without_a_fingerprint() -> Non
     play(scenario)
 
 
-def test_it_outlives_the_agent_and_finishes_what_the_agent_began() -> None:
+def test_pending_change_completes_after_agent_dies() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         agent = Process("w1")
         kernel.hang()

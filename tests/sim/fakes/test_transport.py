@@ -1,4 +1,4 @@
-"""The simulated wire: refusals, order, breaks, partitions."""
+"""Tests of the simulated RPC transport: errors, ordering, resets and partitions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.sim.runtime.trace import Trace
 
 
 class Two:
-    """A manager `a` that serves and a manager `b` that dials."""
+    """Two managers: `a` is the server and `b` the client."""
 
     def __init__(self, seed: str = "s") -> None:
         self.loop = SimLoop()
@@ -39,7 +39,7 @@ async def echo(peer: Peer, body: Body) -> Body:
     return {"from": peer.node_id, **body}
 
 
-def test_a_call_and_its_refusals() -> None:
+def test_call_and_errors() -> None:
     two = Two()
 
     async def missing(peer: Peer, body: Body) -> Body:
@@ -53,28 +53,28 @@ def test_a_call_and_its_refusals() -> None:
         with pytest.raises(RemoteError, match="no such thing") as refused:
             await two.b.call(two.at, "cluster.managers", {})
         assert refused.value.code == "NotFound"
-        with pytest.raises(RemoteError, match="serves no call"):
+        with pytest.raises(RemoteError, match="unknown call method"):
             await two.b.call(two.at, "rm -rf", {})
         two.b.identity = Peer("w", "worker", "c", "3")
-        with pytest.raises(RemoteError, match="managers only"):
+        with pytest.raises(RemoteError, match="restricted to managers"):
             await two.b.call(two.at, "control.submit", {})
         two.b.identity = Peer("w", "worker", "other", "3")
         with pytest.raises(RemoteError, match="another cluster"):
             await two.b.call(two.at, "ping", {})
-        with pytest.raises(TransportError, match="refuses connections"):
+        with pytest.raises(TransportError, match=r"connection to .* refused"):
             await two.b.call("10.0.0.1:1", "ping", {})
 
     two.run(scenario)
 
 
-def test_a_wall_times_calls_out_and_healing_helps() -> None:
+def test_calls_time_out_until_partition_heals() -> None:
     two = Two()
     two.a.on_call("ping", echo)
 
     async def scenario() -> None:
         heal = two.net.partition(["10.0.0.1"], ["10.0.0.2"], symmetric=False)
         before = two.loop.time()
-        with pytest.raises(TransportError, match="no answer"):
+        with pytest.raises(TransportError, match="no response"):
             await two.b.call(two.at, "ping", {}, timeout=2)
         assert two.loop.time() == pytest.approx(before + 2)
         heal()
@@ -106,7 +106,7 @@ def test_channels_keep_order_under_loss() -> None:
     assert got == list(range(100))
 
 
-def test_a_slow_reader_stops_the_sender() -> None:
+def test_slow_reader_blocks_sender() -> None:
     two = Two()
     sent: list[int] = []
 
@@ -131,7 +131,7 @@ def test_a_slow_reader_stops_the_sender() -> None:
     assert len(sent) == 3
 
 
-def test_a_handler_can_refuse_the_channel() -> None:
+def test_handler_can_reject_channel() -> None:
     two = Two()
 
     async def serve(channel: Channel, hello: Body) -> None:
@@ -146,7 +146,7 @@ def test_a_handler_can_refuse_the_channel() -> None:
     two.run(scenario)
 
 
-def test_the_death_of_a_process_breaks_its_channels_and_calls() -> None:
+def test_process_death_aborts_channels_and_calls() -> None:
     two = Two()
 
     async def serve(channel: Channel, hello: Body) -> None:
@@ -169,7 +169,7 @@ def test_the_death_of_a_process_breaks_its_channels_and_calls() -> None:
         two.a.shut_down("killed")
         with pytest.raises(TransportError):
             await channel.recv()
-        with pytest.raises(TransportError, match="broke"):
+        with pytest.raises(TransportError, match="connection was lost"):
             await call
         with pytest.raises(TransportError):
             await channel.send({})
@@ -178,7 +178,7 @@ def test_the_death_of_a_process_breaks_its_channels_and_calls() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_long_partition_delivers_or_breaks(seed: int) -> None:
+def test_long_partition_delivers_or_aborts(seed: int) -> None:
     two = Two(f"seed {seed}")
     ends: list[str] = []
 
@@ -203,7 +203,7 @@ def test_a_long_partition_delivers_or_breaks(seed: int) -> None:
     assert ends in (["1"], ["broken"])
 
 
-def test_a_duplicated_call_runs_twice() -> None:
+def test_duplicated_call_runs_twice() -> None:
     two = Two()
     ran: list[int] = []
 
@@ -222,7 +222,7 @@ def test_a_duplicated_call_runs_twice() -> None:
     assert len(ran) == 2
 
 
-def test_revocation_cuts_and_refuses() -> None:
+def test_revocation_closes_and_rejects_channels() -> None:
     two = Two()
 
     async def serve(channel: Channel, hello: Body) -> None:

@@ -1,4 +1,4 @@
-"""The virtual loop: time, order, bounds, processes."""
+"""Tests of the virtual-time event loop: time, ordering, limits and processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from swarmpy.sim.runtime.loop import Deadlock, Killed, LimitExceeded, Livelock, Process, SimLoop
 
 
-def test_waiting_is_free_and_exact() -> None:
+def test_virtual_time_is_exact() -> None:
     loop = SimLoop()
 
     async def main() -> float:
@@ -21,7 +21,7 @@ def test_waiting_is_free_and_exact() -> None:
     assert loop.run(main()) == 3605.0
 
 
-def test_ready_runs_in_order_and_timers_by_time_then_age() -> None:
+def test_callback_and_timer_order() -> None:
     loop = SimLoop()
     seen: list[str] = []
 
@@ -36,7 +36,7 @@ def test_ready_runs_in_order_and_timers_by_time_then_age() -> None:
     assert seen == ["soon", "first", "second", "late"]
 
 
-def test_a_wait_that_cannot_end_is_reported() -> None:
+def test_deadlock_is_reported() -> None:
     loop = SimLoop()
 
     async def main() -> None:
@@ -46,18 +46,18 @@ def test_a_wait_that_cannot_end_is_reported() -> None:
         loop.run(main())
 
 
-def test_spinning_is_reported() -> None:
+def test_livelock_is_reported() -> None:
     loop = SimLoop()
 
     async def main() -> None:
         while True:
             await asyncio.sleep(0)
 
-    with pytest.raises(Livelock, match="time did not pass"):
+    with pytest.raises(Livelock, match="without time advancing"):
         loop.run(main())
 
 
-def test_bound_on_time() -> None:
+def test_time_limit() -> None:
     loop = SimLoop(max_time=10)
     with pytest.raises(LimitExceeded):
         loop.run(asyncio.sleep(11))
@@ -74,7 +74,7 @@ def test_executor_runs_on_the_loop() -> None:
     assert loop.run(main()) == 3
 
 
-def test_a_killed_process_never_runs_again_not_even_finally() -> None:
+def test_killed_process_skips_finally_blocks() -> None:
     loop = SimLoop()
     seen: list[str] = []
     process = Process("node")
@@ -101,7 +101,7 @@ def test_a_killed_process_never_runs_again_not_even_finally() -> None:
     assert loop.run(main()) == []
 
 
-def test_dying_inside_a_callback() -> None:
+def test_kill_inside_callback() -> None:
     loop = SimLoop()
     process = Process("node")
     seen: list[str] = []
@@ -126,7 +126,7 @@ def test_dying_inside_a_callback() -> None:
     assert loop.unhandled_errors == []
 
 
-def test_a_paused_process_waits_and_goes_on() -> None:
+def test_pause_and_resume() -> None:
     loop = SimLoop()
     process = Process("node")
     seen: list[float] = []
@@ -163,13 +163,13 @@ def test_unhandled_errors_are_collected() -> None:
     assert "oops" in loop.unhandled_errors[0]
 
 
-def test_a_task_may_have_a_name_whichever_python_asks_for_it() -> None:
+def test_task_names_work_across_python_versions() -> None:
     loop = SimLoop()
 
     async def main() -> tuple[str, str]:
         factory = loop.get_task_factory()
         assert factory is not None
-        # Python 3.13.3 hands on to it all that create_task was given
+        # Python 3.13.3 passes all create_task arguments to the factory.
         newer = factory(loop, asyncio.sleep(0), name="newer", eager_start=False)  # type: ignore[call-arg]
         named = asyncio.create_task(asyncio.sleep(0), name="named")
         await asyncio.gather(newer, named)

@@ -1,5 +1,4 @@
-"""Managers whose machines get other addresses: each scene is played in a whole simulated cluster and must end
-at rest."""
+"""Node address changes, as scripted scenarios in a simulated cluster that must converge afterwards."""
 
 from __future__ import annotations
 
@@ -22,16 +21,16 @@ pytestmark = pytest.mark.slow
 
 
 async def alone(cluster: ClusterScenario) -> SimMachine:
-    """The only machine left with a manager."""
+    """Demote all managers but m1, and return m1."""
     first, *others = (cluster.sim.machines[name] for name in ("m1", "m2", "m3"))
     for box in others:
         await make(cluster, box, "worker")
-        await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - at once
+        await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
     return first
 
 
-def test_a_worker_that_has_another_address_becomes_a_manager() -> None:
-    """Seed 3095: it asked for its seat with the address that it had when it joined, where nobody reached it."""
+def test_worker_is_promoted_after_address_change() -> None:
+    """Regression (seed 3095): it tried to join Raft with its original, unreachable address."""
 
     async def scene(cluster: ClusterScenario) -> None:
         worker = cluster.sim.machines["w1"]
@@ -45,8 +44,8 @@ def test_a_worker_that_has_another_address_becomes_a_manager() -> None:
     play(scene)
 
 
-def test_a_lone_manager_that_has_another_address_goes_on() -> None:
-    """It looked for the leader, itself, where it had been: its cluster had no node any more."""
+def test_single_manager_survives_address_change() -> None:
+    """Regression: it looked for the leader, itself, at its old address, so the cluster had no nodes."""
 
     async def scene(cluster: ClusterScenario) -> None:
         first = await alone(cluster)
@@ -58,15 +57,15 @@ def test_a_lone_manager_that_has_another_address_goes_on() -> None:
         await until(cluster, lambda: cluster.latest.nodes[node].status.address == "192.168.9.1")
         await until(cluster, lambda: cluster.latest.nodes[node].manager_address == first.address)
         take_down(first, power=True)
-        first.change_address("192.168.0.1")  # where the workers look for it
+        first.change_address("192.168.0.1")  # the address that the workers know
         first.start()
 
     play(scene)
 
 
 @pytest.mark.parametrize("names", [["m3"], ["m1"], ["m1", "m2"], ["m1", "m2", "m3"]])
-def test_managers_that_have_another_address_take_their_seats_there(names: list[str]) -> None:
-    """The others dialled the old one for ever, and a manager had to leave and join again."""
+def test_raft_member_addresses_follow_address_changes(names: list[str]) -> None:
+    """Regression: peers kept dialing the old address, so the manager had to leave and rejoin."""
 
     async def scene(cluster: ClusterScenario) -> None:
         for number, name in enumerate(names, 1):
@@ -87,8 +86,10 @@ def test_managers_that_have_another_address_take_their_seats_there(names: list[s
 
 
 def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]:
-    """The cluster's network is away from these machines; all that they have is an interface to elsewhere.
-    Returns what brings it back."""
+    """Disconnect the named machines, leaving each only an interface to another network.
+
+    Return a function that reconnects them.
+    """
     boxes = [cluster.sim.machines[name] for name in names]
     heal = cluster.sim.net.partition([box.host for box in boxes],
                                   [box.host for box in cluster.sim.machines.values()])  # fmt: skip
@@ -104,7 +105,7 @@ def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]
 
 
 def known(cluster: ClusterScenario) -> set[str]:
-    """The addresses under which the managers know each other, by whoever has the newest log."""
+    """Return the Raft member addresses known to any running manager."""
     logs = [log.status() for box in cluster.sim.running if (log := cluster.log_of(box))]
     return {member.address for status in logs for member in status.members}
 
@@ -112,10 +113,8 @@ def known(cluster: ClusterScenario) -> set[str]:
 @pytest.mark.parametrize("seconds", [3, 40])
 @pytest.mark.parametrize("names", [["m1", "m2", "m3"], ["m2"]])
 @pytest.mark.parametrize("boots", [True, False])
-def test_managers_that_lose_their_network_for_a_while_find_each_other_again(
-    names: list[str], seconds: int, boots: bool
-) -> None:
-    """They told each other the addresses of their second interfaces, where nobody reached them, for ever."""
+def test_managers_reconnect_after_network_outage(names: list[str], seconds: int, boots: bool) -> None:
+    """Regression: they permanently advertised the unreachable addresses of their secondary interfaces."""
 
     async def scene(cluster: ClusterScenario) -> None:
         home = known(cluster)
@@ -135,9 +134,11 @@ def test_managers_that_lose_their_network_for_a_while_find_each_other_again(
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4])
-def test_managers_that_got_each_others_addresses_are_known_there(seed: int) -> None:
-    """Each was refused since the address was the other one's; they went on by the third manager alone. And where
-    one of them led, it waited for the other one's log before it dialled it where it is."""
+def test_managers_can_swap_addresses(seed: int) -> None:
+    """Regression: each update was rejected as a duplicate of the other's address, leaving both dependent on
+    the third manager. If one of them was leader, it waited for the other's log before dialing its new
+    address.
+    """
 
     async def scene(cluster: ClusterScenario) -> None:
         one, other, third = (cluster.sim.machines[name] for name in ("m1", "m3", "m2"))
@@ -151,7 +152,7 @@ def test_managers_that_got_each_others_addresses_are_known_there(seed: int) -> N
             box.start()
         for box in (one, other):
             node = cluster.operator.node_of(box)
-            await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)  # noqa: B023 - at once
+            await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)  # noqa: B023 - awaited immediately
         take_down(third, power=True)
         await until(cluster, lambda: one.is_leader() or other.is_leader())
 
@@ -161,10 +162,11 @@ def test_managers_that_got_each_others_addresses_are_known_there(seed: int) -> N
 @pytest.mark.parametrize(
     ("lone", "seed", "seconds"), [(False, 1, 0), (True, 1, 0), (True, 3, 0), (True, 1, 0.01)]
 )
-def test_a_promotion_goes_on_where_the_machine_is_now(lone: bool, seed: int, seconds: float) -> None:
-    """It lost power when it was a learner without a log, and came back with another address: the leader dialled
-    the old one, and it knew nobody. Then the old request made it a voter where it had been, and a lone manager
-    had no quorum any more; nor where it was a voter already, and did not know it."""
+def test_promotion_continues_after_address_change(lone: bool, seed: int, seconds: float) -> None:
+    """Regression: a learner without a log rebooted with a new address and knew no peers, while the leader
+    dialed the old address. The stale request then made it a voter there, which cost a single manager its
+    quorum. The same happened if it was already a voter without knowing it.
+    """
 
     async def scene(cluster: ClusterScenario) -> None:
         if lone:
@@ -184,7 +186,7 @@ def test_a_promotion_goes_on_where_the_machine_is_now(lone: bool, seed: int, sec
     play(scene, seed=seed)
 
 
-def test_a_lone_manager_without_network_goes_on_leading() -> None:
+def test_single_manager_leads_without_network() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         first = await alone(cluster)
         take_down(first, power=True)
@@ -197,8 +199,8 @@ def test_a_lone_manager_without_network_goes_on_leading() -> None:
 
 
 @pytest.mark.parametrize("name", ["m2", "w1"])
-def test_a_network_that_comes_late_with_another_address_is_noticed(name: str) -> None:
-    """The node stayed with its second interface, as that one was still there."""
+def test_late_network_with_new_address_is_detected(name: str) -> None:
+    """Regression: the node kept using its secondary interface, because that still existed."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines[name]
@@ -217,8 +219,10 @@ def test_a_network_that_comes_late_with_another_address_is_noticed(name: str) ->
     play(scene)
 
 
-def test_a_manager_is_where_the_others_see_it_not_where_its_old_address_was() -> None:
-    """It looked for the way to its own old address too, which is by the default route once the subnet is gone."""
+def test_manager_address_follows_route_to_peers() -> None:
+    """Regression: it also routed to its own old address, which uses the default route once that subnet is
+    gone.
+    """
 
     async def scene(cluster: ClusterScenario) -> None:
         for number, name in enumerate(("m2", "m1", "m3"), 1):
@@ -229,13 +233,13 @@ def test_a_manager_is_where_the_others_see_it_not_where_its_old_address_was() ->
             box.secondary_address = f"203.0.113.{number}"
             await asyncio.sleep(2)
             box.start()
-            await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)  # noqa: B023 - at once
+            await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)  # noqa: B023 - awaited immediately
 
     play(scene)
 
 
-def test_a_lone_manager_with_half_a_second_one_is_known_where_it_is() -> None:
-    """It waited to hand over to a machine that had died in the middle of its promotion."""
+def test_single_manager_with_dead_learner_updates_address() -> None:
+    """Regression: it waited to transfer leadership to a node that had died during promotion."""
 
     async def scene(cluster: ClusterScenario) -> None:
         first, worker = await alone(cluster), cluster.sim.machines["w1"]
@@ -250,14 +254,14 @@ def test_a_lone_manager_with_half_a_second_one_is_known_where_it_is() -> None:
         node = cluster.operator.node_of(first)
         await until(cluster, lambda: cluster.latest.nodes[node].manager_address == first.address)
         take_down(first, power=True)
-        first.change_address("192.168.0.1")  # where the worker looks for it
+        first.change_address("192.168.0.1")  # the address that the worker knows
         first.start()
 
     play(scene)
 
 
-def test_a_leader_needs_no_way_to_the_address_that_others_dial() -> None:
-    """Behind a router that translates and sends nothing back, its own node was down while it led."""
+def test_leader_needs_no_route_to_its_advertised_address() -> None:
+    """Regression: behind NAT without hairpinning, the leader's own node was marked down."""
 
     async def scene(cluster: ClusterScenario) -> None:
         first = await alone(cluster)
@@ -265,7 +269,7 @@ def test_a_leader_needs_no_way_to_the_address_that_others_dial() -> None:
         told = "198.51.100.7"
         heal = cluster.sim.net.partition(
             [first.host], [cluster.sim.machines["w1"].host]
-        )  # it is not to learn it
+        )  # keep the worker from learning the new address
         take_down(first, power=False)
         kept = record.load(SimDisk(first.storage))
         assert kept is not None
@@ -286,8 +290,8 @@ def test_a_leader_needs_no_way_to_the_address_that_others_dial() -> None:
     play(scene)
 
 
-def test_a_manager_that_moves_again_is_where_the_others_see_it() -> None:
-    """It went on telling its second address, which was still on an interface that leads nowhere."""
+def test_manager_survives_second_address_change() -> None:
+    """Regression: it kept advertising its previous address, which remained on an unreachable interface."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["m2"]
@@ -304,8 +308,10 @@ def test_a_manager_that_moves_again_is_where_the_others_see_it() -> None:
     play(scene)
 
 
-def test_a_lone_manager_goes_back_to_the_network_that_it_was_in() -> None:
-    """That came late, with another address, and nobody was there to say that the second interface is wrong."""
+def test_single_manager_returns_to_its_original_network() -> None:
+    """Regression: the network came up late with a new address, and no peer could rule out the secondary
+    interface.
+    """
 
     async def scene(cluster: ClusterScenario) -> None:
         first = await alone(cluster)
@@ -318,13 +324,13 @@ def test_a_lone_manager_goes_back_to_the_network_that_it_was_in() -> None:
         plug()
         await until(cluster, lambda: cluster.latest.nodes[node].manager_address == first.address, 60)
         take_down(first, power=True)
-        first.change_address("192.168.0.1")  # where the worker looks for it
+        first.change_address("192.168.0.1")  # the address that the worker knows
         first.start()
 
     play(scene)
 
 
-def test_a_worker_says_where_it_is() -> None:
+def test_worker_reports_current_address() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         take_down(box, power=False)

@@ -1,4 +1,4 @@
-"""The whole cluster under faults: it forms, keeps its promises, heals, and replays."""
+"""The cluster scenario under faults: formation, safety, convergence and deterministic replay."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def test_seeds_are_clean(seeds: range) -> None:
     "seed", [1566, 2077, 3095, 3288, 5169, 7069, 8969, 10402, 12181, 12338, 17003, 17065, 21895, 21957, 23015]
 )
 @pytest.mark.full
-def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
-    """What was wrong with the product has tests of its own, too: other dice show something else."""
+def test_regression_seeds_are_clean(seed: int) -> None:
+    """Seeds that failed in campaigns. Their bugs also have dedicated tests, as seeds shift with the code."""
     outcome = run_seed("cluster", seed)
     assert outcome.violation is None, f"{outcome.violation}"
 
@@ -32,24 +32,24 @@ def test_seeds_that_campaigns_found_broken_are_clean(seed: int) -> None:
     "options",
     [pytest.param(("--seeds", "1..6"), marks=pytest.mark.full), ("--seeds", "7..9", "--faults", "restart")],
 )
-def test_a_seed_replays_under_any_hash_seed(options: tuple[str, ...]) -> None:
+def test_replay_is_independent_of_hash_seed(options: tuple[str, ...]) -> None:
     assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
 
-def test_calm_water_makes_progress() -> None:
+def test_progress_without_faults() -> None:
     outcome = run_seed("cluster", 1, faults=[])
     assert outcome.violation is None
     assert outcome.acked > 20
 
 
-def test_a_lost_observation_is_made_again() -> None:
-    """Seed 0 left a node down for ever although it beat: its return could not be recorded at once."""
+def test_lost_observation_is_retried() -> None:
+    """Regression (seed 0): a heartbeating node stayed down because recording its return failed once."""
     assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"]).violation is None
     assert run_seed("cluster", 0).violation is None
 
 
-def test_who_is_killed_over_a_request_is_not_at_fault() -> None:
-    """A node that died in the middle of leaving was taken for one that crashed (seed 186, of another time)."""
+def test_kill_during_request_is_not_a_crash() -> None:
+    """Regression: a node killed while leaving was reported as having crashed."""
     stage = Simulation(1)
     stage.report_crash("w1", Killed())
     assert stage.violation is None
@@ -60,6 +60,6 @@ def test_who_is_killed_over_a_request_is_not_at_fault() -> None:
 
 @pytest.mark.parametrize("name", sorted(REGISTRY))
 @pytest.mark.full
-def test_every_fault_alone_is_survived(name: str) -> None:
+def test_survives_each_fault_alone(name: str) -> None:
     outcome = run_seed("cluster", 11, faults=[name])
     assert outcome.violation is None, f"{outcome.violation}"

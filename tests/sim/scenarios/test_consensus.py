@@ -1,4 +1,4 @@
-"""The log under faults: nothing acknowledged is lost, everybody agrees, every run replays."""
+"""The consensus scenario under faults: durability, agreement and deterministic replay."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_seeds_are_clean(seeds: range) -> None:
 
 
 @pytest.mark.slow
-def test_a_seed_replays_under_any_hash_seed() -> None:
+def test_replay_is_independent_of_hash_seed() -> None:
     options = ("--world", "consensus", "--seeds", "1..4")
     assert simulate(*options, hash_seed="1") == simulate(*options, hash_seed="2")
 
@@ -28,24 +28,24 @@ def test_seeds_differ_and_repeat() -> None:
     assert hashes[0] == hashes[2] != hashes[1]
 
 
-def test_calm_water_makes_progress() -> None:
+def test_progress_without_faults() -> None:
     outcome = run_seed("consensus", 3, faults=[])
     assert outcome.violation is None
     assert outcome.acked > 200
 
 
-def test_there_are_many_kinds_of_faults() -> None:
+def test_fault_count() -> None:
     assert len(REGISTRY) >= 25
 
 
-def test_a_violation_is_reported_with_its_replay(capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_report_includes_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--world", "consensus", "--seed", "0", "--bug", "acks-early"]) == 1
     printed = capsys.readouterr().out
     assert "BROKEN" in printed
     assert "replay: swarmpy sim --world consensus --seed 0 --bug acks-early --transcript" in printed
 
 
-def test_wrong_usage_is_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_arguments_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--faults", "gremlins"]) == 125
     assert main(["--bug", "none-such"]) == 125
     assert main(["--seeds", "7"]) == 125

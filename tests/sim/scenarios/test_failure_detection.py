@@ -1,4 +1,4 @@
-"""Nodes that fall silent: a machine that is gone is replaced soon, one that is there is waited for."""
+"""Failure detection: a dead host is marked down quickly, and a reachable one is given more time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def becomes(cluster: ClusterScenario, node_id: str, state: NodeState, seco
 
 
 @pytest.mark.parametrize("name", ["w1", "m1"])
-def test_a_killed_daemon_that_is_slow_to_start_costs_no_task(name: str) -> None:
+def test_slow_daemon_restart_keeps_tasks(name: str) -> None:
     async def scene(cluster: ClusterScenario) -> None:
         before, box = await tasks_of(cluster, 8), cluster.sim.machines[name]
         take_down(box, power=False)
@@ -35,7 +35,7 @@ def test_a_killed_daemon_that_is_slow_to_start_costs_no_task(name: str) -> None:
     play(scene)
 
 
-def test_a_killed_daemon_that_stays_away_is_missed() -> None:
+def test_killed_daemon_is_marked_down() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         node_id = cluster.operator.node_of(box)
@@ -46,7 +46,7 @@ def test_a_killed_daemon_that_stays_away_is_missed() -> None:
     play(scene)
 
 
-def test_a_machine_that_dies_is_down_as_soon_however_often_it_was_cut_off_before() -> None:
+def test_past_partitions_do_not_delay_detection() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         node_id = cluster.operator.node_of(box)
@@ -82,7 +82,7 @@ async def seconds_until_down(cluster: ClusterScenario, node_id: str) -> float:
     return cluster.sim.loop.now - started
 
 
-def test_a_machine_is_asked_in_time_though_the_log_is_slow() -> None:
+def test_probe_is_timely_despite_slow_commits() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box, loop = cluster.sim.machines["w1"], cluster.sim.loop
         await tasks_of(cluster, 8)
@@ -94,8 +94,8 @@ def test_a_machine_is_asked_in_time_though_the_log_is_slow() -> None:
     play(scene)
 
 
-def test_the_old_leaders_machine_is_asked_in_time_after_a_long_election() -> None:
-    """Its silence is counted from its last word, so its time is almost over when anybody leads."""
+def test_old_leader_is_probed_in_time_after_long_election() -> None:
+    """Its timeout runs from its last message, so it has almost expired when a new leader is elected."""
 
     async def scene(cluster: ClusterScenario) -> None:
         await asyncio.sleep(RESTART_GRACE / SECOND)

@@ -1,4 +1,4 @@
-"""Another heartbeat period, for nodes that have their sessions already."""
+"""Changing the heartbeat period while nodes have open sessions."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ from tests.sim.scenarios.test_membership import play
 
 
 @pytest.mark.parametrize("older", [False, True], ids=["agents-of-today", "older-agents"])
-def test_another_period_reaches_sessions_and_costs_no_node(
+def test_period_change_reaches_sessions_without_marking_nodes_down(
     monkeypatch: pytest.MonkeyPatch, older: bool
 ) -> None:
-    """Nodes kept the pace of their welcome: after a minute was taken back, a silent one was missed after 24 s.
-    Older agents still keep it, and are judged by it."""
+    """Regression: sessions kept their initial period, so detection took 24 s after a 60 s period was
+    reverted. Older agents still keep their initial period, and their timeout is based on it.
+    """
     hear, take, beats = Dispatcher._handle_message, Session._handle, list[Dispatcher]()
 
     async def count(dispatcher: Dispatcher, session, message: m.AgentMessage | None) -> None:
@@ -55,6 +56,6 @@ def test_another_period_reaches_sessions_and_costs_no_node(
             beats.clear()
             await asyncio.sleep(kept)
             assert 4 <= len(beats) / len(before) <= 6
-        assert list(cluster.latest_state().nodes) == before, "none was missed, not for a moment"
+        assert list(cluster.latest_state().nodes) == before, "no node may be marked down, even briefly"
 
     play(scene)

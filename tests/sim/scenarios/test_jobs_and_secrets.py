@@ -1,4 +1,4 @@
-"""A job with a secret, on whole nodes in virtual time, while the leader fails."""
+"""A job with a secret, in a simulated cluster whose leader fails."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""The membership under faults: each scene is played in a whole simulated cluster and must end at rest."""
+"""Membership changes under faults, as scripted scenarios that must converge afterwards."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FAULTS = ("join-worker", "join-manager", "crash-joining", "promote", "demote", "
 
 
 def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
-    """Form a cluster, play the scene, and see that everything comes to rest."""
+    """Form a cluster, run `scene`, and assert that the cluster converges."""
     cluster = ClusterScenario(seed, workers=workers, faults=[])
 
     async def main() -> None:
@@ -42,7 +42,7 @@ def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
         tidying.cancel()
         cluster.run_final_checks()
 
-    cluster.main = main  # type: ignore[method-assign]  # this scene instead of chance
+    cluster.main = main  # type: ignore[method-assign]  # replaces the random workload
     with quiet_logs():
         outcome = cluster.run()
     assert outcome.violation is None, outcome.violation
@@ -50,21 +50,21 @@ def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
 
 
 async def until(cluster: ClusterScenario, condition: Callable[[], bool], seconds: float = 30.0) -> None:
-    """Return once the condition holds."""
+    """Wait until `condition` holds."""
     end = cluster.sim.loop.now + seconds
     while not condition():
-        assert cluster.sim.loop.now < end, "it does not happen in time"
+        assert cluster.sim.loop.now < end, "timed out waiting for the condition"
         await asyncio.sleep(0.1)
 
 
 def roles(cluster: ClusterScenario, box: SimMachine) -> list[RaftRole]:
-    """What the machine's manager is to the log; none where it has no manager."""
+    """Return the machine's Raft role in a list, which is empty if it runs no manager."""
     log = cluster.log_of(box)
     return [log.status().role] if log else []
 
 
 async def make(cluster: ClusterScenario, box: SimMachine, role: str) -> None:
-    """Have the machine's node be wanted so, whichever manager it takes."""
+    """Set the node's desired role, retrying until a manager accepts it."""
     node_id = cluster.operator.node_of(box)
     while cluster.latest_state().nodes[node_id].view.role != role:
         await cluster.operator.set_role(node_id, role)
@@ -72,17 +72,17 @@ async def make(cluster: ClusterScenario, box: SimMachine, role: str) -> None:
 
 
 def is_worker(cluster: ClusterScenario, box: SimMachine) -> bool:
-    """Whether the machine's node has become a worker and runs no manager."""
+    """Whether the machine runs no manager."""
     return cluster.state_of(box) is None
 
 
-def test_changes_of_the_membership_alone_are_survived() -> None:
+def test_survives_membership_faults() -> None:
     broken = first_violation("cluster", range(3), faults=FAULTS)
     assert broken is None, f"seed {broken.seed}: {broken.violation}"
 
 
-def test_without_its_memory_an_agent_finds_the_managers_of_today() -> None:
-    """It went back to those that there were when it joined, although all of them may be gone since."""
+def test_agent_without_local_state_finds_current_managers() -> None:
+    """Regression: it fell back to the managers from when it joined, which may all be gone."""
 
     async def scene(cluster: ClusterScenario) -> None:
         first, worker = cluster.sim.machines["m1"], cluster.sim.machines["w1"]
@@ -94,17 +94,18 @@ def test_without_its_memory_an_agent_finds_the_managers_of_today() -> None:
     play(scene)
 
 
-def test_a_seat_that_could_not_be_given_up_keeps_nobody_from_the_next(
+def test_promotion_after_incomplete_demotion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Demoted while its disk was full, and promoted again before there was room: its log was gone, its record
-    still said that there was one, and it never became a manager again."""
+    """Regression: a node was demoted and promoted again while its disk was full. Its log was deleted but its
+    record still listed one, so it never became a manager again.
+    """
     write, refused = SimDisk.replace, list[str]()
 
     def replace(disk: SimDisk, path: str, data: bytes | bytearray) -> None:
         if path == record.FILE and full:
             refused.append(path)
-            raise OSError("no room")
+            raise OSError("disk full")
         write(disk, path, data)
 
     monkeypatch.setattr(SimDisk, "replace", replace)
@@ -126,8 +127,8 @@ def test_a_seat_that_could_not_be_given_up_keeps_nobody_from_the_next(
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_who_was_demoted_and_promoted_meanwhile_gets_another_seat(full: bool) -> None:
-    """It came back with the certificate of a manager, a seat that is never given again, and nothing to do."""
+def test_missed_demotion_and_promotion_yields_new_member_id(full: bool) -> None:
+    """Regression: the node came back with a manager certificate and a removed member ID, and stayed idle."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["m3"]
@@ -148,17 +149,17 @@ def test_who_was_demoted_and_promoted_meanwhile_gets_another_seat(full: bool) ->
     play(scene)
 
 
-def test_a_log_that_could_not_start_at_once_is_remembered_before_its_seat_is_taken(
+def test_log_is_recorded_before_joining_after_failed_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without that the node would take part again, and vote again, once its journal was lost."""
+    """Otherwise the node could rejoin and vote twice after losing its journal."""
     start, failed = RaftLog.start, list[str]()
 
     async def start_later(log: Any) -> None:
         if not failed:
             failed.append("once")
-            log.failure = "no room"
-            raise OSError("no room")
+            log.failure = "disk full"
+            raise OSError("disk full")
         await start(log)
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -172,8 +173,8 @@ def test_a_log_that_could_not_start_at_once_is_remembered_before_its_seat_is_tak
     play(scene)
 
 
-def test_a_promotion_that_takes_long_holds_up_no_demotion(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While one was to become a manager, and had not heard the whole log, everybody's seat stayed as it was."""
+def test_slow_promotion_does_not_block_demotion(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: no membership change proceeded while a learner was catching up."""
     caught_up = Core.is_caught_up
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -193,8 +194,8 @@ def test_a_promotion_that_takes_long_holds_up_no_demotion(monkeypatch: pytest.Mo
     play(scene)
 
 
-def test_a_demotion_in_the_middle_of_a_promotion_leaves_no_seat(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The seat was added between the look for seats to take away and the change of the role."""
+def test_demotion_during_promotion_leaves_no_raft_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: the member was added between the scan for members to remove and the role change."""
     add, begun = RaftLog.add_member, list[str]()
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -218,8 +219,8 @@ def test_a_demotion_in_the_middle_of_a_promotion_leaves_no_seat(monkeypatch: pyt
     play(scene)
 
 
-def test_a_demotion_that_is_taken_back_in_time_costs_no_seat(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It had waited while another node got its seat, and was carried out all the same."""
+def test_reverted_demotion_keeps_raft_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: a demotion queued behind another node's promotion ran although it had been reverted."""
     add, held = RaftLog.add_member, list[str]()
 
     async def late(log: RaftLog, member: RaftMember, *, timeout: float = 30.0) -> None:
@@ -246,8 +247,8 @@ def test_a_demotion_that_is_taken_back_in_time_costs_no_seat(monkeypatch: pytest
     play(scene)
 
 
-def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> None:
-    """A node that reached no manager for a while asked for the certificate of a worker without end."""
+def test_reverted_role_change_is_not_awaited() -> None:
+    """Regression: a node that briefly reached no manager kept requesting a worker certificate."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["m3"]
@@ -255,7 +256,7 @@ def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> Non
         renew = member._renewal.renew
 
         async def later() -> None:
-            raise TransportError("no manager answers")
+            raise TransportError("no manager is reachable")
 
         member._renewal.renew = later
         await make(cluster, box, "worker")
@@ -268,8 +269,8 @@ def test_a_role_that_changes_back_before_it_was_taken_is_not_waited_for() -> Non
     play(scene)
 
 
-def test_who_leaves_in_the_middle_of_a_promotion_leaves_no_manager_behind() -> None:
-    """One that had started, and was not written down yet, went on beside the next."""
+def test_stop_during_promotion_leaves_no_manager_running() -> None:
+    """Regression: a manager that had started but was not yet recorded kept running beside the next one."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
@@ -294,8 +295,8 @@ def test_who_leaves_in_the_middle_of_a_promotion_leaves_no_manager_behind() -> N
     play(scene)
 
 
-def test_a_log_that_is_stopped_refuses_who_waits_for_it() -> None:
-    """Stopping the log of a demoted manager cancelled the requests that were under way there."""
+def test_stopped_log_fails_waiters_with_error() -> None:
+    """Regression: stopping a demoted manager's log cancelled the requests in progress."""
     seen: list[BaseException | None] = []
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -313,8 +314,8 @@ def test_a_log_that_is_stopped_refuses_who_waits_for_it() -> None:
     assert isinstance(seen[0], RaftError)
 
 
-def test_a_demoted_manager_is_refused_what_is_for_managers() -> None:
-    """Its certificate still says manager until it is renewed: the leader knows better."""
+def test_demoted_manager_is_denied_manager_rpcs() -> None:
+    """Its certificate keeps the manager role until renewal, so the leader must check the cluster state."""
     answers: list[tuple[str, str]] = []
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -341,9 +342,10 @@ def test_a_demoted_manager_is_refused_what_is_for_managers() -> None:
     [("node.json", 0.3), ("node.json", 0.97), ("pki/identity.sealed", 0.5), ("raft/journal/", 0.1),
      ("raft/journal/", 0.5), ("agent/tasks", 0.5)],
 )  # fmt: skip
-def test_a_rotten_bit_is_never_served(wanted: str, share: float) -> None:
-    """It is refused with a sentence that says the way back, or, in a mere memory, done without; the other
-    managers go on, and an empty disk and a join bring the machine back."""
+def test_corrupt_data_is_never_served(wanted: str, share: float) -> None:
+    """The node refuses to start with recovery advice, or discards the file if it is only a cache. The other
+    managers continue, and the machine recovers by rejoining with an empty disk.
+    """
     said: list[str] = []
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -363,19 +365,19 @@ def test_a_rotten_bit_is_never_served(wanted: str, share: float) -> None:
     cluster = play(scene)
     if wanted == "agent/tasks":
         assert said == [""]
-    elif wanted != "raft/journal/" or said != [""]:  # padding that nothing reads may rot unseen
+    elif wanted != "raft/journal/" or said != [""]:  # corruption in unread padding may go undetected
         assert "join" in said[0]
         assert cluster.sim.machines["m2"].storage.generation == 1
 
 
-def test_a_paused_node_holds_up_no_update() -> None:
-    """Seed 1: a node was paused when the update of a global service had begun on it, and all others waited."""
+def test_paused_node_does_not_block_update() -> None:
+    """Regression (seed 1): pausing a node during its part of a global service update blocked all others."""
     broken = first_violation("cluster", [1])
     assert broken is None, f"{broken.violation}"
 
 
 async def tasks_of(cluster: ClusterScenario, replicas: int) -> dict[str, str]:
-    """Create a service, if there is none; its running tasks and their nodes, once there are so many."""
+    """Create a service if needed, wait for `replicas` running tasks, and return their node IDs by task ID."""
     if not cluster.latest.services.rows:
         spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}}
         made = json.dumps({**spec, "Mode": {"Replicated": {"Replicas": replicas}}})
@@ -390,8 +392,8 @@ async def tasks_of(cluster: ClusterScenario, replicas: int) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["w1", "m1"])
-def test_a_daemon_that_says_that_it_restarts_may_be_away_for_half_a_minute(name: str) -> None:
-    """The leader itself, too. One that says nothing is down after 10 s, and its tasks run elsewhere."""
+def test_announced_restart_gets_30_second_grace(name: str) -> None:
+    """This includes the leader. Without the announcement, a node is down after 10 s and its tasks move."""
 
     async def scene(cluster: ClusterScenario) -> None:
         before = await tasks_of(cluster, 8)
@@ -410,7 +412,7 @@ def test_a_daemon_that_says_that_it_restarts_may_be_away_for_half_a_minute(name:
 
 
 @pytest.mark.parametrize("dead", ["m1", "m2", "m3"])
-def test_a_dead_manager_silences_no_farewell(dead: str) -> None:
+def test_restart_announcement_survives_dead_manager(dead: str) -> None:
     async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
         take_down(cluster.sim.machines[dead], power=True)
@@ -423,7 +425,7 @@ def test_a_dead_manager_silences_no_farewell(dead: str) -> None:
     play(scene)
 
 
-def test_a_daemon_that_does_not_come_back_from_its_restart_is_missed() -> None:
+def test_node_is_down_after_restart_grace_expires() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
         lost = cluster.operator.node_of(cluster.sim.machines["w1"])
@@ -434,7 +436,7 @@ def test_a_daemon_that_does_not_come_back_from_its_restart_is_missed() -> None:
     play(scene)
 
 
-def test_a_machine_that_shuts_down_is_missed_at_once() -> None:
+def test_host_shutdown_marks_node_down_immediately() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         await tasks_of(cluster, 8)
         box = cluster.sim.machines["w1"]
@@ -453,8 +455,8 @@ def test_a_machine_that_shuts_down_is_missed_at_once() -> None:
 
 
 @pytest.mark.parametrize(("name", "seat"), [("m3", ".2"), ("w1", ".1")])
-def test_a_disk_that_was_put_back_costs_a_manager_its_log_and_not_its_vote(name: str, seat: str) -> None:
-    """It took the seat that it had had since, a voter's, with an empty log: the leader counted it for ever."""
+def test_restored_disk_rejoins_with_new_member_id(name: str, seat: str) -> None:
+    """Regression: it reused a later voter ID with an empty log, and the leader counted it indefinitely."""
 
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines[name]
@@ -487,12 +489,12 @@ def test_a_disk_that_was_put_back_costs_a_manager_its_log_and_not_its_vote(name:
     play(scene)
 
 
-def test_a_lone_leader_commits_a_member_only_when_its_disk_has_it() -> None:
+def test_single_leader_persists_new_member_before_commit() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         first, *others = (cluster.sim.machines[name] for name in ("m1", "m2", "m3"))
         for box in others:
             await make(cluster, box, "worker")
-            await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - at once
+            await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
         node = cluster.operator.node_of(others[0])
         cluster.operator.spawn(cluster.operator.set_role(node, "manager"))
         log = cluster.log_of(first)
@@ -507,16 +509,16 @@ def test_a_lone_leader_commits_a_member_only_when_its_disk_has_it() -> None:
 
 @pytest.mark.parametrize("seconds", [0, 0.001, 0.002, 0.005])
 @pytest.mark.parametrize("power", [True, False])
-def test_a_second_manager_that_dies_as_it_gets_its_vote_has_it_when_it_is_back(
-    seconds: float, power: bool
-) -> None:
-    """The first one waited for that vote, and its log did not say that it has one: neither led any more."""
+def test_second_manager_recovers_from_crash_while_becoming_voter(seconds: float, power: bool) -> None:
+    """Regression: the first manager needed its vote, but its own log did not list it as a voter, so neither
+    could be elected.
+    """
 
     async def scene(cluster: ClusterScenario) -> None:
         for name in ("m2", "m3"):
             box = cluster.sim.machines[name]
             await make(cluster, box, "worker")
-            await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - at once
+            await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
         box = cluster.sim.machines["w1"]
         cluster.operator.spawn(cluster.operator.set_role(cluster.operator.node_of(box), "manager"))
         log = cluster.log_of(cluster.sim.machines["m1"])

@@ -1,4 +1,4 @@
-"""Networks in the whole cluster: the oracle really asks, and what the campaign found stays mended."""
+"""Networking in the cluster scenario: checker coverage and regression seeds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FABRIC = sorted(name for name, one in REGISTRY.items() if one.group == "fabric")
 
 
 @pytest.mark.full
-def test_requests_are_asked_and_answered() -> None:
+def test_connectivity_checks_are_exercised() -> None:
     clusters = [ClusterScenario(seed, workers=2, duration=30.0, faults=[]) for seed in (10, 15, 16)]
     for cluster in clusters:
         with quiet_logs():
@@ -26,7 +26,7 @@ def test_requests_are_asked_and_answered() -> None:
     assert sum(cluster.network_checker.late_listeners for cluster in clusters) > 3
 
 
-def test_all_that_befalls_networks_together_is_survived() -> None:
+def test_survives_all_data_plane_faults() -> None:
     broken = first_violation("cluster", range(3), faults=FABRIC)
     assert broken is None, f"seed {broken.seed}: {broken.violation}"
 
@@ -34,13 +34,13 @@ def test_all_that_befalls_networks_together_is_survived() -> None:
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
-        (3, ["kernel-refuses"]),  # a mesh whose last change was refused stayed for ever
-        (4, ["address-change"]),  # a worker with another address was sent frames at the old one for ever
-        (9, ["address-change"]),  # and without any network it did not remove the links of the last one
-        (17, None),  # the same with a manager that had been demoted
-        (590, ["drift"]),  # a busy node never looked at what others did to its links
+        (3, ["kernel-refuses"]),  # the routing mesh stayed stale after a failed change
+        (4, ["address-change"]),  # frames kept going to a worker's old address
+        (9, ["address-change"]),  # a node without networks kept the links of its last one
+        (17, None),  # the same, on a demoted manager
+        (590, ["drift"]),  # a busy node never checked its links for drift
     ],
 )
-def test_found_and_mended(seed: int, faults: list[str] | None) -> None:
+def test_regression_seeds(seed: int, faults: list[str] | None) -> None:
     broken = first_violation("cluster", [seed], faults=faults)
     assert broken is None, str(broken.violation)

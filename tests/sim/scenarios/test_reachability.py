@@ -1,5 +1,4 @@
-"""Managers that reach others and are not reached themselves: scenes in a whole simulated cluster, which must end at
-rest."""
+"""Managers with outbound but no inbound connectivity, as scripted scenarios that must converge."""
 
 from __future__ import annotations
 
@@ -21,19 +20,19 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("again", [False, True])
-def test_a_manager_that_nobody_reaches_at_its_address_gets_no_seat_there(again: bool) -> None:
+def test_unreachable_manager_does_not_join_raft(again: bool) -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         box.secondary_address, box.unplugged = (
             "203.0.113.1",
             True,
-        )  # it reaches the others, they do not reach it
+        )  # outbound connections work, inbound ones do not
         take_down(box, power=False)
         box.start()
         await until(cluster, lambda: bool(box.program_state.get("joined")))
         await cluster.operator.set_role(cluster.operator.node_of(box), "manager")
         view = box.program_state["node"].view
-        await until(cluster, lambda: "do not reach this one at its address 203.0.113.1:2377" in view().error)
+        await until(cluster, lambda: "other managers cannot connect to 203.0.113.1:2377" in view().error)
         assert not any("203.0.113" in address for address in known(cluster))
         if again:
             await make(cluster, box, "worker")
@@ -46,8 +45,8 @@ def test_a_manager_that_nobody_reaches_at_its_address_gets_no_seat_there(again: 
     play(scene)
 
 
-def test_leaders_that_nobody_reaches_do_not_hand_over_to_each_other_for_ever() -> None:
-    """All sit behind addresses that are translated since they joined: 43 leaders in 150 s."""
+def test_unreachable_leaders_do_not_transfer_endlessly() -> None:
+    """Regression: with all managers moved behind NAT after joining, there were 43 leaders in 150 s."""
 
     async def scene(cluster: ClusterScenario) -> None:
         boxes = [cluster.sim.machines[name] for name in ("m1", "m2", "m3")]
@@ -62,10 +61,10 @@ def test_leaders_that_nobody_reaches_do_not_hand_over_to_each_other_for_ever() -
     play(scene)
 
 
-def test_managers_that_reach_only_one_other_each_change_leaders_ever_more_rarely(
+def test_leadership_transfers_back_off_in_ring_topology(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The pause was never kept, since the one that had handed over did not lead any more: 18 leaders in 450 s."""
+    """Regression: the backoff was lost with each transfer, which gave 18 leaders in 450 s."""
     listener = SimTransport._find_server
 
     async def scene(cluster: ClusterScenario) -> None:
@@ -89,7 +88,7 @@ def test_managers_that_reach_only_one_other_each_change_leaders_ever_more_rarely
 
 
 def shut(patches: pytest.MonkeyPatch, boxes: Collection[SimMachine]) -> None:
-    """A firewall on these machines lets in nothing new; what is open goes on."""
+    """Block new inbound connections to these machines. Established ones keep working."""
     listener = SimTransport._find_server
 
     def closed(transport: SimTransport, address: str, answer: asyncio.Future[object]) -> SimTransport | None:
@@ -100,10 +99,10 @@ def shut(patches: pytest.MonkeyPatch, boxes: Collection[SimMachine]) -> None:
 
 
 @pytest.mark.parametrize("others", [0, 1])
-def test_a_leader_whose_port_is_shut_hands_over_to_one_that_is_reached(
+def test_firewalled_leader_transfers_to_reachable_manager(
     monkeypatch: pytest.MonkeyPatch, others: int
 ) -> None:
-    """The log went on over the connections that this manager had opened itself, it led, and no node had a leader."""
+    """Regression: it stayed leader over its outbound Raft connections, but no node could reach it."""
 
     async def scene(cluster: ClusterScenario) -> None:
         managers = sorted(
@@ -114,7 +113,7 @@ def test_a_leader_whose_port_is_shut_hands_over_to_one_that_is_reached(
         await until(cluster, lambda: any(box.is_leader() for box in managers[: 2 - others]), 40)
         before = len(cluster.raft_checker.leaders)
         await asyncio.sleep(100)
-        assert len(cluster.raft_checker.leaders) == before, "it stays with that one"
+        assert len(cluster.raft_checker.leaders) == before, "leadership must be stable"
         assert {node.status.state for node in cluster.latest.nodes} == {NodeState.READY}
         monkeypatch.undo()
 
@@ -122,8 +121,8 @@ def test_a_leader_whose_port_is_shut_hands_over_to_one_that_is_reached(
 
 
 @pytest.mark.parametrize("dead", [0, 1])
-def test_a_leader_that_is_reached_goes_on_leading(monkeypatch: pytest.MonkeyPatch, dead: int) -> None:
-    """The others are not, and it took that for its own fault: every minute one led whom no node reached."""
+def test_reachable_leader_keeps_leadership(monkeypatch: pytest.MonkeyPatch, dead: int) -> None:
+    """Regression: it blamed itself for unreachable peers, and transferred leadership to one every minute."""
 
     async def scene(cluster: ClusterScenario) -> None:
         managers = [cluster.sim.machines[name] for name in ("m1", "m2", "m3")]
@@ -141,10 +140,10 @@ def test_a_leader_that_is_reached_goes_on_leading(monkeypatch: pytest.MonkeyPatc
     play(scene)
 
 
-def test_a_leader_that_nobody_reaches_hands_over_to_one_whose_log_goes_on(
+def test_unreachable_leader_transfers_to_manager_with_working_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The other one's disk was full, it answered all the same, and was to take over again and again."""
+    """Regression: a manager with a full disk still responded, and was repeatedly chosen as the target."""
 
     async def scene(cluster: ClusterScenario) -> None:
         managers = [cluster.sim.machines[name] for name in ("m1", "m2", "m3")]

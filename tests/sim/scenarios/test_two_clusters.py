@@ -1,8 +1,7 @@
-"""Two clusters that were one meet again: `init --force-new-cluster` on a manager that was only cut off.
+"""Split brain: `init --force-new-cluster` on a partitioned manager, after which the partition heals.
 
-Each scene is played in a whole simulated cluster. Two histories contradict each other, so the invariants of
-one cluster do not hold here; what has to hold is that nobody loses what only the other side knew without an
-operator's word.
+The two histories conflict, so single-cluster invariants do not apply. Instead, data that only one side has
+must not be lost without an operator's action.
 """
 
 from __future__ import annotations
@@ -28,75 +27,75 @@ pytestmark = pytest.mark.slow
 
 
 class Meeting:
-    """Machines m1, m2, w1 go on without m3, which begins anew with what it knows; then they meet."""
+    """Partitions m3 from m1, m2 and w1, forces a new cluster on it, and reconnects the two sides."""
 
     def __init__(self, cluster: ClusterScenario) -> None:
         self.cluster = cluster
-        self.boxes = cluster.sim.machines
+        self.machines = cluster.sim.machines
         self._heal: Callable[[], None] = lambda: None
 
-    def cut_off(self) -> None:
-        """Nobody hears m3 any more, nor does it hear them."""
-        rest = [box.host for box in self.boxes.values() if box.name != "m3"]
-        self._heal = self.cluster.sim.net.partition([self.boxes["m3"].host], rest)
+    def partition(self) -> None:
+        """Isolate m3 from all other machines."""
+        rest = [machine.host for machine in self.machines.values() if machine.name != "m3"]
+        self._heal = self.cluster.sim.net.partition([self.machines["m3"].host], rest)
 
-    async def begin_anew(self, name: str = "m3") -> None:
-        """`init --force-new-cluster` there."""
-        box = self.boxes[name]
+    async def force_new_cluster(self, name: str = "m3") -> None:
+        """Run `init --force-new-cluster` on the named machine."""
+        machine = self.machines[name]
 
         async def work() -> str:
-            await box.program_state["node"]._member.force_new_cluster()
+            await machine.program_state["node"]._member.force_new_cluster()
             return ""
 
-        assert await self.cluster.operator.run_on(box, work(), "begins anew")
-        await until(self.cluster, box.is_leader)
+        assert await self.cluster.operator.run_on(machine, work(), "force new cluster")
+        await until(self.cluster, machine.is_leader)
 
-    async def meet(self) -> None:
-        """The network heals; the others' daemons restart, so that all of them look for a leader."""
+    async def reconnect(self) -> None:
+        """Heal the partition and restart the other daemons, so that they all look for a leader."""
         self._heal()
-        for box in list(self.boxes.values()):
-            if box.name != "m3":
-                box.kill()
-                box.start()
+        for machine in list(self.machines.values()):
+            if machine.name != "m3":
+                machine.kill()
+                machine.start()
         await asyncio.sleep(30)
 
     def member_id(self, name: str) -> tuple[int, bool, bool]:
-        """What the machine remembers of its seat, and whether its log is there."""
+        """Return the member's recorded generation and `has_log` flag, and whether its journal exists."""
         kept = self.member(name).record
-        journal = any(path.startswith("raft/journal/") for path in self.boxes[name].storage.live)
+        journal = any(path.startswith("raft/journal/") for path in self.machines[name].storage.live)
         return kept.generation, kept.has_log, journal
 
     def member(self, name: str) -> Any:
-        return self.boxes[name].program_state["node"]._member
+        return self.machines[name].program_state["node"]._member
 
-    async def say(self, name: str, role: str) -> None:
-        """An operator of the new cluster gives the machine's node a role there."""
-        control, node_id = self.cluster.control(self.boxes["m3"]), self.member(name).record.node_id
+    async def set_role(self, name: str, role: str) -> None:
+        """Set the named machine's role in the new cluster."""
+        control, node_id = self.cluster.control(self.machines["m3"]), self.member(name).record.node_id
         assert control is not None
         node = (await control.read_state()).nodes[node_id]
         spec = json.dumps({**json.loads(node.spec), "Role": role})
         command: AnyCommand = UpdateNode(node=node.id, version=node.version, spec=spec)
         await control.submit(command)
 
-    async def seated_anew(self, name: str) -> None:
-        """The machine's manager takes part in the new cluster's log."""
-        mine = self.cluster.log_of(self.boxes["m3"])
+    async def wait_for_voter(self, name: str) -> None:
+        """Wait until the named machine is a voter in the new cluster."""
+        mine = self.cluster.log_of(self.machines["m3"])
         assert mine is not None
 
-        def seated() -> bool:
+        def is_voter() -> bool:
             voters = {member.id for member in mine.status().members if member.voter}
-            return roles(self.cluster, self.boxes[name]) == [RaftRole.FOLLOWER] and len(voters) == 2
+            return roles(self.cluster, self.machines[name]) == [RaftRole.FOLLOWER] and len(voters) == 2
 
-        await until(self.cluster, seated, 60)
+        await until(self.cluster, is_voter, 60)
 
 
 def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> None:
-    """Form a cluster and play the scene; only what no honest program does ends it early."""
+    """Form a cluster and run `scene`. Only crashes count as violations."""
     cluster = ClusterScenario(1, workers=workers, faults=[])
     violate = cluster.sim.report_violation
     finished = list[bool]()
 
-    def judge(rule: str, message: str) -> None:
+    def report_crashes(rule: str, message: str) -> None:
         if rule == "no-crash":
             violate(rule, message)
 
@@ -105,8 +104,8 @@ def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> No
         await scene(Meeting(cluster))
         finished.append(True)
 
-    cluster.sim.report_violation = judge  # type: ignore[method-assign]  # see the file's charter
-    cluster.main = main  # type: ignore[method-assign]  # this scene instead of chance
+    cluster.sim.report_violation = report_crashes  # type: ignore[method-assign]  # see the module docstring
+    cluster.main = main  # type: ignore[method-assign]  # replaces the random workload
     with quiet_logs():
         outcome = cluster.run()
     assert outcome.violation is None, outcome.violation
@@ -114,68 +113,71 @@ def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> No
 
 
 @pytest.mark.parametrize("known", [False, True])
-def test_a_manager_promoted_after_the_cut_keeps_its_log(known: bool) -> None:
-    """The new cluster took it for a worker, and it forgot its log. `known`: the new cluster had heard of the
-    promotion, and not of the seat: it would have put the log of another history among its own."""
+def test_manager_promoted_after_partition_keeps_its_log(known: bool) -> None:
+    """Regression: the new cluster treated it as a worker, and it deleted its log. With `known`, the new
+    cluster has seen the promotion but not the Raft membership, and would have mixed the two histories.
+    """
 
-    async def scene(meeting: Meeting) -> None:
-        cluster, box = meeting.cluster, meeting.boxes["w1"]
+    async def scene(split: Meeting) -> None:
+        cluster, machine = split.cluster, split.machines["w1"]
         if known:
-            meeting.member("w1")._raft_member._request_join = _never
-            await make(cluster, box, "manager")
-            heard = meeting.member("w1").record.node_id
-            await until(cluster, lambda: _state(meeting, "m3").nodes[heard].role is Role.MANAGER)
+            split.member("w1")._raft_member._request_join = _never
+            await make(cluster, machine, "manager")
+            heard = split.member("w1").record.node_id
+            await until(cluster, lambda: _state(split, "m3").nodes[heard].role is Role.MANAGER)
             await asyncio.sleep(1)
-        meeting.cut_off()
+        split.partition()
         if known:
-            meeting.member("w1")._raft_member._request_join = meeting.member("w1")._request_membership
+            split.member("w1")._raft_member._request_join = split.member("w1")._request_membership
         else:
-            await make(cluster, box, "manager")
-        await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
-        await meeting.begin_anew()
-        await meeting.meet()
-        assert meeting.member_id("w1") == (0, True, True)
-        assert "--force-new-cluster" in meeting.member("w1").problem
-        voters = meeting.cluster.log_of(meeting.boxes["m3"]).status().members  # type: ignore[union-attr]
+            await make(cluster, machine, "manager")
+        await until(cluster, lambda: roles(cluster, machine) == [RaftRole.FOLLOWER])
+        await split.force_new_cluster()
+        await split.reconnect()
+        assert split.member_id("w1") == (0, True, True)
+        assert "--force-new-cluster" in split.member("w1").problem
+        voters = split.cluster.log_of(split.machines["m3"]).status().members  # type: ignore[union-attr]
         assert len(voters) == 1
 
         if known:
-            await meeting.say("w1", "worker")
-            await until(cluster, lambda: meeting.member("w1").record.generation == 1)
-        await meeting.say("w1", "manager")
-        await meeting.seated_anew("w1")
-        assert not meeting.member("w1").problem
+            await split.set_role("w1", "worker")
+            await until(cluster, lambda: split.member("w1").record.generation == 1)
+        await split.set_role("w1", "manager")
+        await split.wait_for_voter("w1")
+        assert not split.member("w1").problem
 
     play(scene)
 
 
-def test_a_manager_that_lost_its_seat_says_so() -> None:
-    async def scene(meeting: Meeting) -> None:
-        meeting.cut_off()
-        await meeting.begin_anew()
-        await meeting.meet()
-        assert meeting.member_id("m1") == (0, True, True)
-        assert "--force-new-cluster" in meeting.member("m1").problem
-        await meeting.say("m1", "worker")
-        await until(meeting.cluster, lambda: meeting.member("m1").record.generation == 1)
-        await meeting.say("m1", "manager")
-        await meeting.seated_anew("m1")
+def test_manager_excluded_by_new_cluster_reports_problem() -> None:
+    async def scene(split: Meeting) -> None:
+        split.partition()
+        await split.force_new_cluster()
+        await split.reconnect()
+        assert split.member_id("m1") == (0, True, True)
+        assert "--force-new-cluster" in split.member("m1").problem
+        await split.set_role("m1", "worker")
+        await until(split.cluster, lambda: split.member("m1").record.generation == 1)
+        await split.set_role("m1", "manager")
+        await split.wait_for_voter("m1")
 
     play(scene)
 
 
-def test_an_old_wish_that_is_carried_out_late_is_no_new_word(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The promotion was asked for before the cut, and the new cluster came to it after it: it took itself for the
-    one that had promoted the node, which forgot what it had learned as a manager of the others."""
+def test_delayed_promotion_is_not_a_new_operator_action(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: the new cluster executed a promotion requested before the partition as if it were its own,
+    and the node deleted the log that it had as a manager of the old cluster.
+    """
     settle = RoleManager._reconcile_role
 
-    async def scene(meeting: Meeting) -> None:
-        cluster = meeting.cluster
-        leader = next(box for box in cluster.sim.running if box.is_leader())
+    async def scene(split: Meeting) -> None:
+        cluster = split.cluster
+        leader = next(machine for machine in cluster.sim.running if machine.is_leader())
         if leader.name == "m3":
             await cluster.operator.transfer_leadership(leader)
             await until(
-                cluster, lambda: any(box.is_leader() and box.name != "m3" for box in cluster.sim.running)
+                cluster,
+                lambda: any(machine.is_leader() and machine.name != "m3" for machine in cluster.sim.running),
             )
         held = asyncio.Event()
 
@@ -184,110 +186,114 @@ def test_an_old_wish_that_is_carried_out_late_is_no_new_word(monkeypatch: pytest
             return await settle(service, node)
 
         monkeypatch.setattr(RoleManager, "_reconcile_role", later)
-        node_id = meeting.member("w1").record.node_id
-        await make(cluster, meeting.boxes["w1"], "manager")
-        await until(cluster, lambda: _state(meeting, "m3").nodes[node_id].view.role == "manager")
-        meeting.cut_off()
+        node_id = split.member("w1").record.node_id
+        await make(cluster, split.machines["w1"], "manager")
+        await until(cluster, lambda: _state(split, "m3").nodes[node_id].view.role == "manager")
+        split.partition()
         monkeypatch.undo()
         held.set()
-        await until(cluster, lambda: roles(cluster, meeting.boxes["w1"]) == [RaftRole.FOLLOWER])
-        await meeting.begin_anew()
-        await until(cluster, lambda: _state(meeting, "m3").nodes[node_id].role is Role.MANAGER)
-        await meeting.meet()
-        assert meeting.member_id("w1") == (0, True, True)
+        await until(cluster, lambda: roles(cluster, split.machines["w1"]) == [RaftRole.FOLLOWER])
+        await split.force_new_cluster()
+        await until(cluster, lambda: _state(split, "m3").nodes[node_id].role is Role.MANAGER)
+        await split.reconnect()
+        assert split.member_id("w1") == (0, True, True)
 
     play(scene)
 
 
-def test_the_others_may_end_a_cluster_that_was_begun_by_mistake() -> None:
-    """They demoted the manager that was cut off: nobody dialled it any more, and two clusters went on for ever."""
+def test_old_cluster_can_end_accidental_new_cluster() -> None:
+    """Regression: after the partitioned manager was demoted, no peer dialed it and both clusters kept
+    running.
+    """
 
-    async def scene(meeting: Meeting) -> None:
-        cluster, box = meeting.cluster, meeting.boxes["m3"]
-        node_id = meeting.member("m3").record.node_id
-        meeting.cut_off()
-        await meeting.begin_anew()
-        while _state(meeting, "m1").nodes[node_id].role is Role.MANAGER:
+    async def scene(split: Meeting) -> None:
+        cluster, machine = split.cluster, split.machines["m3"]
+        node_id = split.member("m3").record.node_id
+        split.partition()
+        await split.force_new_cluster()
+        while _state(split, "m1").nodes[node_id].role is Role.MANAGER:
             await cluster.operator.set_role(node_id, "worker")
             await asyncio.sleep(0.1)
-        await meeting.meet()
-        box.kill()
-        box.start()
-        await until(cluster, lambda: cluster.state_of(box) is None)
-        assert any(meeting.boxes[name].is_leader() for name in ("m1", "m2"))
+        await split.reconnect()
+        machine.kill()
+        machine.start()
+        await until(cluster, lambda: cluster.state_of(machine) is None)
+        assert any(split.machines[name].is_leader() for name in ("m1", "m2"))
 
     play(scene)
 
 
-def test_the_other_side_can_go_on_instead() -> None:
-    """What a log that lost its seat knows is of use to who begins anew with it."""
+def test_old_cluster_can_be_recovered_instead() -> None:
+    """The log of an excluded manager can still be used to force a new cluster."""
 
-    async def scene(meeting: Meeting) -> None:
-        cluster = meeting.cluster
-        meeting.cut_off()
-        await until(cluster, lambda: any(meeting.boxes[name].is_leader() for name in ("m1", "m2")))
+    async def scene(split: Meeting) -> None:
+        cluster = split.cluster
+        split.partition()
+        await until(cluster, lambda: any(split.machines[name].is_leader() for name in ("m1", "m2")))
         spec = json.dumps({"Name": "late", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}})
         while not await cluster.operator.submit(lambda _: CreateService(id="late", spec=spec), "create"):
             await asyncio.sleep(0.1)
-        await until(cluster, lambda: bool(_state(meeting, "m1").services.get("late")))
-        await meeting.begin_anew("m3")
-        await meeting.meet()
-        meeting.boxes["m3"].kill()
-        await meeting.begin_anew("m1")
-        assert _state(meeting, "m1").services.get("late")
-        await until(cluster, lambda: any(running(meeting.boxes[name]) for name in ("m1", "m2", "w1")), 60)
+        await until(cluster, lambda: bool(_state(split, "m1").services.get("late")))
+        await split.force_new_cluster("m3")
+        await split.reconnect()
+        split.machines["m3"].kill()
+        await split.force_new_cluster("m1")
+        assert _state(split, "m1").services.get("late")
+        await until(cluster, lambda: any(running(split.machines[name]) for name in ("m1", "m2", "w1")), 60)
 
     play(scene)
 
 
-def test_a_node_that_joined_after_the_cut_keeps_its_containers() -> None:
-    """The new cluster does not know it, which was taken for its removal: it stopped all that ran there."""
+def test_node_joined_after_partition_keeps_its_containers() -> None:
+    """Regression: the node mistook being unknown to the new cluster for removal, and stopped its
+    containers.
+    """
 
-    async def scene(meeting: Meeting) -> None:
-        cluster = meeting.cluster
+    async def scene(split: Meeting) -> None:
+        cluster = split.cluster
         spec = {
             "Name": "agent",
             "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}},
             "Mode": {"Global": {}},
         }
         assert await cluster.operator.submit(lambda _: CreateService(id="a", spec=json.dumps(spec)), "create")
-        meeting.cut_off()
+        split.partition()
         late = cluster.operator.add_machine("worker")
         assert late is not None
         late.start()
         await until(cluster, lambda: bool(running(late)))
         held = running(late)
-        await meeting.begin_anew()
-        await meeting.meet()
+        await split.force_new_cluster()
+        await split.reconnect()
         assert running(late) == held
-        assert "do not know this node" in meeting.member(late.name).problem
+        assert "node is unknown to the managers" in split.member(late.name).problem
 
     play(scene)
 
 
-def test_a_removed_node_still_ends_what_it_runs() -> None:
-    async def scene(meeting: Meeting) -> None:
-        cluster, box = meeting.cluster, meeting.boxes["w1"]
+def test_removed_node_still_stops_its_containers() -> None:
+    async def scene(split: Meeting) -> None:
+        cluster, machine = split.cluster, split.machines["w1"]
         await tasks_of(cluster, 8)
-        node_id = cluster.operator.node_of(box)
-        box.kill()
+        node_id = cluster.operator.node_of(machine)
+        machine.kill()
         await until(cluster, lambda: cluster.latest.nodes[node_id].status.state is NodeState.DOWN, 60)
         assert await cluster.operator.remove(node_id, force=False)
-        box.start()
-        assert running(box)
-        await until(cluster, lambda: not running(box), 60)
+        machine.start()
+        assert running(machine)
+        await until(cluster, lambda: not running(machine), 60)
 
     play(scene)
 
 
-def running(box: SimMachine) -> set[str]:
-    """Ids of the containers that run on the machine."""
-    return {container.id for container in box.dockerd.all_containers if container.state == "running"}
+def running(machine: SimMachine) -> set[str]:
+    """Return the IDs of the machine's running containers."""
+    return {container.id for container in machine.dockerd.all_containers if container.state == "running"}
 
 
 async def _never(_body: object) -> Any:
-    raise TransportError("no manager answers")
+    raise TransportError("no manager is reachable")
 
 
-def _state(meeting: Meeting, name: str) -> Any:
-    return meeting.cluster.state_of(meeting.boxes[name])
+def _state(split: Meeting, name: str) -> Any:
+    return split.cluster.state_of(split.machines[name])

@@ -1,4 +1,4 @@
-"""What the simulator plays of updates: a rule that is never put to the test holds for nothing."""
+"""Coverage of the update workload: invariants are useful only if every update state is reached."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ STATES = {
 
 
 @pytest.mark.timeout(900)
-def test_updates_end_in_every_way_and_are_told_of() -> None:
+def test_workload_reaches_every_update_state() -> None:
     seen: set[str] = set()
     for seed in range(3, 13):
         cluster = ClusterScenario(seed, duration=40.0, faults=[])
