@@ -1,1 +1,1 @@
-"""The real implementations of ports/: one module or package per outside thing."""
+"""Real implementations of the ports: one module or package per external system."""

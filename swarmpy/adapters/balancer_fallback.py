@@ -1,7 +1,4 @@
-"""One of several balancers: the first that works on this kernel, and what becomes of the one that was before.
-
-What belongs here: choosing, and taking over. What does not: balancing.
-"""
+"""Load balancer selection by kernel support, and migration from the previously used balancer."""
 
 from __future__ import annotations
 
@@ -18,22 +15,25 @@ logger = logging.getLogger(__name__)
 
 
 class FallbackBalancer:
-    """ports.Balancer: that of the first candidate whose probe succeeds. Once chosen it stays; as long as none
-    works, each call tries again, since a module may be installed meanwhile."""
+    """A ports.Balancer that delegates to the first candidate whose probe succeeds.
+
+    The choice is permanent. Until one works, every call probes again, since a kernel module may be installed
+    later.
+    """
 
     def __init__(self, *candidates: Balancer) -> None:
         self._candidates = candidates
         self._chosen: Balancer | None = None
         self._lock = asyncio.Lock()
         self.name = candidates[0].name
-        """That of the chosen one; of the first where none was chosen yet."""
+        """Name of the chosen balancer, or of the first candidate until one is chosen."""
 
     async def probe(self) -> bool:
-        """Whether one of them works."""
+        """Return whether any candidate works."""
         try:
             await self._choose()
         except NetworkError as error:
-            logger.warning("%s", error)
+            logger.warning("load balancing unavailable: error=%s", error)
             return False
         return True
 
@@ -42,14 +42,14 @@ class FallbackBalancer:
             if self._chosen is None:
                 for candidate in self._candidates:
                     if await candidate.probe():
-                        logger.info("connections to services are balanced by %s", candidate.name)
+                        logger.info("load balancer selected: balancer=%s", candidate.name)
                         self._chosen, self.name = candidate, candidate.name
                         break
                 else:
-                    names = " nor ".join(item.name for item in self._candidates)
+                    names = ", ".join(item.name for item in self._candidates)
                     raise NetworkError(
-                        f"connections to services cannot be balanced here: neither {names} works; "
-                        "why is in this node's log"
+                        f"no load balancer works on this node (tried {names}); see the node's log for "
+                        "the reason"
                     )
             return self._chosen
 
@@ -70,15 +70,18 @@ _MAX_TRACKED = 4096
 
 
 class Cleanup(Protocol):
-    """Takes away what another balancer left in the thread's namespace; see ipvs/cleanup.py."""
+    """Removes another balancer's state from the calling thread's namespace. See ipvs/cleanup.py."""
 
     def __call__(self, vips: Collection[str] = (), *, graceful: bool = True) -> bool:
-        """Whether something is left. Raises FabricError."""
+        """Return whether any state is still draining. Raises NetworkError."""
 
 
 class MigratingBalancer:
-    """ports.Balancer: `inner`, on a node that may have balanced otherwise before. Once a sandbox has its
-    rules, what the former balancer left there is swept; what drains is looked at with each observation."""
+    """A ports.Balancer that wraps `inner` on a node that may have used another balancer before.
+
+    Once a sandbox has its new rules, the old state is cleaned up. Draining state is rechecked on each
+    `observe`.
+    """
 
     def __init__(self, inner: Balancer, cleanup: Cleanup) -> None:
         self._inner, self._cleanup = inner, cleanup
@@ -112,14 +115,16 @@ class MigratingBalancer:
         self._migrated.discard(sandbox)
 
     async def _clean_up_previous(self, sandbox: str, vips: Collection[str]) -> None:
-        """Sweep. The sandbox is served whatever comes of it, so an error is no reason to fail."""
+        """Run the cleanup. Errors are only logged, because the sandbox works regardless."""
         try:
             draining = await asyncio.to_thread(run_in_netns, sandbox, self._cleanup, vips)
         except NetworkError as error:
             if sandbox not in self._draining:
-                logger.warning("%s keeps what another balancer left there: %s", sandbox, error)
+                logger.warning(
+                    "cannot clean up after the previous load balancer: sandbox=%s error=%s", sandbox, error
+                )
             draining = True
-        if len(self._migrated) + len(self._draining) >= _MAX_TRACKED:  # of sandboxes that ended, mostly
+        if len(self._migrated) + len(self._draining) >= _MAX_TRACKED:  # mostly ended sandboxes
             self._migrated.clear()
             self._draining.clear()
         (self._draining if draining else self._migrated).add(sandbox)

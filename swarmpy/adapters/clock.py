@@ -1,7 +1,4 @@
-"""The system's clock and chance.
-
-What belongs here: ports.Clock and ports.Entropy over the operating system. What does not: timers (asyncio).
-"""
+"""ports.Clock and ports.Entropy backed by the operating system."""
 
 from __future__ import annotations
 
@@ -13,30 +10,30 @@ from swarmpy.ports import Instant
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """The system's wall and monotonic clocks."""
 
     def now(self) -> Instant:
-        """Wall clock, nanoseconds since the epoch."""
+        """Return the wall clock time in nanoseconds since the epoch."""
         return time.time_ns()
 
     monotonic = staticmethod(time.monotonic)
-    """Seconds since boot or so; never decreases. The log asks for it dozens of times in each turn."""
+    """Monotonic time in seconds. Bound directly, because Raft calls it dozens of times per loop iteration."""
 
     def boot_time(self) -> Instant:
-        """When the machine was started, by the wall clock."""
+        """Return the wall clock time at which the host booted."""
         return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
 class SystemEntropy:
-    """The kernel's randomness."""
+    """Randomness from the kernel's CSPRNG."""
 
     def __init__(self) -> None:
         self._random = secrets.SystemRandom()
 
     def token(self, size: int) -> bytes:
-        """`size` unpredictable bytes."""
+        """Return `size` cryptographically secure random bytes."""
         return os.urandom(size)
 
     def uniform(self, low: float, high: float) -> float:
-        """A float drawn uniformly from [low, high)."""
+        """Return a float drawn uniformly from [low, high)."""
         return self._random.uniform(low, high)

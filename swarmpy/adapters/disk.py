@@ -1,9 +1,7 @@
-"""The node's state directory as ports.Disk.
+"""ports.Disk: file operations confined to the node's state directory.
 
-What belongs here: careful file operations below one root. What does not: what the files mean.
-
-No path leads out: every folder on the way is opened with O_NOFOLLOW relative to the one above, so a link
-planted in the state directory is refused, not followed. Files are 0600, folders 0700.
+Each path component is opened with O_NOFOLLOW relative to its parent, so a symlink planted in the state
+directory is rejected. Files have mode 0600 and directories 0700.
 """
 
 from __future__ import annotations
@@ -25,11 +23,10 @@ _TEMP_SUFFIX = ".tmp"
 
 
 class FileDisk:
-    """Files below `root`, with one worker thread. The blocking methods are for that thread (or for tests);
-    `close` ends it.
+    """Files below `root`, with one worker thread that `close` stops.
 
-    The descriptor of the file appended to last stays open until it is synced, so that a write error that
-    the kernel reports late reaches our fdatasync.
+    Call the blocking methods on that thread, except in tests. The file last appended to stays open until it
+    is synced, so that fdatasync reports delayed write errors.
     """
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
@@ -41,7 +38,7 @@ class FileDisk:
     # -------------------------------------------------- reading
 
     def list(self, folder: str) -> list[str]:
-        """Names in `folder`, sorted; empty when the folder does not exist."""
+        """Return the sorted names in `folder`, or [] if it does not exist."""
         try:
             with self._open_dir(_split_path(folder)) as fd:
                 return sorted(os.listdir(fd))
@@ -49,7 +46,7 @@ class FileDisk:
             return []
 
     def exists(self, path: str) -> bool:
-        """Whether the file exists."""
+        """Return whether the file exists."""
         try:
             with self._open_parent(path) as (fd, name):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
@@ -58,7 +55,7 @@ class FileDisk:
         return True
 
     def read(self, path: str) -> bytes:
-        """The whole file. Raises FileNotFoundError."""
+        """Return the file's contents. Raises FileNotFoundError."""
         with self._open_parent(path) as (fd, name):
             file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=fd)
             with os.fdopen(file, "rb") as stream:
@@ -67,7 +64,7 @@ class FileDisk:
     # -------------------------------------------------- writing
 
     def append(self, path: str, data: bytes) -> None:
-        """Add bytes to the end of the file, creating it where missing."""
+        """Append `data` to the file, creating it if necessary."""
         if self._append_file is None or self._append_file[0] != path:
             self.close_files()
             with self._open_parent(path) as (fd, name):
@@ -86,9 +83,10 @@ class FileDisk:
                 os.close(file)
 
     def replace(self, path: str, data: bytes | bytearray) -> None:
-        """Atomically and durably replace: temporary file, sync, rename, sync of the folder.
+        """Replace the file atomically and durably: write a temporary file, fsync, rename, fsync the
+        directory.
 
-        Where that fails the temporary file goes: on a full disk it would keep what space is left.
+        On failure the temporary file is removed, so that it does not use up the rest of a full disk.
         """
         self.close_files()
         with self._open_parent(path) as (fd, name):
@@ -116,18 +114,18 @@ class FileDisk:
             os.fdatasync(file)
 
     def sync_dir(self, directory: str) -> None:
-        """Make creations, renames and removals in `folder` durable."""
+        """Make creations, renames and removals in `directory` durable."""
         with self._open_dir(_split_path(directory)) as fd:
             os.fsync(fd)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename, replacing `new`."""
+        """Rename `old` to `new`, replacing `new` if it exists."""
         self.close_files()
         with self._open_parent(old) as (source, name), self._open_parent(new) as (target, new_name):
             os.rename(name, new_name, src_dir_fd=source, dst_dir_fd=target)
 
     def unlink(self, path: str) -> None:
-        """Remove a file; missing is fine."""
+        """Remove a file, if it exists."""
         self.close_files()
         try:
             with self._open_parent(path) as (fd, name):
@@ -136,16 +134,16 @@ class FileDisk:
             return
 
     def mkdir(self, directory: str) -> None:
-        """Create the folder and its parents; existing is fine. Their names are durable on return."""
+        """Durably create the directory and its parents, if they do not exist."""
         parts = _split_path(directory)
         for depth, name in enumerate(parts):
             with self._open_dir(parts[:depth]) as fd:
                 with suppress(FileExistsError):
                     os.mkdir(name, _DIR_MODE, dir_fd=fd)
-                os.fsync(fd)  # also where it exists: who made it may have died before this
+                os.fsync(fd)  # even if it existed: its creator may have crashed before syncing
 
     def close_files(self) -> None:
-        """Close the file that was appended to last."""
+        """Close the file last appended to."""
         if self._append_file is not None:
             _, file = self._append_file
             self._append_file = None
@@ -154,14 +152,13 @@ class FileDisk:
     # -------------------------------------------------- the worker
 
     async def run_blocking(self, job: Callable[[], T]) -> T:
-        """Run blocking work in the worker thread, in order of submission. Raises OSError where the machine
-        has no thread for it."""
+        """Run `job` on the worker thread, in submission order. Raises OSError if the thread cannot start."""
         if self._pool is None:
             self._pool = _start_worker()
         return await asyncio.get_running_loop().run_in_executor(self._pool, job)
 
     def close(self) -> None:
-        """Finish what was submitted, and end the worker."""
+        """Wait for submitted jobs and stop the worker."""
         pool, self._pool = self._pool, None
         if pool is not None:
             pool.shutdown(wait=True)
@@ -171,7 +168,7 @@ class FileDisk:
 
     @contextmanager
     def _open_dir(self, parts: tuple[str, ...]) -> Iterator[int]:
-        """A descriptor of the folder, reached without following links below the root."""
+        """Yield a descriptor of the directory, without following symlinks below the root."""
         fd = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             for part in parts:
@@ -186,7 +183,7 @@ class FileDisk:
     def _open_parent(self, path: str) -> Iterator[tuple[int, str]]:
         parts = _split_path(path)
         if not parts:
-            raise ValueError("a file's path is needed")
+            raise ValueError("a file path is required")
         with self._open_dir(parts[:-1]) as fd:
             yield fd, parts[-1]
 
@@ -201,19 +198,22 @@ class FileDisk:
 
 
 def _start_worker() -> ThreadPoolExecutor:
-    """A pool whose thread runs. One that could not start it would keep the job, and do it much later."""
+    """Return a pool whose thread is running.
+
+    A pool that fails to start its thread keeps the submitted job, and would run it much later.
+    """
     pool = ThreadPoolExecutor(1, thread_name_prefix="disk")
     try:
         pool.submit(lambda: None)
     except RuntimeError as error:
-        raise OSError(errno.EAGAIN, "the machine has no thread left for it") from error
+        raise OSError(errno.EAGAIN, "cannot start a thread") from error
     return pool
 
 
 def _split_path(path: str) -> tuple[str, ...]:
     parts = tuple(part for part in path.split("/") if part and part != ".")
     if path.startswith("/") or ".." in parts:
-        raise ValueError(f"the path {path!r} leads out of the state directory")
+        raise ValueError(f"path {path!r} is outside the state directory")
     return parts
 
 

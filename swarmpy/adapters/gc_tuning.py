@@ -1,9 +1,9 @@
-"""Short pauses of the garbage collector in a process that holds a large cluster.
+"""Garbage collector tuning that keeps pauses short in a large cluster.
 
-The world, the sessions and the log are millions of objects that stay, and the collector walks through all of
-them each time a quarter as many have come: with 100,000 tasks the leader stood still for a second, again and
-again. What survived a full collection is set aside here, and the next one looks only at what came since.
-What does not belong here: freeing anything.
+The cluster state, sessions and Raft log are millions of long-lived objects. The collector traverses all of
+them whenever their number grows by a quarter, which pauses the leader for a second at 100,000 tasks.
+Survivors of each full collection are therefore frozen (`gc.freeze`), so the next one examines only newer
+objects.
 """
 
 from __future__ import annotations
@@ -16,34 +16,33 @@ from pathlib import Path
 from typing import Any
 
 OLDEST_GENERATION = 2
-"""The collector's generation of what survived all younger ones."""
+"""The generation whose collection is a full collection."""
 GROWTH_FACTOR = 1.5
-"""How much more memory than after the last look at everything is reason for another one..."""
+"""Run `collect_all` when the RSS has grown by this factor since its last run."""
 FULL_GC_INTERVAL = 3600.0
-"""...and how many seconds since: a manager that was demoted leaves a whole cluster behind."""
+"""Seconds after which `collect_all` runs regardless: a demoted manager's whole cluster state is garbage."""
 CHECK_INTERVAL = 10.0
-"""Seconds between questions whether one is due."""
+"""Seconds between checks whether `collect_all` is due."""
 
 
 class GcTuner:
-    """In force from `begin` on. What was set aside and became garbage since is found by a look at
-    everything, which `watch` takes where there may be much of it."""
+    """Freezes the survivors of full collections. `run` occasionally collects frozen objects too."""
 
     def __init__(self) -> None:
         self._baseline_rss = 0
 
     def install(self) -> None:
-        """From now on."""
+        """Register the collector callback and run a first full collection."""
         gc.callbacks.append(self._on_collection)
         self.collect_all()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Call `collect_all` whenever it is due, until cancelled."""
         time = asyncio.get_running_loop().time
         collected_at = time()
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
-            with suppress(OSError):  # without a free descriptor nobody knows how much it is
+            with suppress(OSError):  # reading the RSS needs a free file descriptor
                 if (
                     rss_bytes() > GROWTH_FACTOR * self._baseline_rss
                     or time() - collected_at > FULL_GC_INTERVAL
@@ -52,7 +51,7 @@ class GcTuner:
                     collected_at = time()
 
     def collect_all(self) -> None:
-        """Free all garbage. Takes up to a second where 100,000 tasks are held."""
+        """Unfreeze all objects and collect. Takes up to a second with 100,000 tasks."""
         gc.unfreeze()
         gc.collect()
         self._baseline_rss = rss_bytes()
@@ -63,5 +62,5 @@ class GcTuner:
 
 
 def rss_bytes() -> int:
-    """Bytes of memory that this process takes (proc(5), statm)."""
+    """Return this process's resident set size in bytes (proc(5), statm)."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

@@ -1,10 +1,9 @@
-"""ports.Prober over UDP: sealed questions to other nodes, and answers to theirs.
+"""ports.Prober: authenticated UDP liveness probes between nodes.
 
-A socket at the node's VXLAN address, and a thread that reads it: a node whose event loop is busy for a moment
-still answers. Greetings, which nearly all frames are, have a socket of their own at the same port: they wait
-there until they are asked for. Frames have one size unless a question is asked to be wider; nothing fragments
-them, and no answer is larger than its question. What does not belong here: whom to ask, what silence means
-(plan/agent/network/probes).
+A socket on the node's VXLAN address is read by its own thread, so a node answers even while its event loop is
+busy. Keepalives (hellos), which are nearly all of the traffic, go to a second socket on the same port and
+queue there until they are collected. Frames have a fixed size unless a probe is padded. They are never
+fragmented, and a reply is never larger than its request.
 """
 
 from __future__ import annotations
@@ -36,21 +35,23 @@ _MAGIC = b"swp1"
 _REQUEST, _REPLY, _HELLO = 1, 2, 3
 _MAC_SIZE = 16
 MIN_FRAME_SIZE = _HEADER.size + _MAC_SIZE
-"""Bytes of a frame that is not asked to be wider."""
+"""Size of an unpadded frame, in bytes."""
 _MAX_FRAME_SIZE = 65535
-# linux/in.h, linux/in6.h: neither fragment nor believe a path MTU that somebody told.
+# linux/in.h, linux/in6.h: never fragment, and ignore the cached path MTU.
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE = 10, 23, 3
 _ECHO = struct.Struct("!Q")
-"""In a greeting, behind its head: the last number that came from the other."""
+"""Follows a hello's header: the last sequence number received from the peer."""
 _HELLO_WINDOW = 1.0
-"""Seconds for which a peer that asked or greeted is thought to greet again."""
+"""Seconds after a peer's last probe or hello during which it is expected to send another hello."""
 _READ_BATCH_SIZE, _READ_BATCH_DELAY = 500, 0.02
-"""Greetings that are read at once, and the seconds until the next ones where more are there: anybody may send
-forged ones, faster than they can be read, and the event loop has other things to do."""
+"""Hellos read per batch, and seconds until the next batch if more are queued.
+
+The limit keeps a flood of forged hellos from starving the event loop.
+"""
 _MAX_PENDING_ACKS = 10_000
-"""Answers that are kept until they are asked for."""
-# asm-generic/socket.h; the socket of a port is chosen by the kind of the frame, its fifth byte: BPF for
-# "load byte 4; is it _GREETING? take the second; else the first"
+"""Maximum number of acknowledgements kept until they are collected."""
+# asm-generic/socket.h. The BPF program selects a socket by frame type (byte 4): the second socket for _HELLO,
+# otherwise the first.
 _SO_ATTACH_REUSEPORT_CBPF, _SO_TIMESTAMPNS = 51, 35
 _REUSEPORT_FILTER = struct.pack(
     "=HBBIHBBIHBBIHBBI", 0x30, 0, 0, 4, 0x15, 0, 1, _HELLO, 6, 0, 0, 1, 6, 0, 0, 0
@@ -68,7 +69,7 @@ def _mac(key: bytes, header: bytes) -> bytes:
 
 
 class UdpProber:
-    """ports.Prober. `home` is the namespace of the node's underlay."""
+    """Implements ports.Prober. `host_ns` is the path of the node's underlay namespace."""
 
     def __init__(self, host_ns: str = PROCESS_NETNS) -> None:
         self._host_ns = host_ns
@@ -76,26 +77,27 @@ class UdpProber:
         self._endpoint: _ProbeEndpoint | None = None
 
     def set_reply_callback(self, on_reply: ReplyCallback) -> None:
-        """Tell of answers from now on."""
+        """Set the callback for probe replies."""
         self._on_reply = on_reply
 
     async def serve(self, local: str, port: int, key: bytes) -> None:
-        """Ask and answer at this address; whatever was served before ends."""
+        """Send and answer probes on this address, replacing any previous binding."""
         if self._endpoint is not None and self._endpoint.binding == (local, port, key):
             return
         await self.stop()
         loop = asyncio.get_running_loop()
 
         def post_reply(peer: str, number: int, size: int) -> None:
-            with suppress(RuntimeError):  # the loop is closed: nobody waits any more
+            with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(self._deliver_reply, peer, number, size)
 
         try:
             sockets = run_in_netns(self._host_ns, _open_sockets, local, port)
         except OSError as error:
             raise NetworkError(
-                f"questions of other nodes cannot be answered at {local}, UDP port {port}: {error.strerror}; "
-                "nodes that die stay in traffic until the leader misses them; what else uses that port?"
+                f"cannot listen for peer probes on {local}, UDP port {port}: {error.strerror}. Failed "
+                "nodes will receive traffic until the leader detects the failure. Check what else "
+                "uses that port."
             ) from None
         self._endpoint = _ProbeEndpoint(sockets, local, port, key, post_reply)
 
@@ -104,21 +106,21 @@ class UdpProber:
             self._on_reply(peer, number, size)
 
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
-        """Send one question, as a datagram of `size` bytes (0: a small one). What is lost is lost."""
+        """Send one probe of `size` bytes (0 for the minimum size), without retransmission."""
         if self._endpoint is not None:
             self._endpoint.send_request(peer, number, size)
 
     def send_keepalive(self, peer: str, number: int) -> None:
-        """Ask, but be content with an answer that comes with the peer's next greeting."""
+        """Send a probe that the peer may acknowledge in its next keepalive instead of replying."""
         if self._endpoint is not None:
             self._endpoint.send_hello(peer, number)
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
-        """(peer, number, seconds ago) of the answers that came with greetings since the last call."""
+        """Return (peer, number, age in seconds) for each keepalive acknowledgement since the last call."""
         return self._endpoint.collect_acks() if self._endpoint is not None else ()
 
     async def stop(self) -> None:
-        """Neither ask nor answer any more."""
+        """Stop sending and answering probes."""
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is not None:
             endpoint.cancel_read()
@@ -126,10 +128,10 @@ class UdpProber:
 
 
 def _open_sockets(local: str, port: int) -> tuple[socket.socket, socket.socket]:
-    """For questions and answers, and for greetings."""
+    """Return the probe socket and the hello socket, bound to the same port."""
     probe_socket = _socket(local)
     try:
-        probe_socket.bind((local, port))  # alone: nobody else has the port
+        probe_socket.bind((local, port))  # before SO_REUSEPORT, so that it fails if the port is in use
         probe_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         hello_socket = _socket(local)
         try:
@@ -160,7 +162,7 @@ def _socket(local: str) -> socket.socket:
 
 
 class _ProbeEndpoint:
-    """The sockets, and the thread of the first. `tell` is called in the thread."""
+    """The two sockets, and the thread that reads the probe socket. `on_reply` is called on that thread."""
 
     def __init__(
         self,
@@ -175,9 +177,9 @@ class _ProbeEndpoint:
         self._local, self._port, self._key, self._on_reply = _packed(local), port, key, on_reply
         self._peers: dict[bytes, str] = {}
         self._last_received: dict[bytes, tuple[int, float]] = {}
-        """What others asked or greeted with last, and when."""
+        """By peer: the number in its last probe or hello, and the monotonic time of receipt."""
         self._acks = deque[tuple[str, int, float]](maxlen=_MAX_PENDING_ACKS)
-        """(peer, number, time of day) of answers that came with greetings."""
+        """(peer, number, wall clock time) for each acknowledgement received in a hello."""
         self._read_timer: asyncio.TimerHandle | None = None
         self._stop_reader, self._stop_writer = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="prober", daemon=True)
@@ -214,13 +216,13 @@ class _ProbeEndpoint:
         for _ in range(_READ_BATCH_SIZE):
             try:
                 frame, ancillary, _, _ = self._hello_socket.recvmsg(_MAX_FRAME_SIZE, 64)
-            except OSError:  # nothing more, mostly
+            except OSError:  # usually EAGAIN
                 return
             self._handle_hello(frame, ancillary)
         self._read_timer = asyncio.get_running_loop().call_later(_READ_BATCH_DELAY, self._read_hellos)
 
     def cancel_read(self) -> None:
-        """Read no greetings until somebody asks."""
+        """Cancel the scheduled read of the next batch of hellos."""
         if self._read_timer is not None:
             self._read_timer.cancel()
             self._read_timer = None
@@ -238,7 +240,7 @@ class _ProbeEndpoint:
             self._acks.append((self._peers[source], echo, seconds + nanoseconds / 1e9))
 
     def _send(self, frame: bytes, to: tuple[str, int]) -> None:
-        # No way, too wide, a full buffer: the question is lost, and that is what is to be found out.
+        # No route, frame too large or buffer full: the probe counts as lost, which is a valid result.
         with suppress(OSError):
             self._socket.sendto(frame, socket.MSG_DONTWAIT, to)
 
@@ -271,7 +273,7 @@ class _ProbeEndpoint:
             self._on_reply(self._peers[responder], number, size)
 
     def close(self) -> None:
-        """End the thread, let the port go."""
+        """Stop the thread and close the sockets."""
         self._stop_writer.close()
         self._thread.join()
         self._stop_reader.close()

@@ -1,4 +1,4 @@
-"""What stays is walked through once, and garbage is found all the same."""
+"""GcTuner traverses long-lived objects once and still collects their garbage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 class Thing:
-    """One that only the collector frees."""
+    """An object in a reference cycle, which only the collector frees."""
 
     def __init__(self, size: int = 0) -> None:
         self.me, self.data = self, bytearray(size)
@@ -25,7 +25,7 @@ class Thing:
 @pytest.fixture(autouse=True)
 def heap() -> Iterator[GcTuner]:
     was = gc.isenabled()
-    gc.disable()  # collections are the test's own
+    gc.disable()  # the test triggers all collections
     heap = GcTuner()
     heap.install()
     yield heap
@@ -36,7 +36,7 @@ def heap() -> Iterator[GcTuner]:
     assert gc.get_freeze_count() == 0
 
 
-def test_a_collection_looks_only_at_what_came_since_the_last() -> None:
+def test_collection_examines_only_new_objects() -> None:
     before = gc.get_freeze_count()
     stay = [Thing() for _ in range(1000)]
     gc.collect()
@@ -45,17 +45,17 @@ def test_a_collection_looks_only_at_what_came_since_the_last() -> None:
     assert len(stay) == 1000
 
 
-def test_new_garbage_is_found_at_once() -> None:
+def test_new_garbage_is_collected_immediately() -> None:
     gone: list[int] = []
     weakref.finalize(Thing(), gone.append, 1)
     gc.collect()
     assert gone == [1]
 
 
-async def test_garbage_that_was_set_aside_is_found_as_memory_grows_and_in_time(
+async def test_frozen_garbage_is_collected_on_growth_or_interval(
     heap: GcTuner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A few objects can hold much: the journal of a log that was stopped, for one."""
+    """A few objects can hold a lot of memory, such as the journal of a stopped Raft log."""
     monkeypatch.setattr(module, "CHECK_INTERVAL", 0.01)
     watching = asyncio.create_task(heap.run())
     for large in (True, False):

@@ -1,4 +1,4 @@
-"""A real Engine for the suites of this folder that need one: started once for each of them, emptied after each test."""
+"""Fixtures for a real Engine, started once per suite and emptied after each test."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""An agent killed while it programs the kernel, at every place where that can make a difference.
+"""Crash injection: kill the agent before each call that changes the kernel.
 
-What belongs here: ending a call before any one of those that change the kernel. Between two of them an
-adapter only reads and thinks, so just before the one is just after the other. What does not: what must hold
-afterwards. For links of the overlay see overlay_crash.py.
+Between two such calls an adapter only reads, so this covers every distinct crash point. For the overlay's
+links, see overlay_crash.py.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from swarmpy.adapters.nftables import libnftables
 
 
 class Died(Exception):
-    """Nothing in the adapters expects it."""
+    """A simulated crash. No adapter handles it."""
 
 
 def _is_write(_: AsyncIPRoute, command: str) -> bool:
@@ -31,7 +30,7 @@ def _is_write(_: AsyncIPRoute, command: str) -> bool:
 
 @contextmanager
 def _dying(at: int) -> Iterator[None]:
-    """Only the first `at` changes of the kernel are made; whoever is about to make another one dies."""
+    """Allow the first `at` kernel changes, then raise Died on any further one."""
     left = iter(range(at))
 
     def mortal(whole: Callable[..., Any], changes: Callable[..., bool]) -> Callable[..., Any]:
@@ -48,7 +47,7 @@ def _dying(at: int) -> Iterator[None]:
             *((AsyncIPRoute, name, _is_write) for name in ("link", "addr", "route", "rule")),
             (libnftables, "run", lambda commands: True),
             (Path, "write_text", lambda *_: True),
-            (subprocess, "run", lambda command: "-S" not in command),  # by which iptables shows rules
+            (subprocess, "run", lambda command: "-S" not in command),  # -S only lists rules
         ):
             patch.setattr(place, name, mortal(getattr(place, name), changes))
         yield
@@ -59,8 +58,7 @@ async def die_everywhere(
     call: Callable[[], Awaitable[object]],
     after: Callable[[], Awaitable[object]],
 ) -> int:
-    """The call dies before its first change of the kernel, its second, and so on until it comes to its end;
-    how many changes that takes."""
+    """Crash the call before each of its kernel changes in turn. Return the number of changes."""
     for at in itertools.count():
         await before()
         died = False

@@ -1,7 +1,6 @@
-"""A private dockerd with its own containerd, for tests: no way out, nothing shared, nothing left behind.
+"""An isolated dockerd with its own containerd, in a temporary directory and without network access.
 
-What belongs here: starting it in a temporary directory, giving it an image made of the system's static
-busybox, killing it like a crash would, stopping its clock, and taking it down. What does not: any test.
+It provides an image built from the system's static busybox, and can be killed, frozen and cleaned up.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ import docker.errors
 import requests.exceptions
 
 IMAGE = "127.0.0.1:1/probe:1"
-"""A registry that refuses connections at once: pulling it fails quickly and reaches nobody."""
+"""An image whose registry refuses connections, so that a pull fails quickly and locally."""
 ADDRESSLESS = [
     "--bridge=none",
     "--iptables=false",
@@ -35,7 +34,7 @@ OWN_NETWORK = ["unshare", "-n", "sh", "-c", 'ip link set lo up && exec "$@"', "s
 
 
 class PrivateEngine:
-    """dockerd and containerd of our own, addressed by `url`."""
+    """A private dockerd and containerd, listening at `url`."""
 
     network = ADDRESSLESS
 
@@ -90,7 +89,7 @@ class PrivateEngine:
             time.sleep(0.05)
 
     def log(self) -> str:
-        """What dockerd and containerd have logged so far."""
+        """Return the dockerd and containerd logs so far."""
         return (self.root / "log").read_text(errors="replace")
 
     def _answers(self) -> bool:
@@ -104,7 +103,7 @@ class PrivateEngine:
             return False
 
     def load_image(self, name: str = IMAGE) -> None:
-        """Import an image that holds nothing but busybox and links to it."""
+        """Import an image that contains only busybox and its symlinks."""
         client = docker.APIClient(self.url, version="auto", timeout=60)
         try:
             client.import_image_from_data(_busybox_tar(), repository=name.rpartition(":")[0], tag="1")
@@ -112,24 +111,24 @@ class PrivateEngine:
             client.close()
 
     def kill_dockerd(self) -> None:
-        """As a crash would: no goodbye. Containers live on."""
+        """Kill dockerd to simulate a crash. Containers keep running."""
         assert self._dockerd is not None
         self._dockerd.kill()
         self._dockerd.wait()
 
     def freeze(self) -> None:
-        """Stop dockerd's clock: it takes connections and answers nothing."""
+        """Suspend dockerd. It still accepts connections but does not respond."""
         assert self._dockerd is not None
         self._dockerd.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self._dockerd.pid, os.WSTOPPED)
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume dockerd."""
         assert self._dockerd is not None
         self._dockerd.send_signal(signal.SIGCONT)
 
     def stop(self) -> None:
-        """Remove every container, end both daemons, unmount and delete everything."""
+        """Remove all containers, stop both daemons, then unmount and delete everything."""
         if self._dockerd is not None and self._dockerd.poll() is None:
             self._remove_containers()
             self._end(self._dockerd)
@@ -160,7 +159,7 @@ class PrivateEngine:
             process.wait()
 
     def _kill_leftovers(self) -> None:
-        """Shims name our directory on their command line; each is ended by its pid."""
+        """Kill leftover shims by PID. They are identified by our directory in their command line."""
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit() or int(entry.name) == os.getpid():
                 continue
@@ -184,22 +183,22 @@ class PrivateEngine:
 
 
 class BridgedEngine(PrivateEngine):
-    """In a network namespace of its own with a loopback and a bridge, so that ports can be published."""
+    """An Engine in its own network namespace with a loopback and a bridge, so that ports can be published."""
 
     network = ("--bip=172.31.250.1/24", *ADDRESSLESS[1:])
 
     def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:
-        # The namespace is containerd's, which comes first and outlives dockerd.
+        # containerd owns the namespace, because it starts first and outlives dockerd.
         return super()._spawn([*(self.inside() if self._containerd else OWN_NETWORK), *command])
 
     def inside(self) -> list[str]:
-        """What to put before a command to run it in the Engine's network."""
+        """Return the command prefix that enters the Engine's network namespace."""
         assert self._containerd is not None
         return ["nsenter", "-t", str(self._containerd.pid), "-n"]
 
 
 def _busybox_tar() -> bytes:
-    """A root file system: /bin/busybox, links to it, /tmp and /etc."""
+    """Build a root file system with /bin/busybox, its symlinks, /tmp and /etc."""
     binary = Path("/bin/busybox").resolve().read_bytes()
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:

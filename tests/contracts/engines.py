@@ -1,11 +1,8 @@
-"""The two Engines that the contract is held against, each behind the same few words.
+"""A common test harness for the real and the simulated Engine: run scenarios, kill, freeze and restart.
 
-What belongs here: how a scenario is run on a real or a simulated Engine, what containers of each persona are
-made of, and how the Engine is killed, frozen and brought back. What does not: any promise (test_engine.py).
-
-A persona is what a container does: serve (stops when told), stubborn (does not), job (ends with 0), crash
-(ends with 3), talker (prints on both streams, and once more half a second later), hungry (takes more memory
-than it may), broken (cannot be started), probed and sick (with health checks).
+A persona selects a container's behaviour: serve (stops on SIGTERM), stubborn (ignores it), job (exits with
+0), crash (exits with 3), talker (prints to both streams, and again after 0.5 s), hungry (exceeds its memory
+limit), broken (fails to start), probed and sick (have health checks).
 """
 
 from __future__ import annotations
@@ -37,11 +34,11 @@ class House(Protocol):
 
     image: str
     missing: str
-    """A reference that its registry does not know."""
+    """An image that does not exist in its registry."""
     unreachable: str
-    """A reference whose registry refuses connections."""
+    """An image whose registry refuses connections."""
     slow: str
-    """A reference whose pull takes longer than any test."""
+    """An image whose pull takes longer than any test."""
 
     def run(self, scenario: Scenario) -> Any: ...
     def body(self, persona: str, **more: Any) -> dict[str, Any]: ...
@@ -55,7 +52,7 @@ class House(Protocol):
 
 
 async def until(condition: Callable[[], Coroutine[Any, Any, Any]], seconds: float = PATIENCE) -> Any:
-    """The condition's value as soon as it is true."""
+    """Poll `condition` and return its first truthy value."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while not (value := await condition()):
@@ -68,7 +65,7 @@ async def until(condition: Callable[[], Coroutine[Any, Any, Any]], seconds: floa
 
 
 class Simulated:
-    """A fresh simulated Engine; its time is virtual."""
+    """A fresh simulated Engine in virtual time."""
 
     image, missing, unreachable = "web:1", "registry:5000/missing:1", "registry:1/unreachable:1"
     slow = "registry:5000/slow:1"
@@ -150,7 +147,7 @@ _SCRIPTS = {
     "job": "exit 0",
     "crash": "exit 3",
     "talker": f"echo out 1; echo err 1 >&2; sleep 0.5; echo out 2; {_STOPS}",
-    # The kernel's word on why it ended comes by another way than its end: give it the time to.
+    # The OOM event is delivered separately from the exit, so give it time to arrive.
     "hungry": "busybox dd if=/dev/zero of=/dev/null bs=64M count=1; sleep 0.3; exit 137",
     "broken": "",
     "probed": _STOPS,
@@ -160,7 +157,7 @@ _PROBE = {"Interval": 200_000_000, "Timeout": 5_000_000_000, "Retries": 1}
 
 
 class Real:
-    """A private dockerd with a registry beside it that knows nothing."""
+    """A private dockerd with an empty registry."""
 
     image, unreachable = IMAGE, IMAGE.replace("probe", "unreachable")
     missing, slow = "127.0.0.1:5000/missing:1", "127.0.0.1:5000/slow:1"
@@ -204,7 +201,7 @@ class Real:
         if persona == "probed":
             body["Healthcheck"] = {"Test": ["CMD-SHELL", "echo fine"], **_PROBE}
         if persona == "sick":
-            body["Healthcheck"] = {"Test": ["CMD-SHELL", "echo not well; false"], **_PROBE}
+            body["Healthcheck"] = {"Test": ["CMD-SHELL", "echo check failed; false"], **_PROBE}
         return body
 
     def kill(self) -> None:
@@ -238,7 +235,7 @@ class Real:
         return self._engine.client.in_flight if self._engine else 0
 
     def tidy(self) -> None:
-        """Between tests: alive and empty."""
+        """Reset between tests: the Engine is running and has no containers."""
         self.private.thaw() if self._alive else self.revive()
         self.private._remove_containers()
 

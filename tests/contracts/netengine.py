@@ -1,7 +1,6 @@
-"""A private Engine in a network and mount namespace of its own, with a plugin folder of its own, and a Plumber
-that makes its links with `ip`.
+"""A private Engine with its own network and mount namespaces and plugin directory.
 
-What belongs here: the namespaces and the links. What does not: any test.
+Also provides an EndpointHandler that creates links with `ip`.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ ip link set lo up && ip link add swbr type bridge && ip link set swbr up && echo
 
 
 class NetEngine(PrivateEngine):
-    """What it does to the host's network it does to a namespace. A driver on `socket` is found as `swpt`."""
+    """An Engine whose host network is a private namespace. It finds the driver on `socket` as `swpt`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,15 +44,15 @@ class NetEngine(PrivateEngine):
 
     @property
     def namespace(self) -> str:
-        """Path of its network namespace."""
+        """Path of the Engine's network namespace."""
         return f"/proc/{self._holder.pid}/ns/net"
 
     def inside(self, *command: str) -> list[str]:
-        """The command line that runs the command in the namespace; start it with --mount for both."""
+        """Return `command` prefixed to run in the network namespace. Pass --mount first to enter both."""
         return ["nsenter", "-t", str(self._holder.pid), "--net", *command]
 
     def run(self, *command: str) -> str:
-        """Its output. Raises CalledProcessError."""
+        """Run `command` in the namespace and return its output. Raises CalledProcessError."""
         done = subprocess.run(
             self.inside(*command), check=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         )
@@ -63,7 +62,7 @@ class NetEngine(PrivateEngine):
         return docker.APIClient(self.url, version="auto", timeout=55)
 
     def ports(self) -> set[str]:
-        """The ends of plugs in the bridge."""
+        """Return the names of the bridge's veth ports."""
         lines = self.run("ip", "-o", "link", "show", "master", "swbr").splitlines()
         return {line.split(": ")[1].partition("@")[0] for line in lines}
 
@@ -76,7 +75,10 @@ class NetEngine(PrivateEngine):
 
 
 class VethPlumber:
-    """Plugs into the bridge of the engine's namespace. An option io.swarmpy.hang makes Join hang until released."""
+    """Attaches endpoints to the bridge in the Engine's namespace.
+
+    The option io.swarmpy.hang blocks Join until it is released.
+    """
 
     def __init__(self, engine: NetEngine) -> None:
         self._engine = engine
@@ -84,7 +86,7 @@ class VethPlumber:
         self.hanging, self.release = threading.Event(), asyncio.Event()
 
     def said(self, word: str) -> list[str]:
-        """Endpoint ids of the calls of that name."""
+        """Return the endpoint IDs of the recorded calls to method `word`."""
         return [endpoint for name, endpoint in self.calls if name == word]
 
     async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
@@ -120,7 +122,7 @@ class VethPlumber:
 
 
 def options(addresses: str, mac: str, prefix: str = "ov", **others: str) -> dict[str, str]:
-    """DriverOpts of an endpoint."""
+    """Build an endpoint's DriverOpts."""
     given = {"addresses": addresses, "mac": mac, "prefix": prefix, **others}
     return {f"io.swarmpy.{key}": value for key, value in given.items()}
 
@@ -131,7 +133,7 @@ def create(
     command: str = "sleep 1000",
     **config: Any,
 ) -> str:
-    """A container on the networks (name to DriverOpts), made as docs/design/networking.md says."""
+    """Create a container on the networks (DriverOpts by name), as described in docs/design/networking.md."""
     first, *others = networks
     host = {"NetworkMode": first, "Dns": ["10.77.0.1"], **config}
     body = {

@@ -1,8 +1,8 @@
-"""Namespaces on a bridge, servers and clients in them: what the contracts of the network are held against.
+"""Namespaces, bridges, servers and clients for the network contract tests.
 
-Everything is made of plain `ip` commands and is removed by `close`. Names carry the process id. The bridge has
-a namespace of its own, so that the machine's own links and rules see nothing of it. Servers are sockets that
-were opened inside a namespace and are served by one thread of this process.
+Everything is created with `ip` and removed by `close`. Names include the PID. Bridges have their own
+namespace, isolated from the host's links and rules. Servers are sockets opened inside a namespace and served
+by one thread of this process.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def ip(command: str) -> str:
 
 
 class Lab:
-    """Namespaces, and bridges to join them."""
+    """A set of namespaces connected by bridges."""
 
     def __init__(self) -> None:
         self.prefix = f"sw{os.getpid()}x{next(_numbers)}"
@@ -57,7 +57,7 @@ class Lab:
         run_in_netns(self.hub, _write, "/proc/sys/net/bridge/bridge-nf-call-ip6tables", "0")
 
     def plug(self, space: str, link: str, bridge: str, *addresses: str, mac: str = "") -> None:
-        """A link of the space to the bridge."""
+        """Connect the namespace to the bridge with a veth pair."""
         port, hub, own = f"p{next(_numbers)}", self.name(self.hub), self.name(space)
         ip(f"-n {hub} link add {port} type veth peer name {link} netns {own}")
         ip(f"-n {hub} link set {port} master {bridge} up")
@@ -83,8 +83,10 @@ def _write(path: str, value: str) -> None:
 
 
 class Server:
-    """One thread that serves all backends: whoever connects or sends is told the backend's name and his own
-    address, and again for everything he sends."""
+    """Serves all backends on one thread.
+
+    It replies to each connection and message with the backend's name and the client's address.
+    """
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
@@ -96,7 +98,7 @@ class Server:
         self._sockets = [self._wake, other]
 
     def listen(self, space: str, name: str, port: int, *, family: int = socket.AF_INET) -> None:
-        """TCP and UDP at this port of all addresses of the namespace."""
+        """Listen on `port` for TCP and UDP, on all of the namespace's addresses."""
 
         def make(kind: int) -> socket.socket:
             made = socket.socket(family, kind)
@@ -165,7 +167,7 @@ class Server:
 
 def dial(address: str, port: int, *, source: tuple[str, int] | None = None,
          timeout: float = 5) -> tuple[socket.socket, str, str]:  # fmt: skip
-    """A TCP connection out of the thread's namespace: the socket, who answers, and from where he sees us."""
+    """Connect over TCP from the thread's namespace. Return (socket, backend, client address as seen)."""
     made = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     try:
         made.settimeout(timeout)
@@ -181,12 +183,12 @@ def dial(address: str, port: int, *, source: tuple[str, int] | None = None,
 
 
 def connect(space: str, address: str, port: int, **more) -> tuple[socket.socket, str, str]:
-    """`dial` in a namespace."""
+    """Call `dial` in a namespace."""
     return run_in_netns(space, lambda: dial(address, port, **more))
 
 
 def call(space: str, address: str, port: int, **more) -> tuple[str, str]:
-    """One TCP connection, closed again: who answers, and from where he sees us."""
+    """Open and close one TCP connection. Return (backend, client address as seen)."""
     made, who, seen = connect(space, address, port, **more)
     made.close()
     return who, seen
@@ -194,7 +196,7 @@ def call(space: str, address: str, port: int, **more) -> tuple[str, str]:
 
 @contextmanager
 def without_syn_retransmits(space: str) -> Iterator[None]:
-    """Fails if a client in the namespace had to send a SYN again, which costs it a second or more."""
+    """Fail if a client in the namespace retransmits a SYN, which delays it by a second or more."""
 
     def retransmits() -> int:
         names, values = run_in_netns(space, Path("/proc/thread-self/net/netstat").read_text).splitlines()[:2]
@@ -206,7 +208,7 @@ def without_syn_retransmits(space: str) -> Iterator[None]:
 
 
 def hammer(space: str, address: str, port: int, count: int) -> Counter[str]:
-    """So many connections, one after the other, from a process of its own; who answered how often."""
+    """Make `count` sequential connections from a subprocess. Return the number of replies by backend."""
     command = [sys.executable, "-m", "tests.contracts.netlab", address, str(port), str(count)]
     done = subprocess.run(
         ["ip", "netns", "exec", Lab.name(space), *command], capture_output=True, text=True, check=False
@@ -216,13 +218,13 @@ def hammer(space: str, address: str, port: int, count: int) -> Counter[str]:
 
 
 def say(connection: socket.socket) -> str:
-    """Send on an open connection; who answers."""
+    """Send on an open connection and return the name of the backend that replies."""
     connection.send(b"x\n")
     return connection.recv(100).decode().split()[0]
 
 
 def datagrams(space: str, address: str, port: int) -> socket.socket:
-    """A connected UDP socket."""
+    """Return a connected UDP socket."""
     made = run_in_netns(
         space, socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM
     )
@@ -232,14 +234,14 @@ def datagrams(space: str, address: str, port: int) -> socket.socket:
 
 
 def raw_sctp(space: str) -> socket.socket:
-    """A socket for SCTP packets, which no kernel refuses."""
+    """Return a raw SCTP socket, which works without kernel SCTP support."""
     made = run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_SCTP)
     made.settimeout(5)
     return made
 
 
 def sctp_init(source: int, target: int) -> bytes:
-    """The packet that opens an association."""
+    """Build an SCTP INIT packet."""
     chunk = struct.pack("!BBHIIHHI", 1, 0, 20, source, 1 << 16, 1, 1, 1)
     head = struct.pack("!HHI", source, target, 0)
     return head + google_crc32c.value(head + b"\0" * 4 + chunk).to_bytes(4, "little") + chunk

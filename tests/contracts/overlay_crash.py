@@ -1,9 +1,9 @@
-"""A process whose children carry out one call of the kernel's overlay each, and die before a given step.
+"""A fork server whose children each run one KernelOverlay call and exit before a given step.
 
     python -m tests.contracts.overlay_crash FOLDER HOME
 
-A line of JSON in ([call, arguments, step]), the child's exit status out. Forked from a process of one thread,
-so that a death costs milliseconds.
+Reads one JSON line ([call, arguments, step]) and prints the child's exit status. Forking from a
+single-threaded process makes each crash take milliseconds.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from swarmpy.ports import Link, Neighbor, VethPort
 DIED = 137
 TYPES: dict[str, Any] = {
     "ensure": tuple[Link],
-    "forward": tuple[str, tuple[Neighbor, ...], tuple[Neighbor, ...]],
-    "plug": tuple[VethPort],
-    "unplug": tuple[str, str],
+    "update_neighbors": tuple[str, tuple[Neighbor, ...], tuple[Neighbor, ...]],
+    "add_veth": tuple[VethPort],
+    "remove_veth": tuple[str, str],
     "remove": tuple[str],
     "clear": tuple[()],
 }

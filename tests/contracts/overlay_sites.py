@@ -1,6 +1,6 @@
-"""Two nodes to hold the overlay's contract against: in a simulated kernel, and in the real one.
+"""Two-node fixtures for the overlay contract, on the simulated and the real kernel.
 
-A real node is a namespace of its own with a cable to the other; all names carry this process's id.
+Each real node is a namespace, connected to the other by a veth pair. All names include the PID.
 """
 
 from __future__ import annotations
@@ -38,46 +38,46 @@ PATIENCE = 5.0
 
 
 class Node:
-    """One node. `steps` are those that `overlay` took."""
+    """One node. `steps` records the steps that `overlay` has taken."""
 
     overlay: Overlay
     address: str
     steps: list[str]
 
     def renew(self) -> None:
-        """The agent is started anew."""
+        """Simulate an agent restart."""
         raise NotImplementedError
 
     def drift(self, network_id: str, what: str) -> None:
-        """Somebody changes something behind our back."""
+        """Make an external change to the network's kernel state."""
         raise NotImplementedError
 
     async def crash(self, name: str, arguments: tuple[Any, ...], at: int) -> bool:
-        """Another process makes the call and dies before its step number `at`; False where it ended first."""
+        """Run the call in a process that crashes before step `at`. Return False if it finished first."""
         raise NotImplementedError
 
     def leftovers(self) -> list[str]:
-        """What there is of ours."""
+        """Return the remaining kernel objects created by swarmpy."""
         raise NotImplementedError
 
     def free_end(self, endpoint_id: str) -> tuple[str, int] | None:
-        """MAC and MTU of the free end that is at home."""
+        """Return the MAC and MTU of the container end, if it is in the host namespace."""
         raise NotImplementedError
 
     def enter(self, network_id: str, endpoint_id: str, sandbox: str, addresses: tuple[str, ...]) -> None:
-        """The Engine moves the free end into a sandbox that is made for it."""
+        """Create a sandbox and move the container end into it, as the Engine does."""
         raise NotImplementedError
 
     def end(self, sandbox: str) -> None:
-        """The sandbox ends."""
+        """Destroy the sandbox."""
         raise NotImplementedError
 
     def foreign(self, network_id: str) -> None:
-        """Somebody else has a namespace of the name that we would use."""
+        """Create an unmanaged namespace with the name that the network would use."""
         raise NotImplementedError
 
     def strange_tunnel(self, vni: int, port: int) -> None:
-        """Somebody else has a VXLAN device."""
+        """Create an unmanaged VXLAN device."""
         raise NotImplementedError
 
     def remove_strange_tunnel(self) -> None:
@@ -92,7 +92,7 @@ class Site:
         raise NotImplementedError
 
     def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
-        """Which sandbox of the second node hears what `sender` on the first says to the address."""
+        """Return the sandbox on the second node that receives what `sender` sends to `address`."""
         raise NotImplementedError
 
 
@@ -206,7 +206,7 @@ def batch(namespace: str, *lines: str) -> None:
 
 
 def inside(path: str, job: Callable[[], Any]) -> Any:
-    """Something quick, done in the namespace."""
+    """Run a short `job` in the namespace."""
     home = os.open(path, os.O_RDONLY)
     try:
         return netns.run_in_netns_fd(home, job)
@@ -303,7 +303,7 @@ class RealNode(Node):
         batch(space, "link set lo up", f"link set {free} name eth0",
               *[f"addr add {cidr} dev eth0" + (" nodad" if ":" in cidr else "") for cidr in addresses],
               "link set eth0 up")  # fmt: skip
-        # The kernel opens port and addresses a moment after the link came up, and holds its lock until it is done.
+        # The kernel activates the port and addresses shortly after link-up, and holds its lock meanwhile.
         path, deadline = self.overlay.namespace(network_id), time.monotonic() + PATIENCE
         for look in (
             f"ip -n {space} -j link show eth0",
@@ -317,7 +317,7 @@ class RealNode(Node):
         return f"{self.name}{sandbox}"
 
     def end(self, sandbox: str) -> None:
-        batch(self.sandbox(sandbox), "link del eth0")  # what the namespace's end does, but now
+        batch(self.sandbox(sandbox), "link del eth0")  # like namespace teardown, but synchronous
         self.drop(sandbox)
 
     def drop(self, sandbox: str) -> None:
@@ -346,7 +346,7 @@ class RealNode(Node):
         batch(self.name, "link del strange")
 
     def tidy(self) -> None:
-        """After a test: nothing may be left, whatever happened in it."""
+        """Remove everything that a test left behind."""
         for sandbox in list(self.sandboxes):
             self.drop(sandbox)
         asyncio.run(self.overlay.clear())
@@ -358,7 +358,7 @@ class RealNode(Node):
     def close(self) -> None:
         if self.server is not None:
             self.server.communicate()
-        # Bound onto itself (os.path.ismount does not see that) where the adapter made any namespace.
+        # The adapter bind-mounts the directory onto itself, which os.path.ismount does not detect.
         if any(line.split()[1] == self.directory for line in Path("/proc/mounts").read_text().splitlines()):
             run(f"umount {self.directory}")
 
@@ -395,8 +395,8 @@ class RealSite(Site):
 
 @contextlib.contextmanager
 def real_nodes() -> Iterator[list[RealNode]]:
-    """Two nodes with a cable between them."""
-    # Not pytest's own folder: it clears those of earlier runs, and what is mounted cannot be cleared.
+    """Yield two nodes connected by a veth pair."""
+    # Avoid pytest's directory: its cleanup of earlier runs fails on mount points.
     directory = Path(tempfile.mkdtemp(prefix="swt"))
     names = [f"swt{os.getpid()}n{number}" for number in range(2)]
     made: list[RealNode] = []

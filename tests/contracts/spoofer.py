@@ -1,6 +1,6 @@
-"""Sends one UDP packet, for tests of the guard: with a forged sender's address, or as a process of another user.
+"""Sends one UDP packet for the firewall tests, with a spoofed source address or as another user.
 
-`send` is for packets that come from elsewhere; where it counts whose process sends, `process` starts one.
+`send` simulates remote packets. `process` starts a subprocess, for tests where the socket owner matters.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ NOBODY = 65534
 
 
 def send(target: str, port: int, data: bytes, source: str = "") -> str:
-    """From the thread's namespace; "sent", or what the kernel said."""
+    """Send from the thread's namespace. Return "sent" or the kernel's error."""
     family = socket.AF_INET6 if ":" in target else socket.AF_INET
-    if source:  # a raw socket: what a container may open by default
+    if source:  # containers may open raw sockets by default
         made = socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW)
         udp = struct.pack("!HHHH", 40000, port, 8 + len(data), 0) + data
         head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(udp), 1, 0, 64, 17, 0)
         data = head + socket.inet_aton(source) + socket.inet_aton(target) + udp
     else:
         made = socket.socket(family, socket.SOCK_DGRAM)
-        made.setsockopt(socket.IPPROTO_IP, 10, 0)  # IP_MTU_DISCOVER off: what is too large goes in fragments
+        made.setsockopt(socket.IPPROTO_IP, 10, 0)  # IP_MTU_DISCOVER off: fragment large packets
     with made:
         try:
             made.sendto(data, (target, port))
@@ -34,7 +34,7 @@ def send(target: str, port: int, data: bytes, source: str = "") -> str:
 
 
 def process(space: str, target: str, port: int, data: bytes, *, user: int = NOBODY) -> str:
-    """As `send`, by a process of that user in the namespace."""
+    """Like `send`, from a process of `user` in the namespace."""
     command = [sys.executable, "-m", "tests.contracts.spoofer", target, str(port), data.hex(), str(user)]
     done = subprocess.run(["ip", "netns", "exec", space.rpartition("/")[2], *command], capture_output=True, text=True, check=False)  # fmt: skip
     assert done.returncode == 0, done.stderr

@@ -1,7 +1,4 @@
-"""A tap on a wire: what protocols, ports and words pass there.
-
-What belongs here: listening and counting. What does not: what should pass.
-"""
+"""Packet capture on a link, with counts by protocol, port and payload."""
 
 from __future__ import annotations
 
@@ -15,8 +12,7 @@ from swarmpy.adapters.linux.netns import run_in_netns
 
 
 class Tap(threading.Thread):
-    """Everything that passes a link, which is a port of a bridge or an end of a cable, in the namespace `space`.
-    `canary` is what is looked for in it."""
+    """Captures all traffic on the link `port` in the namespace `space`, and searches it for `canary`."""
 
     def __init__(self, space: str, port: str, canary: bytes) -> None:
         super().__init__(daemon=True)
@@ -38,14 +34,14 @@ class Tap(threading.Thread):
                 except OSError as error:
                     if error.errno != errno.ENETDOWN:
                         raise
-                    return  # the link went, with the lab: who takes from now on hears so
+                    return  # the link was removed with the lab; `take` reports that
                 if packet[12:14] == b"\x88\xb5":
                     self.seen.set()
                 else:
                     self.packets.append(packet)
 
     def take(self) -> dict[str, Any]:
-        """What came since the last time: protocols of IPv4, UDP's ports, fragments, canaries."""
+        """Return the IPv4 protocols, UDP ports, fragments and canaries seen since the last call."""
         self.seen.clear()
         self.marker.send(b"\xff" * 6 + bytes(6) + b"\x88\xb5" + bytes(46))
         assert self.seen.wait(30)

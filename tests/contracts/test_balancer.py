@@ -1,6 +1,6 @@
-"""The contract of ports.Balancer, on the real kernel: a client and three backends in namespaces on one bridge.
+"""Contract tests for ports.Balancer on the real kernel, with a client and three backends on one bridge.
 
-One suite for every implementation: add a maker to MAKERS.
+To test another implementation, add a factory to MAKERS.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ BACKENDS6 = ("fd50::11", "fd50::12", "fd50::13")
 CLIENT, CLIENT6 = "10.50.0.21", "fd50::21"
 MAKERS: dict[str, Callable[[], Balancer]] = {"nftables": NftBalancer, "ipvs": IpvsBalancer}
 REAL = [os.environ.get("SWARMPY_BALANCER", "nftables")]
-"""Which one this kernel has: tests/uml runs the suite once more, on a kernel with IPVS."""
+"""The balancer to test. tests/uml runs the suite again on a kernel with IPVS."""
 
 
 def table(*backends: str, vip: str = VIP) -> SandboxTable:
@@ -90,7 +90,7 @@ def leftovers(name: str, space: str) -> str:
 
 
 def ipvs_rules() -> str:
-    """All rules of the namespace, without counters, and what IPVS has."""
+    """Return the namespace's rules, without counters, and its IPVS services."""
     shown = ""
     for family in ("ip", "ip6"):
         if Path(f"/proc/thread-self/net/{family}_tables_names").read_text():
@@ -105,14 +105,14 @@ def answers(space: str, vip: str, count: int = 6, port: int = 80) -> Counter[str
     return Counter(call(space, vip, port)[0] for _ in range(count))
 
 
-async def test_round_robin_over_all_backends_and_the_source_is_kept(balancer: Balancer, lab: Lab) -> None:
+async def test_round_robin_preserves_source_address(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
     seen = [call(lab.client, VIP, 80) for _ in range(9)]
     assert Counter(who for who, _ in seen) == dict.fromkeys(BACKENDS, 3)
     assert {source for _, source in seen} == {CLIENT}
 
 
-async def test_every_port_of_both_protocols(balancer: Balancer, lab: Lab) -> None:
+async def test_vip_forwards_all_tcp_and_udp_ports(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
     assert answers(lab.client, VIP, port=8080) == dict.fromkeys(BACKENDS, 2)
     seen = set()
@@ -123,13 +123,13 @@ async def test_every_port_of_both_protocols(balancer: Balancer, lab: Lab) -> Non
     assert seen == {(address, CLIENT) for address in BACKENDS}
 
 
-async def test_a_backend_that_calls_its_own_service_may_meet_itself(balancer: Balancer, lab: Lab) -> None:
+async def test_backend_can_reach_itself_through_its_vip(balancer: Balancer, lab: Lab) -> None:
     own = lab.backends[BACKENDS[0]]
     await balancer.apply(own, table(*BACKENDS), None)
     assert answers(own, VIP) == dict.fromkeys(BACKENDS, 2)
 
 
-async def test_the_address_answers_ping(balancer: Balancer, lab: Lab) -> None:
+async def test_vip_answers_ping(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
     done = run_in_netns(lab.client, ping, VIP)
     assert "1 packets received" in done
@@ -142,9 +142,7 @@ def ping(address: str) -> str:
     return done.stdout + done.stderr
 
 
-async def test_a_removed_backend_gets_nothing_new_and_keeps_its_connections(
-    balancer: Balancer, lab: Lab
-) -> None:
+async def test_removed_backend_drains(balancer: Balancer, lab: Lab) -> None:
     first = table(*BACKENDS)
     await balancer.apply(lab.client, first, None)
     opened = [connect(lab.client, VIP, 80) for _ in range(3)]
@@ -162,7 +160,7 @@ async def test_a_removed_backend_gets_nothing_new_and_keeps_its_connections(
 
 
 async def test_idle_connections_are_kept_for_days(lab: Lab) -> None:
-    """By nftables; that IPVS keeps them is seen where it is (tests/uml)."""
+    """nftables only. tests/uml covers IPVS."""
     balancer = NftBalancer()
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, *_ = connect(lab.client, VIP, 80)
@@ -174,7 +172,7 @@ async def test_idle_connections_are_kept_for_days(lab: Lab) -> None:
     await balancer.clear(lab.client)
 
 
-async def test_a_udp_flow_moves_at_once_when_its_backend_goes(balancer: Balancer, lab: Lab) -> None:
+async def test_udp_flow_moves_when_backend_is_removed(balancer: Balancer, lab: Lab) -> None:
     first = table(*BACKENDS[:2])
     await balancer.apply(lab.client, first, None)
     with datagrams(lab.client, VIP, 80) as made, datagrams(lab.client, VIP, 80) as other:
@@ -190,9 +188,7 @@ async def test_a_udp_flow_moves_at_once_when_its_backend_goes(balancer: Balancer
         assert flows[BACKENDS[1]].recv(100).decode().split()[0] == BACKENDS[1]
 
 
-async def test_a_udp_flow_that_was_begun_before_there_was_a_service_finds_it(
-    balancer: Balancer, lab: Lab
-) -> None:
+async def test_udp_flow_older_than_service_reaches_it(balancer: Balancer, lab: Lab) -> None:
     other = table(BACKENDS[1], vip="10.50.0.3")  # so that flows are tracked
     await balancer.apply(lab.client, other, None)
     with datagrams(lab.client, VIP, 80) as made:
@@ -204,9 +200,7 @@ async def test_a_udp_flow_that_was_begun_before_there_was_a_service_finds_it(
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6])
-async def test_without_backends_connections_are_refused_at_once(
-    balancer: Balancer, lab: Lab, vip: str
-) -> None:
+async def test_vip_without_backends_refuses_connections(balancer: Balancer, lab: Lab, vip: str) -> None:
     await balancer.apply(lab.client, table(vip=vip), None)
     with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
         call(lab.client, vip, 80)
@@ -217,7 +211,7 @@ async def test_without_backends_connections_are_refused_at_once(
             made.recv(100)
 
 
-async def test_version_6(balancer: Balancer, lab: Lab) -> None:
+async def test_ipv6(balancer: Balancer, lab: Lab) -> None:
     both = SandboxTable(services=(VirtualService(VIP, BACKENDS[:1]), VirtualService(VIP6, BACKENDS6)))
     await balancer.apply(lab.client, both, None)
     seen = [call(lab.client, VIP6, 80) for _ in range(6)]
@@ -236,20 +230,20 @@ async def test_no_connection_fails_while_the_table_is_replaced(balancer: Balance
     tables = [table(*BACKENDS), table(*BACKENDS[:1]), table(*BACKENDS[1:])]
     await balancer.apply(lab.client, tables[0], None)
     replaced = 0
-    count = 2000 if balancer.name == "nftables" else 500  # a kernel in a process is slower
+    count = 2000 if balancer.name == "nftables" else 500  # User Mode Linux is slower
     loading = asyncio.create_task(asyncio.to_thread(hammer, lab.client, VIP, 80, count))
     while not loading.done():
-        # now and then as after a restart, when what was applied last is not known
+        # Sometimes the previous table is unknown, as after a restart.
         before = tables[replaced % 3] if replaced % 5 else None
         await balancer.apply(lab.client, tables[(replaced + 1) % 3], before)
         replaced += 1
-    made = await loading  # which raises what failed
+    made = await loading  # re-raises any failure
     assert made.total() == count
     assert set(made) == set(BACKENDS)
     assert replaced > (10 if balancer.name == "nftables" else 3)
 
 
-async def test_the_fingerprint_tells_what_others_did(balancer: Balancer, lab: Lab) -> None:
+async def test_fingerprint_detects_external_changes(balancer: Balancer, lab: Lab) -> None:
     wanted = table(*BACKENDS)
     assert await balancer.observe(lab.client) == ""
     print_of = await balancer.apply(lab.client, wanted, None)
@@ -261,12 +255,12 @@ async def test_the_fingerprint_tells_what_others_did(balancer: Balancer, lab: La
     assert await restarted.apply(lab.client, wanted, None) == print_of
     other = await balancer.apply(lab.client, table(*BACKENDS[1:]), wanted)
     assert await balancer.observe(lab.client) == other != print_of
-    # `before` may be wrong or unknown: the result is the same
+    # The result is the same if `before` is wrong or unknown.
     assert await balancer.apply(lab.client, wanted, table("10.50.0.99", vip="10.50.0.98")) == print_of
     assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
     await balancer.clear(lab.client)
     assert await balancer.observe(lab.client) == ""
-    with pytest.raises(NetworkError, match="cannot be opened"):
+    with pytest.raises(NetworkError, match="cannot open network namespace"):
         await balancer.observe("/run/netns/there-is-none")
     await balancer.clear("/run/netns/there-is-none")
 
@@ -287,7 +281,7 @@ DAMAGE = (
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> None:
+async def test_drift_is_detected_and_repaired(lab: Lab, damage: str) -> None:
     balancer, wanted = NftBalancer(), table(*BACKENDS)
     try:
         print_of = await balancer.apply(lab.client, wanted, None)
@@ -307,7 +301,7 @@ async def test_damage_by_others_is_seen_and_mended(lab: Lab, damage: str) -> Non
         run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
 
 
-async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
+async def test_provisional_fingerprint_is_finalized(lab: Lab) -> None:
     first, second, balancer = table(*BACKENDS), table(*BACKENDS[1:]), NftBalancer()
     try:
         await balancer.apply(lab.client, first, None)
@@ -324,17 +318,17 @@ async def test_a_change_is_sealed_at_once_and_soon_for_good(lab: Lab) -> None:
         run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
 
 
-async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
-    """As by a crash between the transaction and its seal."""
+async def test_interrupted_update_is_repeated(lab: Lab) -> None:
+    """Simulates a crash between the transaction and its fingerprint."""
     first, second = table(*BACKENDS), table(*BACKENDS[1:])
 
     def short(commands: str) -> None:
         libnftables.run(commands)
-        raise NetworkError("cut short")
+        raise NetworkError("interrupted")
 
     try:
         await NftBalancer().apply(lab.client, first, None)
-        with pytest.raises(NetworkError, match="cut short"):
+        with pytest.raises(NetworkError, match="interrupted"):
             await NftBalancer(short).apply(lab.client, second, first)
         assert await NftBalancer().observe(lab.client) == ""
         print_of = await NftBalancer().apply(lab.client, second, first)
@@ -343,7 +337,7 @@ async def test_a_change_that_was_cut_short_is_done_again(lab: Lab) -> None:
         await NftBalancer().clear(lab.client)
 
 
-async def test_a_missing_library_is_named(
+async def test_missing_library_is_reported(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(libnftables, "SONAME", "libnftables-of-another-machine.so.1")
@@ -355,24 +349,24 @@ async def test_a_missing_library_is_named(
         libnftables._load_library.cache_clear()
 
 
-async def test_a_kernel_that_refuses_a_rule_is_named(caplog: pytest.LogCaptureFixture) -> None:
+async def test_rejected_rule_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     def refuse(commands: str) -> None:
         libnftables.run(commands.replace("dnat ip to numgen", "dnat ip to nonsense"))
 
     assert not await NftBalancer(refuse).probe()
-    assert "cannot be balanced with nftables here: nftables refused" in caplog.text
+    assert "nftables load balancing unavailable: error=nftables command failed" in caplog.text
 
 
 @pytest.mark.parametrize("bad", ["10.0.0.1; flush ruleset", "10.0.0.1 }", "", "web"])
-async def test_only_addresses_get_into_a_rule_set(lab: Lab, bad: str) -> None:
+async def test_invalid_address_is_rejected(lab: Lab, bad: str) -> None:
     for wanted in (table(bad), table(*BACKENDS, vip=bad)):
-        with pytest.raises(NetworkError, match="cannot stand in a rule set"):
+        with pytest.raises(NetworkError, match=r"invalid value .* in a ruleset"):
             await NftBalancer().apply(lab.client, wanted, None)
     assert rules(lab.client) == ""
 
 
-async def test_every_protocol_goes_to_the_backends(balancer: Balancer, lab: Lab) -> None:
-    """SCTP, by its first packet: not every kernel has sockets for it."""
+async def test_sctp_is_load_balanced(balancer: Balancer, lab: Lab) -> None:
+    """Checks only the first packet, because not every kernel has SCTP sockets."""
     await balancer.apply(lab.client, table(*BACKENDS), None)
     with ExitStack() as opened:
         heard = [opened.enter_context(raw_sctp(space)) for space in lab.backends.values()]
@@ -386,9 +380,9 @@ async def test_every_protocol_goes_to_the_backends(balancer: Balancer, lab: Lab)
                 assert packet[22:24] == (80).to_bytes(2)
 
 
-async def test_the_rules_of_others_stay(balancer: Balancer, lab: Lab) -> None:
+async def test_unmanaged_rules_are_preserved(balancer: Balancer, lab: Lab) -> None:
     def others(act: str) -> None:
-        """As the Engine does for its name server."""
+        """Add rules like those for the Engine's embedded DNS server."""
         if balancer.name == "nftables":
             dns = "{ chain DOCKER_OUTPUT { ip daddr 127.0.0.11 udp dport 53 dnat to 127.0.0.11:4053; }\n}"
             libnftables.run(f"table ip nat {dns}\n" if act == "make" else "flush ruleset\n")
@@ -404,7 +398,7 @@ async def test_the_rules_of_others_stay(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
     await balancer.apply(lab.client, table(*BACKENDS[1:]), None)
     await balancer.clear(lab.client)
-    # tables that are used for the first time are shown from then on; they hold nothing of ours
+    # A table is listed from its first use on, even when it is empty.
     assert set(leftovers(balancer.name, lab.client).splitlines()) - set(before.splitlines()) <= EMPTY_TABLES
     assert "127.0.0.11" in leftovers(balancer.name, lab.client)
     run_in_netns(lab.client, others, "remove")
@@ -426,7 +420,7 @@ def big(changed: int = -1) -> SandboxTable:
     ))  # fmt: skip
 
 
-async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
+async def test_update_among_1000_services_is_incremental(lab: Lab) -> None:
     sent: list[str] = []
 
     def run(commands: str) -> str:
@@ -440,7 +434,7 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
         assert rules(lab.client).count("numgen inc mod 10") == 1000
         second = await balancer.apply(lab.client, big(changed=500), big())
         assert len(sent) == 2
-        # the seal, the chain of one service emptied, its two rules
+        # delete the marker, flush one service's chain, add its two rules
         assert len(sent[1].splitlines()) == 4
         assert await balancer.observe(lab.client) == second != first
         shown = run_in_netns(lab.client, libnftables.run, "list chain inet swarmpy v4.10.51.2.1\n")
@@ -450,8 +444,8 @@ async def test_a_thousand_services_and_one_change_among_them(lab: Lab) -> None:
         await balancer.clear(lab.client)
 
 
-def test_who_waits_for_the_kernel_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A transaction that removes anything takes many times as long as its work."""
+def test_waiting_for_rule_release_does_not_hold_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A transaction that removes rules spends most of its time waiting for the kernel."""
     settle, finished = libnftables._wait_for_release, threading.Event()
 
     def meanwhile() -> None:
@@ -469,8 +463,8 @@ def test_who_waits_for_the_kernel_keeps_nobody_waiting(monkeypatch: pytest.Monke
     assert finished.is_set()
 
 
-async def test_two_sandboxes_do_not_begin_with_the_same_backend(lab: Lab) -> None:
-    """Else a service's first backend got the first connection of every client in the cluster."""
+async def test_sandboxes_start_with_different_backends(lab: Lab) -> None:
+    """Otherwise the first backend would get every client's first connection."""
     balancer = NftBalancer()
     spaces = [lab.space(f"many{number}") for number in range(12)]
     for number, space in enumerate(spaces):
@@ -479,7 +473,7 @@ async def test_two_sandboxes_do_not_begin_with_the_same_backend(lab: Lab) -> Non
     assert len({call(space, VIP, 80)[0] for space in spaces}) > 1
 
 
-async def test_a_gone_sandbox_is_cleared_and_a_new_one_of_its_name_is_empty(balancer: Balancer) -> None:
+async def test_recreated_sandbox_starts_empty(balancer: Balancer) -> None:
     made = Lab()
     space = made.space("gone")
     print_of = await balancer.apply(space, table(*BACKENDS), None)
@@ -493,7 +487,7 @@ async def test_a_gone_sandbox_is_cleared_and_a_new_one_of_its_name_is_empty(bala
         await balancer.apply(space, table(*BACKENDS), None)
 
 
-def test_the_machine_itself_is_not_touched() -> None:
+def test_host_namespace_is_untouched() -> None:
     before = libnftables.run("list ruleset\n"), ip("link")
     made = Lab()
     made.bridge("br0")

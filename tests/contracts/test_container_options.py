@@ -1,4 +1,4 @@
-"""What a service may ask of its containers, on a real Engine: it takes the words, and the kernel does it."""
+"""Container options on a real Engine: the Engine accepts them and the kernel applies them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ ANY = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
         ),
     ],
 )  # fmt: skip
-def test_wishes_are_granted(
+def test_container_options_are_applied(
     house: Real, container: dict[str, Any], resources: dict[str, Any], shown: str
 ) -> None:
     script = "busybox grep -E 'NoNewPrivs|Seccomp:' /proc/self/status; busybox grep /data /proc/mounts; true"

@@ -1,4 +1,4 @@
-"""What only the real adapter must bear: an Engine that breaks off in the middle of a line, and its own sockets."""
+"""Tests specific to the real Engine adapter: truncated, slow and malformed responses, and socket handling."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ VERSION = b'{"ApiVersion":"1.41"}'
 
 
 class Script:
-    """A unix socket that answers GET /version, and everything else with the bytes given."""
+    """A Unix socket server that answers GET /version, and replies to everything else with `answer`."""
 
     def __init__(self, path: Path, answer: bytes) -> None:
         self.path, self.answer = path, answer
@@ -55,7 +55,7 @@ class Script:
     def _serve(self) -> None:
         while True:
             connection, _ = self._server.accept()
-            with connection, suppress(ConnectionError):  # who asked may have gone
+            with connection, suppress(ConnectionError):  # the client may have disconnected
                 head = b""
                 while b"\r\n\r\n" not in head:
                     piece = connection.recv(65536)
@@ -98,36 +98,36 @@ def chunked(*pieces: bytes) -> bytes:
     return b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body + b"0\r\n\r\n"
 
 
-async def test_half_an_event_is_the_end_of_the_engine(scripted: Callable[[bytes], DockerEngine]) -> None:
+async def test_truncated_event_means_engine_unavailable(scripted: Callable[[bytes], DockerEngine]) -> None:
     whole = b'{"Action":"start","Actor":{"ID":"c","Attributes":{"k":"v"}}}\n'
     engine = scripted(chunked(whole, b'{"Action":"di'))
     seen: list[str] = []
 
     async def watch() -> None:
         async for event in engine.events():
-            seen.append(event.action)  # noqa: PERF401  what came before the end counts
+            seen.append(event.action)  # noqa: PERF401  keep the events received before the exception
 
-    with pytest.raises(EngineUnavailableError, match="broke off after"):
+    with pytest.raises(EngineUnavailableError, match="truncated after"):
         await watch()
     assert seen == ["start"]
 
 
-async def test_half_a_line_of_a_pull_is_the_end_of_the_engine(
+async def test_truncated_pull_means_engine_unavailable(
     scripted: Callable[[bytes], DockerEngine],
 ) -> None:
     engine = scripted(chunked(b'{"status":"Pulling"}\r\n', b'{"status":"Pul'))
-    with pytest.raises(EngineUnavailableError, match="broke off after"):
+    with pytest.raises(EngineUnavailableError, match="truncated after"):
         await engine.pull("web:1")
 
 
-async def test_what_a_registry_says_names_the_image(scripted: Callable[[bytes], DockerEngine]) -> None:
+async def test_registry_error_names_the_image(scripted: Callable[[bytes], DockerEngine]) -> None:
     engine = scripted(chunked(b'{"error":"toomanyrequests: slow down"}\r\n'))
-    with pytest.raises(EngineError, match=r"^web:1 cannot be pulled: toomanyrequests: slow down$") as refused:
+    with pytest.raises(EngineError, match=r"^cannot pull web:1: toomanyrequests: slow down$") as refused:
         await engine.pull("web:1")
     assert not isinstance(refused.value, EngineUnavailableError)
 
 
-async def test_networks_that_share_addresses_are_told_so(scripted: Callable[[bytes], DockerEngine]) -> None:
+async def test_overlapping_networks_are_reported(scripted: Callable[[bytes], DockerEngine]) -> None:
     said = (
         "failed to create shim task: OCI runtime create failed: runc create failed: error running hook #0: exit "
         'status 1, stderr: time=\\"2026-12-18\\" level=fatal msg=\\"failed to add interface veth1 to sandbox: '
@@ -138,12 +138,12 @@ async def test_networks_that_share_addresses_are_told_so(scripted: Callable[[byt
     head = b"HTTP/1.1 500 Error\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: "
     engine = scripted(head + str(len(body)).encode() + b"\r\n\r\n" + body)
     with pytest.raises(
-        EngineError, match=r"^two networks of the container share addresses \(172.18.0.4/16 and"
+        EngineError, match=r"^two of the container's networks have overlapping subnets \(172.18.0.4/16 and"
     ):
         await engine.start("c1")
 
 
-async def test_an_answer_that_is_no_json_is_an_error_of_the_port(
+async def test_non_json_response_raises_port_error(
     scripted: Callable[[bytes], DockerEngine],
 ) -> None:
     engine = scripted(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\noops")
@@ -153,7 +153,7 @@ async def test_an_answer_that_is_no_json_is_an_error_of_the_port(
         await engine.containers([])
 
 
-async def test_an_answer_of_another_shape_is_an_error_of_the_port(
+async def test_unexpected_response_shape_raises_port_error(
     scripted: Callable[[bytes], DockerEngine],
 ) -> None:
     engine = scripted(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
@@ -161,8 +161,8 @@ async def test_an_answer_of_another_shape_is_an_error_of_the_port(
         await engine.inspect("c")
 
 
-async def test_a_start_that_hangs_holds_up_no_look(scripted: Callable[[bytes], DockerEngine]) -> None:
-    """The Engine answers an inspect of a container that it starts when the start is over: here, never."""
+async def test_hung_start_does_not_block_listing(scripted: Callable[[bytes], DockerEngine]) -> None:
+    """The Engine blocks an inspect until the container's start completes, which here it never does."""
     listed = (
         b'[{"Id":"c1","Names":["/web.1"],"State":"created","Status":"Created","Labels":{"k":"v"},'
         b'"NetworkSettings":{"Networks":{"none":{"EndpointID":""}}}}]'
@@ -174,18 +174,18 @@ async def test_a_start_that_hangs_holds_up_no_look(scripted: Callable[[bytes], D
     assert found == ObservedContainer("c1", "web.1", {"k": "v"}, "created", networks=(("none", ""),))
 
 
-async def test_an_absent_engine_costs_no_sockets(tmp_path: Path) -> None:
-    """Sockets that are forgotten open make this run fail by their warnings."""
+async def test_absent_engine_leaks_no_sockets(tmp_path: Path) -> None:
+    """A leaked socket fails the test through its warning."""
     engine = DockerEngine(f"unix://{tmp_path}/none")
     for _ in range(20):
-        with pytest.raises(EngineUnavailableError, match=f"unix://{tmp_path}/none does not answer"):
+        with pytest.raises(EngineUnavailableError, match=f"unix://{tmp_path}/none is not responding"):
             await engine.info()
     gc.collect()
     await engine.close()
 
 
-def test_the_health_of_what_does_not_run_is_not_told() -> None:
-    """An Engine calls every stopped container with a probe unhealthy."""
+def test_stopped_container_has_no_health() -> None:
+    """The Engine reports every stopped container that has a health check as unhealthy."""
     state = {"Status": "exited", "Running": False, "Health": {"Status": "unhealthy", "FailingStreak": 3}}
     assert container_from_inspect({"Id": "c", "State": state}).health == ""
     state = {**state, "Status": "running", "Running": True}
@@ -196,16 +196,18 @@ def test_the_health_of_what_does_not_run_is_not_told() -> None:
     ("retries", "streak", "health"), [(0, 2, "starting"), (10, 9, "starting"), (1, 1, "unhealthy")]
 )
 def test_a_paused_container_is_not_unhealthy(retries: int, streak: int, health: str) -> None:
-    """The Engine calls it so, and keeps the count of failed probes: one was enough to end its task."""
+    """The Engine reports it as unhealthy and keeps the failing streak. One failed check must not end the
+    task.
+    """
     state = {"Status": "paused", "Running": True, "Health": {"Status": "unhealthy", "FailingStreak": streak}}
     config = {"Healthcheck": {"Test": ["CMD", "x"], "Retries": retries}}
     assert container_from_inspect({"Id": "c", "State": state, "Config": config}).health == health
 
 
-async def test_calls_that_were_given_up_stay_bounded(
+async def test_abandoned_calls_are_bounded(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One whose caller has gone still counts, or a hanging Engine would be asked for ever."""
+    """An abandoned call counts toward the limit, or calls to a hung Engine would pile up."""
     monkeypatch.setattr(client, "MAX_REQUESTS", 2)
     told, engine = dockerd
     await engine.close()
@@ -221,8 +223,8 @@ async def test_calls_that_were_given_up_stay_bounded(
 
 
 @pytest.mark.parametrize("said", [b"<html>", b'{"message":"authorization denied"}'])
-async def test_who_does_not_tell_its_version_is_not_there(tmp_path: Path, said: bytes) -> None:
-    """Once such an answer had come, no event of the node's containers was heard any more."""
+async def test_invalid_version_response_means_engine_unavailable(tmp_path: Path, said: bytes) -> None:
+    """Such a response must not permanently stop the event stream."""
 
     async def answer(_: web.Request) -> web.Response:
         return web.Response(status=503, body=said)
@@ -234,14 +236,14 @@ async def test_who_does_not_tell_its_version_is_not_there(tmp_path: Path, said: 
     await web.UnixSite(runner, str(tmp_path / "s")).start()
     engine = DockerEngine(f"unix://{tmp_path}/s")
     for ask in (anext(engine.events()), engine.start("c"), engine.info()):
-        with pytest.raises(EngineUnavailableError, match="asked for its version, it says"):
+        with pytest.raises(EngineUnavailableError, match="unexpected response to GET /version"):
             await ask
     await engine.close()
     await runner.cleanup()
 
 
-async def test_much_output_leaves_others_their_turns(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """A container that had printed much held up the daemon's loop for half a second."""
+async def test_large_log_output_yields_to_the_event_loop(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+    """Without yielding, a large log blocks the daemon's event loop for half a second."""
     told, engine = dockerd
     told.states, told.output = {"c": {}}, (struct.pack(">BxxxL", 1, 6) + b"hello\n") * 5000
     turns = 0
@@ -260,34 +262,34 @@ async def test_much_output_leaves_others_their_turns(dockerd: tuple[Dockerd, Doc
 
 
 class Dockerd:
-    """An Engine that answers for its containers as it is told to."""
+    """A scriptable fake Engine."""
 
     def __init__(self) -> None:
         self.states: dict[str, dict[str, Any] | None] = {}
-        """What an inspect says of each; None: that it cannot."""
+        """Inspect response by container; None makes the inspect fail."""
         self.words: dict[str, tuple[str, str]] = {}
-        """What a listing says: state and status."""
+        """State and status in the container listing."""
         self.places: dict[str, dict[str, str]] = {}
-        """Networks, and the options with which all containers were connected to them."""
+        """Networks that all containers are connected to, with their options."""
         self.plugins: list[dict[str, Any]] | None = None
-        """Those that the Engine manages; None: it does not know the call."""
+        """Managed plugins; None if the endpoint is unsupported."""
         self.error = ""
-        """With what a container is refused as in conflict with what is there."""
+        """Error message for rejecting a create as a conflict."""
         self.stuck: dict[str, str] = {}
-        """Containers whose inspect never ends, after "nothing" or the "head" of an answer, or is "cut" off."""
+        """Containers whose inspect hangs after sending "nothing" or the "head", or is "cut" off."""
         self.inspected: list[str] = []
         self.slow = 0.0
         """Seconds that an inspect takes."""
         self.broken = asyncio.Event()
-        """Then these inspects end without an answer."""
+        """Ends the hung inspects without a response."""
         self.stopping, self.ended = 0, asyncio.Event()
         self.output = b""
-        """What all containers printed."""
+        """Log output of every container."""
         self.made: list[str] = []
-        """Networks, in 0.3 seconds each."""
+        """Created networks. Each takes 0.3 s."""
         self.release = "28.0.0"
         self.paused: list[tuple[str, str]] = []
-        """Pauses and their ends, each with its container."""
+        """Pause and unpause calls, each with its container."""
 
     def app(self) -> web.Application:
         app = web.Application()
@@ -407,10 +409,10 @@ async def dockerd(tmp_path: Path) -> AsyncIterator[tuple[Dockerd, DockerEngine]]
     await runner.cleanup()
 
 
-async def test_a_container_that_cannot_be_inspected_hides_no_other(
+async def test_failed_inspect_hides_no_other_container(
     dockerd: tuple[Dockerd, DockerEngine],
 ) -> None:
-    """Nothing was started, stopped or noticed any more on a node with one that is damaged."""
+    """One damaged container must not stop the node from starting, stopping or observing others."""
     told, engine = dockerd
     told.words = {"a": ("running", "Up"), "b": ("exited", "Exited (137) 2 days ago"), "c": ("running", "Up")}
     told.states = {"a": {}, "b": None, "c": None}
@@ -433,10 +435,10 @@ async def test_a_container_that_cannot_be_inspected_hides_no_other(
 
 
 @pytest.mark.parametrize("after", ["nothing", "head"])
-async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
+async def test_hung_inspect_does_not_block_listing(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch, after: str
 ) -> None:
-    """Its shim hangs. Each look took two minutes and then failed: the node was in trouble for good."""
+    """A hung shim must not make every listing fail after two minutes."""
     monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
     told, engine = dockerd
     told.words = {"a": ("running", "Up"), "b": ("running", "Up"), "c": ("running", "Up")}
@@ -458,11 +460,13 @@ async def test_a_container_whose_inspect_never_ends_holds_up_no_look(
     assert (await look())["c"] == ("running", 7, 0)
 
 
-async def test_what_became_of_an_ended_container_is_waited_for(
+async def test_exited_container_waits_for_slow_inspect(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a reboot all inspects are slow, and a listing does not tell that the machine ended it: its task counted as
-    complete, and was not replaced."""
+    """After a reboot, inspects are slow and the listing does not show why a container exited.
+
+    Relying on the listing would mark the task complete, and it would not be replaced.
+    """
     monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.01)
     told, engine = dockerd
     told.words, told.states = {"a": ("exited", "Exited (0) 1 minute ago")}, {"a": {"Status": "exited"}}
@@ -470,7 +474,7 @@ async def test_what_became_of_an_ended_container_is_waited_for(
     assert [item.pid for item in await engine.containers([])] == [7], "it was inspected"
 
 
-async def test_an_engine_that_only_lists_containers_is_gone(
+async def test_engine_that_only_lists_is_unavailable(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.1)
@@ -482,7 +486,7 @@ async def test_an_engine_that_only_lists_containers_is_gone(
     assert len(told.inspected) == inspect_cache.MAX_TIMEOUTS
 
 
-async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
+async def test_cached_state_of_hung_container_is_not_fresh(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
@@ -491,7 +495,7 @@ async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
     watching = asyncio.create_task(anext(engine.events()))
     await asyncio.sleep(0)
     assert [item.pid for item in await engine.containers([])] == [7]
-    await engine.disconnect("a", "front")  # from now on another look is needed
+    await engine.disconnect("a", "front")  # invalidates the cached inspect
     told.stuck = {"a": "nothing"}
     assert [item.pid for item in await engine.containers([])] == [7]
     told.stuck, told.states = {}, {"a": {"Pid": 8}}
@@ -501,18 +505,18 @@ async def test_what_was_recalled_of_a_silent_container_is_not_taken_for_news(
     await asyncio.gather(watching, return_exceptions=True)
 
 
-async def test_an_engine_that_goes_during_a_look_is_gone(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """Which is told with the same error as an answer that breaks off because it takes too long."""
+async def test_engine_exit_during_listing_is_unavailable(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+    """This raises the same error as a response that times out."""
     told, engine = dockerd
     told.words, told.stuck = {"a": ("running", "Up")}, {"a": "cut"}
     with pytest.raises(EngineUnavailableError):
         await engine.containers([])
 
 
-async def test_whose_guest_a_container_is_shows_before_it_starts(
+async def test_standalone_attachment_is_visible_before_start(
     dockerd: tuple[Dockerd, DockerEngine],
 ) -> None:
-    """No listing tells, and the address of one that was created and not started yet was given away."""
+    """Listings omit it, and the address of a created but unstarted container must stay reserved."""
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words, told.states = {"a": ("created", "Created")}, {"a": {"Status": "created", "Running": False}}
@@ -520,8 +524,10 @@ async def test_whose_guest_a_container_is_shows_before_it_starts(
     assert standalone.options == told.places
 
 
-async def test_one_damaged_container_hides_no_other_guest(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """The Engine cannot inspect it: no guest of the node was told of, or gave up its place, any more."""
+async def test_failed_inspect_hides_no_other_standalone_container(
+    dockerd: tuple[Dockerd, DockerEngine],
+) -> None:
+    """The node's other standalone containers must still be reported and release their attachments."""
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words = {"a": ("running", "Up"), "b": ("exited", "Exited (137) 2 days ago")}
@@ -529,10 +535,10 @@ async def test_one_damaged_container_hides_no_other_guest(dockerd: tuple[Dockerd
     assert "a" in [item.id for item in await engine.connected_containers(without="io.swarmpy.task")]
 
 
-async def test_a_guest_that_cannot_be_inspected_any_more_stays_one(
+async def test_standalone_attachment_survives_failed_inspect(
     dockerd: tuple[Dockerd, DockerEngine],
 ) -> None:
-    """No listing tells whose guest it is: after one failed inspect it was nobody's, and was disconnected for good."""
+    """Listings omit the attachment, so forgetting it would disconnect the container permanently."""
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
     told.words, told.states = {"a": ("running", "Up")}, {"a": {}}
@@ -546,10 +552,10 @@ async def test_a_guest_that_cannot_be_inspected_any_more_stays_one(
     assert [item.options for item in await engine.connected_containers(without="io.swarmpy.task")] == [{}]
 
 
-async def test_a_guest_whose_inspect_never_ends_holds_up_no_look(
+async def test_hung_standalone_inspect_does_not_block_listing(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each look took two minutes and then failed: after a restart of the daemon no task of the node came to run."""
+    """Otherwise every listing fails after two minutes, and no task starts after a daemon restart."""
     monkeypatch.setattr(inspect_cache, "INSPECT_TIMEOUT", 0.2)
     told, engine = dockerd
     told.places = {"front": {"io.swarmpy.task": "g1"}}
@@ -568,8 +574,8 @@ async def test_a_guest_whose_inspect_never_ends_holds_up_no_look(
     assert (told.inspected.count("b"), told.inspected.count("c")) == (1, 2), "it is left alone for a while"
 
 
-async def test_probes_that_fail_after_a_pause_are_noticed(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """The Engine calls it unhealthy from the first moment on: nothing changes, and no event tells."""
+async def test_failed_health_checks_after_pause_are_detected(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+    """The Engine reports it as unhealthy from the pause on, so no event signals the failure."""
     told, engine = dockerd
     told.words = {"a": ("running", "Up 2 days (unhealthy)")}
     told.states = {"a": {"Health": {"Status": "unhealthy", "FailingStreak": 0}}}
@@ -583,11 +589,13 @@ async def test_probes_that_fail_after_a_pause_are_noticed(dockerd: tuple[Dockerd
 
 
 @pytest.mark.parametrize("release", ["20.10.24+dfsg1", "23.0.1"])
-async def test_probes_that_an_engine_forgot_begin_anew(
+async def test_stalled_health_checks_are_restarted(
     dockerd: tuple[Dockerd, DockerEngine], release: str
 ) -> None:
-    """Those before 23 do, when they are restarted under their containers: what was healthy stayed so for ever.
-    Whose probes go on is left alone, whatever the clocks say."""
+    """Engines before 23 stop health checks after a live restore, so a container would stay healthy forever.
+
+    Containers whose checks still run are left alone, regardless of clock skew.
+    """
     told, engine = dockerd
     told.release, told.words = release, dict.fromkeys("abc", ("running", "Up"))
     told.states = {key: {"Health": {"Status": "healthy", "Log": [{"End": "long ago"}]}} for key in "ab"}
@@ -599,7 +607,7 @@ async def test_probes_that_an_engine_forgot_begin_anew(
     assert told.paused == ([("pause", "a"), ("unpause", "a")] if release.startswith("20") else [])
 
 
-async def test_a_daemon_that_ends_leaves_no_container_paused(
+async def test_daemon_shutdown_leaves_no_container_paused(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told, engine = dockerd
@@ -617,7 +625,7 @@ async def test_a_daemon_that_ends_leaves_no_container_paused(
     assert told.paused == [("pause", "a"), ("unpause", "a")]
 
 
-async def test_containers_that_take_long_to_stop_hold_up_nobody(
+async def test_slow_stops_do_not_block_other_calls(
     dockerd: tuple[Dockerd, DockerEngine],
 ) -> None:
     told, engine = dockerd
@@ -630,15 +638,15 @@ async def test_containers_that_take_long_to_stop_hold_up_nobody(
     await asyncio.gather(*stopping)
 
 
-async def test_a_container_whose_volumes_take_long_to_fill_is_waited_for(
+async def test_create_waits_for_slow_volume_population(
     dockerd: tuple[Dockerd, DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarmpy.adapters.docker.client.READ_TIMEOUT", 0.2)
     assert await dockerd[1].create("web.1", {"Image": "x"}) == "c1"
 
 
-async def test_only_a_name_that_is_in_use_is_waited_for(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """A volume that another driver has stays so: the task was "preparing" for ever."""
+async def test_only_name_conflicts_are_waited_for(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+    """A volume driver conflict is permanent. Waiting would leave the task in "preparing" forever."""
     told, engine = dockerd
     told.error = 'create data: conflict: driver "local" already has volume "data"'
     with pytest.raises(EngineError, match="already has volume") as refused:
@@ -649,10 +657,10 @@ async def test_only_a_name_that_is_in_use_is_waited_for(dockerd: tuple[Dockerd, 
         await engine.create("web.1", {"Image": "x"})
 
 
-async def test_a_network_is_made_once_though_who_asked_first_has_gone(
+async def test_network_is_created_once_after_first_caller_cancels(
     dockerd: tuple[Dockerd, DockerEngine],
 ) -> None:
-    """Of two with one name the Engine accepts neither."""
+    """The Engine rejects a network name that is ambiguous."""
     told, engine = dockerd
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(engine.ensure_network("front", "n1"), 0.1)
@@ -660,7 +668,7 @@ async def test_a_network_is_made_once_though_who_asked_first_has_gone(
     assert told.made == ["front"]
 
 
-async def test_nobody_hears_of_a_refusal_that_he_did_not_wait_for(
+async def test_error_of_abandoned_call_is_not_reported(
     dockerd: tuple[Dockerd, DockerEngine], caplog: pytest.LogCaptureFixture
 ) -> None:
     told, engine = dockerd
@@ -676,7 +684,7 @@ async def test_nobody_hears_of_a_refusal_that_he_did_not_wait_for(
     assert not caplog.records
 
 
-async def test_who_reads_a_stream_hears_of_its_end(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+async def test_stream_end_reaches_the_reader(dockerd: tuple[Dockerd, DockerEngine]) -> None:
     _, engine = dockerd
     watching = asyncio.ensure_future(anext(engine.events()))
     while not engine.client._responses:
@@ -686,8 +694,8 @@ async def test_who_reads_a_stream_hears_of_its_end(dockerd: tuple[Dockerd, Docke
         await asyncio.wait_for(watching, 5)
 
 
-async def test_plugins_that_the_engine_manages_are_told_of(dockerd: tuple[Dockerd, DockerEngine]) -> None:
-    """GET /info lists the others only: no service that uses one was ever placed."""
+async def test_managed_plugins_are_reported(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+    """GET /info lists only the other plugins. A service that needs a managed one could not be scheduled."""
     told, engine = dockerd
     assert (await engine.info())["Plugins"]["Volume"] == ["local"], "an Engine without them is as good"
 
@@ -709,7 +717,7 @@ async def test_plugins_that_the_engine_manages_are_told_of(dockerd: tuple[Docker
     )
 
 
-async def test_nothing_is_remembered_of_what_was_removed(dockerd: tuple[Dockerd, DockerEngine]) -> None:
+async def test_removed_container_leaves_no_cached_state(dockerd: tuple[Dockerd, DockerEngine]) -> None:
     told, engine = dockerd
     told.words = {"a": ("exited", "Exited (0) now")}
     await engine.remove("a")
@@ -721,7 +729,7 @@ async def said(*pieces: bytes) -> AsyncIterator[bytes]:
         yield piece
 
 
-async def test_a_terminal_that_never_ends_its_line_is_not_kept_whole() -> None:
+async def test_unterminated_tty_line_is_not_buffered_whole() -> None:
     first = said(b"2026-01-01T00:00:00Z a b", *[b"x" * 65536] * 20, b"\n2026-01-01T00:00:01Z c d")
     frames = [frame async for frame in tty_frames(first, timestamps=True)]
     assert max(len(frame.data) for frame in frames) <= MAX_TTY_LINE + 65536
@@ -729,8 +737,8 @@ async def test_a_terminal_that_never_ends_its_line_is_not_kept_whole() -> None:
     assert [frame.time[-3:] for frame in frames] == ["00Z"] * (len(frames) - 1) + ["01Z"]
 
 
-async def test_a_terminals_long_line_has_one_stamp() -> None:
-    """The Engine stamps each 16 KiB of it: time stamps stood in the middle of the text."""
+async def test_long_tty_line_has_one_timestamp() -> None:
+    """The Engine adds a timestamp every 16 KiB, which must not appear inside the text."""
     stamp, text = b"2026-01-01T00:00:00.000000000Z ", b"2026-01-01 " + b"x" * (16384 - 11)
     for count in (3, 40):
         raw = stamp + stamp.join([text] * count) + b"\n"
@@ -740,8 +748,8 @@ async def test_a_terminals_long_line_has_one_stamp() -> None:
         assert {frame.time for frame in frames} == {stamp.decode().strip()}
 
 
-async def test_what_the_engine_says_of_a_damaged_log_is_no_output() -> None:
-    """It comes without a time, as the third stream."""
+async def test_damaged_log_message_is_not_container_output() -> None:
+    """The Engine sends it on the third stream, without a timestamp."""
 
     def framed(kind: int, data: bytes) -> bytes:
         return struct.pack(">BxxxL", kind, len(data)) + data
@@ -767,18 +775,18 @@ async def test_what_the_engine_says_of_a_damaged_log_is_no_output() -> None:
         ("error while mounting volume: VolumeDriver.Mount: rpc error: code = Unavailable desc = nfs", False),
     ],
 )
-def test_a_volumes_plugin_that_is_away_is_not_the_engine(sentence: str, away: bool) -> None:
-    """What is told of an Engine is tried again for ever; what is told of a volume ends the task."""
+def test_unavailable_volume_plugin_is_not_an_engine_outage(sentence: str, away: bool) -> None:
+    """An Engine outage is retried indefinitely, but a volume error fails the task."""
     assert (
         isinstance(decode_error(500, json.dumps({"message": sentence}).encode()), EngineUnavailableError)
         is away
     )
 
 
-async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
+async def test_persistent_unavailable_response_becomes_an_error(
     scripted: Callable[[bytes], DockerEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a task whose node has no containerd any more would be starting for ever, and nobody knew why."""
+    """Otherwise a task on a node without containerd would stay in "starting" with no explanation."""
     body = b'{"message":"connection refused: unavailable"}'
     engine = scripted(
         b"HTTP/1.1 500 Error\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(body) + body
@@ -801,8 +809,8 @@ async def test_an_engine_that_says_for_long_that_it_is_away_refuses(
         ("registry:5000/web:1@sha256:ab", ("registry:5000/web:1", "sha256:ab")),
     ],
 )
-def test_the_parts_of_a_reference(image: str, parts: tuple[str, str]) -> None:
-    """The Engine pulls all tags of a name that comes without one."""
+def test_image_reference_is_split(image: str, parts: tuple[str, str]) -> None:
+    """The Engine pulls all tags of a name that has no tag."""
     assert split_reference(image) == parts
 
 
@@ -810,9 +818,7 @@ def test_the_parts_of_a_reference(image: str, parts: tuple[str, str]) -> None:
     ("newest", "oldest", "spoken"),
     [("1.41", "1.12", "1.41"), ("1.54", "1.44", "1.51"), ("1.70", "1.60", "1.60")],
 )
-async def test_a_pull_fails_by_error_detail_in_the_newest_tested_version(
-    tmp_path, newest, oldest, spoken
-) -> None:
+async def test_pull_error_detail_on_newest_api_version(tmp_path, newest, oldest, spoken) -> None:
     async def version(_: web.Request) -> web.Response:
         return web.json_response({"ApiVersion": newest, "MinAPIVersion": oldest})
 

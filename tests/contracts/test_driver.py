@@ -1,4 +1,4 @@
-"""The network driver against a real Engine, asked as docs/design/networking.md says."""
+"""The network driver against a real Engine, used as described in docs/design/networking.md."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def inside(engine: NetEngine, pid: int) -> str:
     return engine.run("nsenter", "-t", str(pid), "--net", "ip", "-o", "addr")
 
 
-async def test_two_networks_are_there_at_the_first_instruction(client, plumber) -> None:
+async def test_both_networks_are_attached_before_the_process_starts(client, plumber) -> None:
     text = await output(client, create(client, {"ova": A, "ovb": B}, WHOLE))
     for word in ("10.77.0.5/24", "fd77::5/64", "02:00:00:00:77:05", "10.78.0.6/24", "02:00:00:00:78:06"):
         assert word in text
@@ -98,8 +98,8 @@ async def test_two_networks_are_there_at_the_first_instruction(client, plumber) 
     assert len(plumber.said("create")) == len(plumber.said("join")) == 2
 
 
-async def test_a_network_gives_way_to_its_namesake(client, engine) -> None:
-    """A network that was removed and made again has another id: its counterpart here is made anew."""
+async def test_recreated_network_replaces_the_engine_network(client, engine) -> None:
+    """A recreated network has a new ID, so the Engine's network of that name is recreated too."""
     ours = NetworkDriver(engine.root / "plugins" / f"{NETWORK_DRIVER}.sock")
     await ours.start(VethPlumber(engine))
     port = DockerEngine(engine.url)
@@ -109,14 +109,14 @@ async def test_a_network_gives_way_to_its_namesake(client, engine) -> None:
             assert await port.networks() == {"back": network_id}
         container = create(client, {"back": A}, "sleep 60")
         await started(client, container)
-        with pytest.raises(EngineError, match="containers of a network back that is gone") as refused:
+        with pytest.raises(EngineError, match="containers on a deleted network named back") as refused:
             await port.ensure_network("back", "third")
         assert refused.value.conflict
         assert await port.networks() == {"back": "second"}
         await asyncio.to_thread(client.remove_container, container, force=True)
         await port.ensure_network("back", "third")
         assert await port.networks() == {"back": "third"}
-        with pytest.raises(EngineError, match="has a network ova of its own") as refused:
+        with pytest.raises(EngineError, match="already has a local network named ova") as refused:
             await port.ensure_network("ova", "fourth")
         assert refused.value.conflict
         await port.remove_network("back")
@@ -125,7 +125,7 @@ async def test_a_network_gives_way_to_its_namesake(client, engine) -> None:
         await ours.stop()
 
 
-async def test_the_way_out_is_the_engines_link_unless_isolated(client) -> None:
+async def test_egress_uses_engine_gateway_unless_isolated(client) -> None:
     text = await output(client, create(client, {"ova": A}, WHOLE))
     assert "default via" in text
     text = await output(client, create(client, {"ova": {**A, "io.swarmpy.isolated": "1"}}, WHOLE))
@@ -134,7 +134,7 @@ async def test_the_way_out_is_the_engines_link_unless_isolated(client) -> None:
     assert "eth" not in text.replace("link/ether", "").replace("ethernet", "")
 
 
-async def test_other_subnets_of_a_network_are_reached_by_its_link(client) -> None:
+async def test_extra_subnets_are_routed_over_the_network_link(client) -> None:
     more = {**A, "io.swarmpy.beside": "10.79.0.0/24 fd79::/64"}
     asked = "busybox ip route get 10.79.0.9; busybox ip route get fd79::9"
     text = await output(client, create(client, {"ova": more}, asked))
@@ -142,8 +142,8 @@ async def test_other_subnets_of_a_network_are_reached_by_its_link(client) -> Non
     assert re.search(r"fd79::9 .*dev ova\d+ .*src fd77::5", text), text
 
 
-async def test_names_are_asked_through_the_engines_resolver(client, engine, tmp_path) -> None:
-    """The one server of HostConfig.Dns sees the container's own address in that network."""
+async def test_dns_queries_go_through_the_engine_resolver(client, engine, tmp_path) -> None:
+    """The server in HostConfig.Dns sees the container's address on that network as the source."""
     asked: list[DnsQuery] = []
 
     def resolve(query: DnsQuery) -> DnsAnswer:
@@ -170,10 +170,8 @@ async def test_names_are_asked_through_the_engines_resolver(client, engine, tmp_
 
 
 @pytest.mark.parametrize("more", [{}, {"io.swarmpy.isolated": "1"}], ids=["open", "isolated"])
-async def test_a_name_server_that_only_the_container_reaches_is_asked_for_what_we_do_not_know(
-    client, engine, more
-) -> None:
-    """`--dns 10.77.0.53`: that server is another container of the network."""
+async def test_unknown_names_go_to_a_container_only_dns_server(client, engine, more) -> None:
+    """With `--dns 10.77.0.53`, the server is another container on the network."""
     asked: set[str] = set()
 
     def others(query: DnsQuery) -> DnsAnswer:
@@ -206,7 +204,7 @@ async def test_a_name_server_that_only_the_container_reaches_is_asked_for_what_w
     assert asked == {"db.corp", "missing"}
 
 
-async def test_a_container_that_starts_again_has_its_addresses(client, engine, plumber) -> None:
+async def test_restarted_container_keeps_its_addresses(client, engine, plumber) -> None:
     container = create(client, {"ova": A})
     await started(client, container)
     await asyncio.to_thread(client.restart, container, 0)
@@ -218,9 +216,7 @@ async def test_a_container_that_starts_again_has_its_addresses(client, engine, p
     assert len(engine.ports()) == 1
 
 
-async def test_a_container_outlives_the_driver_and_is_left_by_its_successor(
-    client, engine, driver, plumber
-) -> None:
+async def test_container_outlives_driver_and_next_driver_detaches_it(client, engine, driver, plumber) -> None:
     container = create(client, {"ova": A})
     pid = await started(client, container)
     await driver.stop()
@@ -228,7 +224,7 @@ async def test_a_container_outlives_the_driver_and_is_left_by_its_successor(
     removal = asyncio.create_task(asyncio.to_thread(client.remove_container, container, force=True))
     while Path(f"/proc/{pid}").exists():
         await asyncio.sleep(0.05)
-    assert len(engine.ports()) == 1  # the process is gone, and the driver away
+    assert len(engine.ports()) == 1  # the process exited while the driver was down
     successor = VethPlumber(engine)
     again = NetworkDriver(engine.socket)
     await again.start(successor)
@@ -252,17 +248,17 @@ async def test_a_container_outlives_the_engine(client, engine, driver, plumber, 
     await asyncio.to_thread(engine.start_dockerd)
     if not (
         away and version_gte(client.api_version, "1.47")
-    ):  # from 27.5 on it asks for each container's ports
+    ):  # since 27.5 the Engine makes a call for each container's ports
         assert "retrying in" not in engine.log()[logged:], "the Engine waited for the driver"
     if away:
         await driver.start(plumber)
     assert int(client.inspect_container(container)["State"]["Pid"]) == pid
-    assert plumber.calls == calls  # nothing was asked again
+    assert plumber.calls == calls  # no call was repeated
     assert "10.77.0.5/24" in inside(engine, pid)
     assert "10.78.0.6/24" in inside(engine, pid)
     await asyncio.to_thread(client.remove_container, container, force=True)
     assert set(plumber.said("leave")) == set(plumber.said("join"))
-    # The Engine that came back has its networks still.
+    # The restarted Engine still has its networks.
     text = await output(client, create(client, {"ova": A}, WHOLE))
     assert "10.77.0.5/24" in text
 
@@ -282,25 +278,25 @@ async def test_hanging_in_join_delays_only_that_container(client, engine, plumbe
     other.close()
 
 
-async def test_hanging_in_join_ends_at_the_deadline(client, driver) -> None:
+async def test_hung_join_fails_at_the_deadline(client, driver) -> None:
     driver._timeout = 1
-    with pytest.raises(docker.errors.APIError, match="could not plug it in within 1 s"):
+    with pytest.raises(docker.errors.APIError, match="could not attach the endpoint within 1 s"):
         await asyncio.to_thread(client.start, create(client, {"ova": {**A, "io.swarmpy.hang": "1"}}))
     driver._timeout = 20
 
 
-async def test_a_refusal_reaches_the_user(client, engine, plumber) -> None:
+async def test_driver_error_reaches_the_user(client, engine, plumber) -> None:
     container = create(client, {"ova": A, "ovb": {}})
     for _ in range(20):
         with pytest.raises(docker.errors.APIError, match="this container is nobody's: attach it"):
             await asyncio.to_thread(client.start, container)
-        assert engine.ports() == set()  # what was plugged in already is unplugged
+        assert engine.ports() == set()  # endpoints attached earlier are rolled back
         if plumber.said("join"):
-            return  # the Engine joins networks in any order: this time, the good one was the first
+            return  # the join order varies: this time the good network came first
     pytest.fail("the Engine never joined the good network first")
 
 
-async def test_an_address_that_the_engine_chose_is_refused(client, engine) -> None:
+async def test_engine_assigned_address_is_rejected(client, engine) -> None:
     given = {"Subnet": "10.77.0.0/24", "Gateway": "10.77.0.1"}
     ipam = {"Driver": "default", "Config": [given]}
     await asyncio.to_thread(client.create_network, "chosen", driver=DRIVER, ipam=ipam)
@@ -318,14 +314,14 @@ async def test_an_address_that_the_engine_chose_is_refused(client, engine) -> No
     await asyncio.to_thread(client.remove_network, "chosen")
 
 
-# ---------------------------------------------------------------- our networks in the Engine
+# ---------------------------------------------------------------- swarmpy networks in the Engine
 
 
 @pytest.fixture
 async def ours(
     engine: NetEngine, client: docker.APIClient, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[DockerEngine]:
-    """The Engine port, making networks of the driver under test."""
+    """The Engine port, configured to create networks with the driver under test."""
     monkeypatch.setattr("swarmpy.adapters.docker.networks.NETWORK_DRIVER", DRIVER)
     made = DockerEngine(engine.url)
     yield made
@@ -334,17 +330,15 @@ async def ours(
     await made.close()
 
 
-async def test_a_network_that_is_asked_for_many_times_at_once_is_made_once(
-    client: docker.APIClient, ours: DockerEngine
-) -> None:
-    for number in range(4):  # the Engine's own check for duplicates is a matter of luck
+async def test_concurrent_requests_create_one_network(client: docker.APIClient, ours: DockerEngine) -> None:
+    for number in range(4):  # the Engine's own duplicate check is racy
         name = f"front{number}"
         await asyncio.gather(*(ours.ensure_network(name, f"id{number}") for _ in range(8)))
         assert len(await asyncio.to_thread(client.networks, [name])) == 1
         assert (await ours.networks())[name] == f"id{number}"
 
 
-async def test_a_network_that_is_there_twice_is_there_once_again_and_the_used_one_stays(
+async def test_duplicate_network_is_removed_and_the_used_one_kept(
     client: docker.APIClient, ours: DockerEngine
 ) -> None:
     def make() -> str:
@@ -360,7 +354,7 @@ async def test_a_network_that_is_there_twice_is_there_once_again_and_the_used_on
     used = await asyncio.to_thread(make)
     container = create(client, {used: A})
     await started(client, container)
-    if version_gte(client.api_version, "1.44"):  # such an Engine never has a name twice
+    if version_gte(client.api_version, "1.44"):  # these Engines reject duplicate names
         with pytest.raises(docker.errors.APIError, match="already exists"):
             await asyncio.to_thread(make)
     else:

@@ -1,4 +1,4 @@
-"""The network driver's calls as libnetwork makes them, without an Engine: what no Engine can be made to do."""
+"""The network driver's HTTP protocol without an Engine, for cases that a real Engine cannot produce."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MAC = "02:00:00:00:00:01"
 
 
 class Plumber:
-    """Answers at once, unless told otherwise; remembers what it was asked."""
+    """A fake EndpointHandler that records its calls and by default returns immediately."""
 
     def __init__(self) -> None:
         self.calls: list[Any] = []
@@ -70,7 +70,7 @@ async def driver(tmp_path: Path, plumber: Plumber) -> AsyncIterator[NetworkDrive
 
 
 class Client:
-    """Posts calls."""
+    """Posts calls to the driver's socket."""
 
     def __init__(self, path: Path) -> None:
         self.session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path)))
@@ -101,7 +101,7 @@ async def client(driver: NetworkDriver, tmp_path: Path) -> AsyncIterator[Client]
     await client.session.close()
 
 
-async def test_a_whole_life(client: Client, plumber: Plumber) -> None:
+async def test_endpoint_lifecycle(client: Client, plumber: Plumber) -> None:
     assert await client.raw("Plugin.Activate", b"") == (200, {"Implements": ["NetworkDriver"]})
     local = {"Scope": "local", "ConnectivityScope": "local"}
     assert await client.raw("NetworkDriver.GetCapabilities", b"") == (200, local)
@@ -120,16 +120,16 @@ async def test_a_whole_life(client: Client, plumber: Plumber) -> None:
     assert asked[2:] == [("leave", "e1")] * 4
 
 
-async def test_isolated_means_no_way_out(client: Client) -> None:
+async def test_isolated_disables_gateway_service(client: Client) -> None:
     await client.create(**{"io.swarmpy.isolated": "1"})
     assert (await client.join())["DisableGatewayService"] is True
 
 
-async def test_joining_what_was_never_created_is_a_sentence(client: Client, plumber: Plumber) -> None:
+async def test_join_of_unknown_endpoint_fails(client: Client, plumber: Plumber) -> None:
     assert "start the container again" in (await client.join("lost"))["Err"]
     await client.create("e1")
     await client.call("DeleteEndpoint", NetworkID="n", EndpointID="e1")
-    assert "not known" in (await client.join("e1"))["Err"]
+    assert "unknown endpoint" in (await client.join("e1"))["Err"]
     assert not [call for call in plumber.calls if call[0] == "join"]
 
 
@@ -166,7 +166,7 @@ async def test_malformed_bodies(client: Client, caplog: pytest.LogCaptureFixture
     assert "Err" not in await client.create()
 
 
-async def test_what_the_engine_chose_must_agree(client: Client) -> None:
+async def test_engine_assigned_values_must_match(client: Client) -> None:
     async def created(**given: str) -> Any:
         return await client.call("CreateEndpoint", EndpointID="e1", Interface=given)
 
@@ -178,7 +178,7 @@ async def test_what_the_engine_chose_must_agree(client: Client) -> None:
     assert "Err" in await client.join()
 
 
-async def test_failures_of_the_plumber(client: Client, plumber: Plumber, caplog) -> None:
+async def test_handler_errors(client: Client, plumber: Plumber, caplog) -> None:
     plumber.failing = NetworkError("there is no room")
     assert await client.create() == {"Err": "there is no room"}
     plumber.failing = RuntimeError("a bug with a secret in it")
@@ -188,7 +188,7 @@ async def test_failures_of_the_plumber(client: Client, plumber: Plumber, caplog)
     assert "a bug with a secret in it" in caplog.text
 
 
-async def test_a_hung_plumber_delays_that_call_only(client: Client, driver, plumber: Plumber) -> None:
+async def test_hung_handler_delays_only_that_call(client: Client, driver, plumber: Plumber) -> None:
     driver._timeout = 60
     await client.create("e1")
     plumber.gate.clear()
@@ -201,7 +201,7 @@ async def test_a_hung_plumber_delays_that_call_only(client: Client, driver, plum
     assert "Err" not in await hung
 
 
-async def test_a_call_that_hangs_fails_at_its_deadline(client: Client, plumber: Plumber) -> None:
+async def test_hung_call_fails_at_its_deadline(client: Client, plumber: Plumber) -> None:
     await client.create("e1")
     plumber.gate.clear()
     assert "within 0.3 s" in (await client.join("e1"))["Err"]
@@ -209,7 +209,7 @@ async def test_a_call_that_hangs_fails_at_its_deadline(client: Client, plumber: 
     assert await client.call("DeleteEndpoint", EndpointID="e1") == {}
 
 
-async def test_a_plug_made_after_its_deadline_is_pulled(client: Client, plumber: Plumber) -> None:
+async def test_join_completed_after_deadline_is_undone(client: Client, plumber: Plumber) -> None:
     await client.create("e1")
     plumber.gate.clear()
     plumber.stubborn = True
@@ -235,15 +235,15 @@ async def test_calls_for_one_endpoint_keep_their_order(client: Client, driver, p
     assert words == [("join",), ("done", "join"), *[("leave",), ("done", "leave")] * 3]
 
 
-async def test_a_body_that_never_ends_is_given_up(driver: NetworkDriver, tmp_path: Path) -> None:
+async def test_incomplete_body_times_out(driver: NetworkDriver, tmp_path: Path) -> None:
     reader, writer = await asyncio.open_unix_connection(tmp_path / "plugins" / "d.sock")
     writer.write(b"POST /NetworkDriver.Join HTTP/1.1\r\nHost: d\r\nContent-Length: 100\r\n\r\n{")
     answer = await asyncio.wait_for(reader.readuntil(b"}"), 5)
-    assert b"did not arrive in time" in answer
+    assert b"timed out reading the request body" in answer
     writer.close()
 
 
-async def test_what_is_remembered_is_bounded(client: Client, monkeypatch) -> None:
+async def test_endpoint_cache_is_bounded(client: Client, monkeypatch) -> None:
     monkeypatch.setattr(server, "MAX_CACHED_ENDPOINTS", 3)
     for number in range(5):
         await client.create(f"e{number}")
@@ -251,12 +251,12 @@ async def test_what_is_remembered_is_bounded(client: Client, monkeypatch) -> Non
     assert "Err" not in await client.join("e2")
 
 
-async def test_the_socket(tmp_path: Path) -> None:
+async def test_socket_lifecycle(tmp_path: Path) -> None:
     path = tmp_path / "new" / "d.sock"
     driver = NetworkDriver(path)
     await driver.start(Plumber())
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    with pytest.raises(OSError, match="another swarmpy serves it"):
+    with pytest.raises(OSError, match="in use by another swarmpy daemon"):
         await NetworkDriver(path).start(Plumber())
     assert os.listdir(path.parent) == ["d.sock"]
     await driver.stop()
@@ -274,7 +274,7 @@ async def test_a_stale_socket_is_replaced_and_a_file_is_not(tmp_path: Path) -> N
     second = NetworkDriver(path)
     await second.start(Plumber())
     await first.stop()
-    assert path.is_socket()  # the successor's
+    assert path.is_socket()  # it belongs to the newer driver
     await second.stop()
     path.write_text("precious")
     with pytest.raises(FileExistsError):
@@ -282,10 +282,10 @@ async def test_a_stale_socket_is_replaced_and_a_file_is_not(tmp_path: Path) -> N
     assert path.read_text() == "precious"
 
 
-async def test_a_socket_that_somebody_removed_is_made_anew(
+async def test_removed_socket_is_recreated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """No container of the node could be connected until its daemon was restarted."""
+    """Otherwise no container could attach until the daemon restarts."""
     monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "plugins" / "d.sock"
     driver = NetworkDriver(path)
@@ -294,13 +294,13 @@ async def test_a_socket_that_somebody_removed_is_made_anew(
         path.unlink()
         path.parent.rmdir()
         path.parent.write_text("in the way")
-        while "cannot be made anew" not in caplog.text:
+        while "cannot recreate removed" not in caplog.text:
             await asyncio.sleep(0.01)
         await asyncio.sleep(0.1)
         path.parent.unlink()
-        while "there is a new one" not in caplog.text:
+        while "has been recreated" not in caplog.text:
             await asyncio.sleep(0.01)
-    assert caplog.text.count("cannot be made anew") == 1
+    assert caplog.text.count("cannot recreate removed") == 1
     client = Client(path)
     assert (await client.create())["Interface"]
     await client.session.close()
@@ -308,9 +308,7 @@ async def test_a_socket_that_somebody_removed_is_made_anew(
     assert os.listdir(path.parent) == []
 
 
-async def test_a_socket_that_another_driver_put_in_its_place_stays(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_socket_of_another_driver_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "d.sock"
     first, second = NetworkDriver(path), NetworkDriver(path)
@@ -324,7 +322,7 @@ async def test_a_socket_that_another_driver_put_in_its_place_stays(
     await second.stop()
 
 
-async def test_stopping_gives_up_what_hangs(tmp_path: Path) -> None:
+async def test_stop_cancels_hung_calls(tmp_path: Path) -> None:
     plumber = Plumber()
     plumber.gate.clear()
     driver = NetworkDriver(tmp_path / "d.sock")

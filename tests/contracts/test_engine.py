@@ -1,6 +1,7 @@
-"""The contract of the Engine port, held against the simulated Engine and a real one alike.
+"""Contract tests for the Engine port, run against the simulated and a real Engine.
 
-Every promise of ports/engine.py that the agent builds on. A difference between the two is a defect of one.
+They cover every guarantee in ports/engine.py that the agent relies on. Any difference between the two is a
+bug.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ async def launch(engine: Engine, house: House, persona: str = "serve", name: str
 
 
 async def reaches(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
-    """The container once it looks like this."""
+    """Wait until the container has the `wanted` attributes, and return it."""
     last: list[ObservedContainer] = []
 
     async def there() -> bool:
@@ -60,18 +61,18 @@ async def reaches(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
 
 @asynccontextmanager
 async def watching(engine: Engine, house: House) -> AsyncIterator[list[EngineEvent]]:
-    """Events from here on; the last entry is the exception that ended them."""
+    """Collect events from now on. If the stream fails, the last entry is the exception."""
     seen: list[Any] = []
 
     async def watch() -> None:
         try:
             async for event in engine.events():
-                seen.append(event)  # noqa: PERF401  what came before the end counts
+                seen.append(event)  # noqa: PERF401  keep the events received before the exception
         except EngineError as error:
             seen.append(error)
 
     task = asyncio.create_task(watch())
-    # The subscription is begun when the Engine says so: a container made for that purpose is heard of.
+    # Create containers until an event arrives, which proves that the subscription is active.
     for number in range(100):
         herald = await engine.create(f"herald{number}", house.body("serve"))
         await engine.remove(herald)
@@ -91,7 +92,7 @@ async def watching(engine: Engine, house: House) -> AsyncIterator[list[EngineEve
         await asyncio.gather(task, return_exceptions=True)
 
 
-# ------------------------------------------------------------ looking
+# ------------------------------------------------------------ inspection
 
 
 def test_info_and_version(house: House) -> None:
@@ -149,7 +150,7 @@ def test_images(house: House) -> None:
 # ------------------------------------------------------------ create
 
 
-def test_a_taken_name_is_a_conflict(house: House) -> None:
+def test_duplicate_name_is_a_conflict(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         await engine.create("c1", house.body("serve"))
         with pytest.raises(NameConflictError, match=r"c1.*already in use") as refused:
@@ -160,7 +161,7 @@ def test_a_taken_name_is_a_conflict(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_missing_image_refuses_the_container(house: House) -> None:
+def test_create_fails_without_image(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=f"No such image: {house.missing}") as refused:
             await engine.create("c1", {"Image": house.missing})
@@ -170,7 +171,7 @@ def test_a_missing_image_refuses_the_container(house: House) -> None:
     house.run(scenario)
 
 
-def test_everything_says_what_is_missing(house: House) -> None:
+def test_missing_objects_are_reported(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         lost = "f" * 64
         for ask in (engine.inspect(lost), engine.start(lost), engine.stop(lost, 1)):
@@ -189,7 +190,7 @@ def test_everything_says_what_is_missing(house: House) -> None:
 # ------------------------------------------------------------ start and stop
 
 
-def test_a_life(house: House) -> None:
+def test_container_lifecycle(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         await engine.start(key)
@@ -197,7 +198,7 @@ def test_a_life(house: House) -> None:
         assert running.state == "running"
         assert running.pid > 0
         assert running.started_at > 0
-        await until(lambda: _has_lines(engine, key, 1))  # it handles SIGTERM by now
+        await until(lambda: _has_lines(engine, key, 1))  # its SIGTERM handler is now installed
         await engine.stop(key, 10)
         await engine.stop(key, 10)
         ended = await engine.inspect(key)
@@ -211,7 +212,7 @@ def test_a_life(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_container_that_never_ran_is_stopped_already(house: House) -> None:
+def test_stopping_unstarted_container_succeeds(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await engine.create("c1", house.body("serve"))
         await engine.stop(key, 1)
@@ -220,10 +221,10 @@ def test_a_container_that_never_ran_is_stopped_already(house: House) -> None:
     house.run(scenario)
 
 
-def test_after_the_grace_comes_the_kill(house: House) -> None:
+def test_stop_kills_after_grace_period(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         loop = asyncio.get_running_loop()
-        # If the grace period that is asked for were ignored, the container's own would outlast the test.
+        # If the requested grace period were ignored, the container's own would outlast the test.
         key = await launch(engine, house, "stubborn", StopTimeout=3600)
         await asyncio.sleep(0.3)
         started = loop.time()
@@ -247,7 +248,7 @@ def test_exit_codes(house: House, persona: str, code: int) -> None:
     house.run(scenario)
 
 
-def test_out_of_memory_is_told(house: House) -> None:
+def test_oom_kill_is_reported(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "hungry")
         ended = await reaches(engine, key, state="exited")
@@ -256,7 +257,7 @@ def test_out_of_memory_is_told(house: House) -> None:
     house.run(scenario)
 
 
-def test_what_cannot_start_says_why_and_stays_created(house: House) -> None:
+def test_failed_start_reports_reason_and_stays_created(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await engine.create("c1", house.body("broken"))
         with pytest.raises(EngineError, match="OCI runtime create failed") as refused:
@@ -315,7 +316,7 @@ def test_remove_by_force(house: House, start: bool) -> None:
     house.run(scenario)
 
 
-def test_removing_twice_at_once(house: House) -> None:
+def test_concurrent_removal(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "stubborn")
         await asyncio.gather(*(engine.remove(key) for _ in range(4)))
@@ -328,7 +329,7 @@ async def _empty(engine: Engine) -> bool:
     return not await engine.containers([])
 
 
-def test_anonymous_volumes_go_with_their_container(house: House) -> None:
+def test_anonymous_volumes_are_removed_with_container(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, Volumes={"/data": {}})
         assert house.volumes() == 1
@@ -341,7 +342,7 @@ def test_anonymous_volumes_go_with_their_container(house: House) -> None:
 # ------------------------------------------------------------ health
 
 
-def test_health_becomes_good(house: House) -> None:
+def test_becomes_healthy(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "probed")
         assert (await engine.inspect(key)).health in ("starting", "healthy")
@@ -354,13 +355,13 @@ def test_health_becomes_good(house: House) -> None:
     house.run(scenario)
 
 
-def test_health_becomes_bad(house: House) -> None:
+def test_becomes_unhealthy(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             key = await launch(engine, house, "sick")
             sick = await reaches(engine, key, health="unhealthy")
             assert sick.state == "running"
-            assert "not well" in sick.health_log
+            assert "check failed" in sick.health_log
             await until(lambda: _told(seen, key, ["create", "start", "health_status"]))
 
     house.run(scenario)
@@ -377,7 +378,7 @@ def actions_of(seen: list[Any], key: str) -> list[str]:
 # ------------------------------------------------------------ events
 
 
-def test_events_tell_a_life_in_order(house: House) -> None:
+def test_lifecycle_events_are_ordered(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             job = await launch(engine, house, "job")
@@ -394,7 +395,7 @@ def test_events_tell_a_life_in_order(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_killed_container_is_told(house: House) -> None:
+def test_killed_container_emits_event(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             key = await launch(engine, house)
@@ -405,8 +406,8 @@ def test_a_killed_container_is_told(house: House) -> None:
     house.run(scenario)
 
 
-def test_what_events_tell_is_true_when_it_is_told(house: House) -> None:
-    """Whoever looks at an event's news sees them: nothing older is remembered by the adapter."""
+def test_state_is_current_when_event_arrives(house: House) -> None:
+    """A read after an event reflects that event: the adapter returns no stale cached state."""
 
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
@@ -420,7 +421,7 @@ def test_what_events_tell_is_true_when_it_is_told(house: House) -> None:
     house.run(scenario)
 
 
-def test_listeners_come_and_go(house: House) -> None:
+def test_event_subscribers_are_released(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as one, watching(engine, house) as two:
             key = await launch(engine, house)
@@ -464,7 +465,7 @@ async def _has_lines(engine: Engine, key: str, count: int) -> bool:
     return len(await read(engine, key)) >= count
 
 
-def test_logs_since_and_stamps(house: House) -> None:
+def test_logs_since_and_timestamps(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "talker")
         await until(lambda: _has_lines(engine, key, 3))
@@ -498,7 +499,7 @@ def test_followed_logs_end_with_the_container(house: House) -> None:
     house.run(scenario)
 
 
-def test_followed_logs_break_with_the_engine(house: House) -> None:
+def test_followed_logs_fail_when_engine_dies(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         following = asyncio.create_task(read(engine, key, follow=True))
@@ -525,7 +526,7 @@ def test_a_missing_image_cannot_be_pulled(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_registry_that_is_away_is_not_the_engine_being_away(house: House) -> None:
+def test_registry_outage_is_not_an_engine_outage(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=f"{house.unreachable} .*connection refused") as refused:
             await engine.pull(house.unreachable)
@@ -534,7 +535,7 @@ def test_a_registry_that_is_away_is_not_the_engine_being_away(house: House) -> N
     house.run(scenario)
 
 
-def test_a_pull_that_is_given_up_ends(house: House) -> None:
+def test_cancelled_pull_ends(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         if isinstance(house, Simulated):
             house.daemon.pull_time = (30, 60)
@@ -548,7 +549,7 @@ def test_a_pull_that_is_given_up_ends(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_pull_breaks_with_the_engine(house: House) -> None:
+def test_pull_fails_when_engine_dies(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         if isinstance(house, Simulated):
             house.daemon.pull_time = (30, 60)
@@ -562,11 +563,11 @@ def test_a_pull_breaks_with_the_engine(house: House) -> None:
     house.run(scenario)
 
 
-# ------------------------------------------------------------ the Engine is away
+# ------------------------------------------------------------ Engine unavailable
 
 
 async def asks(engine: Engine, key: str, image: str) -> list[BaseException | Any]:
-    """What every method answers."""
+    """Call every method and return the results or exceptions."""
 
     async def first(stream: AsyncIterator[Any]) -> Any:
         async for item in stream:
@@ -581,7 +582,7 @@ async def asks(engine: Engine, key: str, image: str) -> list[BaseException | Any
     )  # fmt: skip
 
 
-def test_without_engine_every_method_says_so(house: House) -> None:
+def test_every_method_reports_engine_unavailable(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         before = await engine.inspect(key)
@@ -589,7 +590,7 @@ def test_without_engine_every_method_says_so(house: House) -> None:
         for answer in await asyncio.wait_for(asks(engine, key, house.image), 10):
             assert isinstance(answer, EngineUnavailableError)
             assert "container engine" in str(answer)
-            assert "does not answer" in str(answer)
+            assert "is not responding" in str(answer)
         house.revive()
         after = await engine.inspect(key)
         assert (after.state, after.pid, after.started_at) == ("running", before.pid, before.started_at)
@@ -597,7 +598,7 @@ def test_without_engine_every_method_says_so(house: House) -> None:
     house.run(scenario)
 
 
-def test_the_death_of_the_engine_ends_events_and_leaves_containers(house: House) -> None:
+def test_engine_crash_ends_events_and_keeps_containers(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         config = {
             "ExposedPorts": {"80/tcp": {}},
@@ -628,7 +629,7 @@ async def _ended(seen: list[Any]) -> bool:
     return bool(seen) and isinstance(seen[-1], EngineError)
 
 
-def test_a_stop_under_way_breaks_with_the_engine(house: House) -> None:
+def test_pending_stop_fails_when_engine_dies(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "stubborn")
         await asyncio.sleep(0.3)
@@ -642,7 +643,7 @@ def test_a_stop_under_way_breaks_with_the_engine(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_hanging_engine_holds_up_nobody_but_its_callers(house: House) -> None:
+def test_hung_engine_blocks_only_its_callers(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         house.freeze()
@@ -661,7 +662,7 @@ def test_a_hanging_engine_holds_up_nobody_but_its_callers(house: House) -> None:
     house.run(scenario)
 
 
-def test_what_a_hanging_engine_was_asked_is_answered_late(house: House) -> None:
+def test_hung_engine_answers_after_resuming(house: House) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         house.freeze()
@@ -674,8 +675,8 @@ def test_what_a_hanging_engine_was_asked_is_answered_late(house: House) -> None:
     house.run(scenario)
 
 
-def test_a_given_up_request_may_still_be_carried_out(house: House) -> None:
-    """Whoever asks again must expect a conflict with himself."""
+def test_cancelled_request_may_still_take_effect(house: House) -> None:
+    """A retry must expect a conflict with the cancelled attempt."""
 
     async def scenario(engine: Engine) -> None:
         house.freeze()

@@ -1,8 +1,8 @@
-"""The contract of ports.Guard: on the real kernel with namespaces as nodes, and on the simulated one.
+"""Contract tests for ports.Firewall on the real kernel, with namespaces as nodes.
 
-Two members, and a stranger who sits on the same underlay; the first member is guarded. Members have VXLAN devices
-as they are in life: made on the underlay, then moved into the network's own namespace. A process "behind" the
-first member is a container on a bridge that masquerades. Frames are seen where the device hands them on.
+Two members and a non-member share an underlay, and the first member has the firewall. As in production, each
+VXLAN device has its socket on the underlay and lives in the network's namespace. A container sits behind the
+first member on a masquerading bridge. Frames are captured after decapsulation.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ table ip nat {
 
 
 def frame(word: bytes, vni: int = VNI) -> bytes:
-    """A VXLAN packet whose frame says a word to everybody."""
+    """Build a VXLAN packet with a broadcast frame that carries `word`."""
     return struct.pack("!II", 0x08000000, vni << 8) + b"\xff" * 6 + bytes.fromhex("020000000099") + b"\x88\xb5" + word.ljust(46, b".")  # fmt: skip
 
 
 class Member:
-    """A node: its underlay, and its end of one network over each IP version."""
+    """A node with an underlay and one VXLAN device per IP version."""
 
     def __init__(self, lab: Lab, name: str, addresses: tuple[str, str], other: tuple[str, str]) -> None:
         self.space, self.lab = lab.space(name), lab
@@ -63,14 +63,14 @@ class Member:
             self.networks.append(network)
 
     def send(self, number: int, word: bytes) -> None:
-        """The member's own VXLAN device sends."""
+        """Send `word` from the member's VXLAN device."""
         with run_in_netns(self.networks[number], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as made:
             made.bind((f"vx{(4, 6)[number]}", 0))
             made.send(frame(word)[8:])
 
 
 class Ear:
-    """Everything that a member's devices hand on."""
+    """Captures the frames that a member's VXLAN devices decapsulate."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -84,8 +84,10 @@ class Ear:
             self.sockets.append(made)
 
     def heard(self, number: int, sender: Member, last: bytes) -> list[bytes]:
-        """The words up to `last`, which the sender says now: what came before it has been here, or never
-        comes, as the underlay keeps the order."""
+        """Send `last` as a sentinel and return the payloads received up to it.
+
+        The underlay preserves order, so an earlier packet has either arrived or been dropped.
+        """
         sender.send(number, last)
         words = []
         while last not in words:
@@ -143,14 +145,12 @@ def rules(space: str) -> str:
 
 
 def forge(space: str, target: str, data: bytes, *, port: int = PORT, source: str = "") -> str:
-    """From another machine, or from a container."""
+    """Send a packet from another host or from a container."""
     return run_in_netns(space, send, target, port, data, source)
 
 
 @pytest.mark.parametrize("version", [4, 6])
-async def test_a_members_frames_pass_and_a_strangers_are_dropped(
-    guard: NftFirewall, lab: Lab, version: int
-) -> None:
+async def test_member_frames_pass_and_others_are_dropped(guard: NftFirewall, lab: Lab, version: int) -> None:
     number = (4, 6).index(version)
     vni = VNI + version
     forge(lab.stranger, ONE[number], frame(b"before", vni))
@@ -160,7 +160,7 @@ async def test_a_members_frames_pass_and_a_strangers_are_dropped(
     assert lab.ears["one"].heard(number, lab.two, b"second") == []
 
 
-async def test_a_strangers_fragments_are_dropped(guard: NftFirewall, lab: Lab) -> None:
+async def test_non_member_fragments_are_dropped(guard: NftFirewall, lab: Lab) -> None:
     big = frame(b"x" * 3000, VNI + 4)
     forge(lab.stranger, ONE[0], big)
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"x" * 1986], "fragments do not arrive at all"
@@ -171,10 +171,10 @@ async def test_a_strangers_fragments_are_dropped(guard: NftFirewall, lab: Lab) -
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("user", [0, NOBODY])
-async def test_a_process_cannot_speak_in_the_nodes_name(
+async def test_local_process_cannot_send_vxlan_to_members(
     guard: NftFirewall, lab: Lab, user: int, version: int
 ) -> None:
-    """The node's VXLAN device itself goes on sending."""
+    """The node's own VXLAN device can still send."""
     number = (4, 6).index(version)
     vni = VNI + version
     assert process(lab.one.space, TWO[number], PORT, frame(b"before", vni), user=user) == "sent"
@@ -187,7 +187,7 @@ async def test_a_process_cannot_speak_in_the_nodes_name(
     assert lab.ears["two"].heard(number, lab.one, b"second") == []
 
 
-async def test_a_process_cannot_speak_to_its_own_node(guard: NftFirewall, lab: Lab) -> None:
+async def test_local_process_cannot_send_vxlan_to_own_node(guard: NftFirewall, lab: Lab) -> None:
     process(lab.one.space, ONE[0], PORT, frame(b"before", VNI + 4))
     process(lab.one.space, "127.0.0.1", PORT, frame(b"again", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"before", b"again"]
@@ -197,8 +197,8 @@ async def test_a_process_cannot_speak_to_its_own_node(guard: NftFirewall, lab: L
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
-async def test_a_container_cannot_speak_to_members(guard: NftFirewall, lab: Lab) -> None:
-    """Masqueraded, it would have the node's address."""
+async def test_container_cannot_send_vxlan_to_members(guard: NftFirewall, lab: Lab) -> None:
+    """After masquerading, its packets would have the node's address."""
     forge(lab.behind, TWO[0], frame(b"before", VNI + 4))
     assert lab.ears["two"].heard(0, lab.one, b"first") == [b"before"], "nothing to guard against"
     await guard.apply(BOTH)
@@ -206,8 +206,8 @@ async def test_a_container_cannot_speak_to_members(guard: NftFirewall, lab: Lab)
     assert lab.ears["two"].heard(0, lab.one, b"second") == []
 
 
-async def test_a_container_cannot_pose_as_a_member(guard: NftFirewall, lab: Lab) -> None:
-    """Containers may send raw packets by default: with a member's address, to their own node or through it."""
+async def test_container_cannot_spoof_a_member(guard: NftFirewall, lab: Lab) -> None:
+    """Containers may send raw packets by default, with a member's address, to or through their node."""
     forge(lab.behind, ONE[0], frame(b"before", VNI + 4), source=TWO[0])
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"before"], "nothing to guard against"
     await guard.apply(BOTH)
@@ -215,7 +215,7 @@ async def test_a_container_cannot_pose_as_a_member(guard: NftFirewall, lab: Lab)
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
-async def test_a_forged_member_is_dropped_in_fragments_after_dnat_and_on_the_loopback(
+async def test_spoofed_source_is_dropped_in_fragments_after_dnat_and_on_loopback(
     guard: NftFirewall, lab: Lab
 ) -> None:
     redirect = "table ip turn { chain pre { type nat hook prerouting priority -100; udp dport 4001 redirect to 4789; }; }\n"
@@ -240,15 +240,13 @@ async def test_a_forged_member_is_dropped_in_fragments_after_dnat_and_on_the_loo
 
 
 def test_the_reverse_path_is_looked_up_in_prerouting_only() -> None:
-    """Kernels before 5.19 refuse the lookup in other hooks. `make test-vagrant` loads the rules on 5.10."""
+    """Kernels before 5.19 reject the lookup in other hooks. `make test-vagrant` loads the rules on 5.10."""
     [chain] = [line for line in text(BOTH).splitlines() if "fib " in line]
     assert "hook prerouting" in chain
 
 
-async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(
-    guard: NftFirewall, lab: Lab
-) -> None:
-    """Not even of a member. (That what came encrypted passes takes a kernel with IPsec: tests/uml.)"""
+async def test_encrypted_port_drops_inbound_cleartext(guard: NftFirewall, lab: Lab) -> None:
+    """This applies to members too. tests/uml checks that encrypted traffic passes, which needs IPsec."""
     with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", SEALED))
         ear.settimeout(10)
@@ -263,10 +261,8 @@ async def test_the_port_of_encrypted_networks_takes_nothing_in_the_clear(
         assert ear.recv(100) == b"last"
 
 
-async def test_nothing_leaves_in_the_clear_for_the_port_of_encrypted_networks(
-    guard: NftFirewall, lab: Lab
-) -> None:
-    """As when somebody flushed IPsec's policies: not even the VXLAN device may."""
+async def test_encrypted_port_drops_outbound_cleartext(guard: NftFirewall, lab: Lab) -> None:
+    """Even the VXLAN device must not send cleartext, for example after the IPsec policies are flushed."""
     one, network = lab.name(lab.one.space), lab.name(lab.one.networks[0])
     ip(f"-n {one} link add vxs type vxlan id 9 dstport {SEALED} local {ONE[0]} remote {TWO[0]} nolearning")
     ip(f"-n {one} link set vxs netns {network}")
@@ -291,7 +287,7 @@ async def test_nothing_leaves_in_the_clear_for_the_port_of_encrypted_networks(
 
 
 def words(ear: socket.socket, last: bytes) -> list[bytes]:
-    """What VXLAN packets said up to `last`; IPv6 says things of its own on every new link."""
+    """Return the VXLAN payloads up to `last`, ignoring IPv6's own traffic on new links."""
     found: list[bytes] = []
     while last not in found:
         packet = ear.recv(2000)
@@ -300,7 +296,7 @@ def words(ear: socket.socket, last: bytes) -> list[bytes]:
     return found[:-1]
 
 
-async def test_other_ports_and_other_machines_are_none_of_its_business(guard: NftFirewall, lab: Lab) -> None:
+async def test_other_ports_and_hosts_are_unaffected(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(BOTH)
     with run_in_netns(lab.stranger, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", PORT))
@@ -316,7 +312,7 @@ async def test_other_ports_and_other_machines_are_none_of_its_business(guard: Nf
         assert ear.recv(100) == b"other"
 
 
-async def test_members_come_and_go(guard: NftFirewall, lab: Lab) -> None:
+async def test_members_are_added_and_removed(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(replace(BOTH, peers=(*TWO, STRANGER[0])))
     forge(lab.stranger, ONE[0], frame(b"welcome", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"welcome"]
@@ -336,7 +332,7 @@ MEDDLERS = {
 
 
 @pytest.mark.parametrize("how", MEDDLERS)
-async def test_what_others_did_is_seen_and_mended(guard: NftFirewall, lab: Lab, how: str) -> None:
+async def test_drift_is_detected_and_repaired(guard: NftFirewall, lab: Lab, how: str) -> None:
     mark = await guard.apply(BOTH)
     assert await guard.observe() == mark
     run_in_netns(lab.one.space, libnftables.run, MEDDLERS[how] + "\n")
@@ -349,7 +345,7 @@ async def test_what_others_did_is_seen_and_mended(guard: NftFirewall, lab: Lab, 
         run_in_netns(lab.one.space, open_forwarding)
 
 
-async def test_others_tables_stay_as_they_are_and_clear_leaves_nothing(guard: NftFirewall, lab: Lab) -> None:
+async def test_other_tables_are_preserved_and_clear_leaves_nothing(guard: NftFirewall, lab: Lab) -> None:
     before = quiet(rules(lab.one.space))
     assert "DOCKER-USER" in before
     assert "table inet admin" in before
@@ -366,11 +362,11 @@ async def test_others_tables_stay_as_they_are_and_clear_leaves_nothing(guard: Nf
 
 
 def quiet(text: str) -> str:
-    """Rules without what counts."""
+    """Strip counters from a ruleset."""
     return "\n".join(line.partition("counter packets")[0] for line in text.splitlines())
 
 
-async def test_nothing_but_addresses_gets_into_a_rule(guard: NftFirewall, lab: Lab) -> None:
+async def test_invalid_address_never_reaches_a_rule(guard: NftFirewall, lab: Lab) -> None:
     before = quiet(rules(lab.one.space))
     for wrong in (
         replace(BOTH, port=1 << 16), replace(BOTH, local="everybody")
@@ -380,15 +376,15 @@ async def test_nothing_but_addresses_gets_into_a_rule(guard: NftFirewall, lab: L
     assert quiet(rules(lab.one.space)) == before
 
 
-def test_one_bad_peer_is_left_out(caplog: pytest.LogCaptureFixture) -> None:
-    """With him, all would be: no node could change its networks any more."""
+def test_invalid_peer_is_skipped(caplog: pytest.LogCaptureFixture) -> None:
+    """Rejecting the whole table would block network updates on every node."""
     for wrong in ("10.0.0.1 }; flush ruleset; #", "fe80::1%x", "10.0.0.256", "everybody"):
         caplog.clear()
         assert text(replace(BOTH, peers=(*BOTH.peers, wrong))) == text(BOTH)
         assert f"{wrong!r}" in caplog.text
 
 
-async def test_a_thousand_members_cost_no_second(guard: NftFirewall, lab: Lab) -> None:
+async def test_1000_members_apply_within_a_second(guard: NftFirewall, lab: Lab) -> None:
     crowd = tuple(f"10.98.{number >> 8}.{number & 255}" for number in range(1000))
     mark = await guard.apply(replace(BOTH, peers=(*crowd, *TWO)))
     assert await guard.observe() == mark

@@ -1,7 +1,7 @@
-"""What the real guard and the simulated one have in common: one suite, held by both.
+"""Contract tests shared by the real and the simulated firewall.
 
-The simulator's clusters are worth as much as the simulated guard is like the real one. What only packets can tell
-(fragments, forged addresses, containers, other people's tables) is in test_firewall.py.
+Simulation results are valid only if the two behave alike. Packet-level cases (fragments, spoofing,
+containers, other tables) are in test_firewall.py.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TABLE = FirewallTable(local=NODE, port=PORT, peers=(MEMBER,))
 
 
 class Site(Protocol):
-    """A guarded node, a member and a stranger."""
+    """A node with the firewall, a member and a non-member."""
 
     def guard(self) -> Firewall: ...
     def play(self, scenario: Coroutine[Any, Any, None]) -> None: ...
@@ -95,7 +95,7 @@ class Real:
         run_in_netns(self.spaces[NODE], libnftables.run, "flush ruleset\n")
 
     def admits(self, source: str, port: int) -> bool:
-        """Whether the word is there when the one that was sent after it, to a port of nobody's, is."""
+        """Return whether a packet has arrived by the time a later sentinel to an unfiltered port does."""
         for target in (port, OTHER):
             run_in_netns(self.spaces[source], send, NODE, target, b"word")
         assert self.ears[OTHER].recv(100) == b"word"
@@ -126,13 +126,13 @@ def held(context: Site, scenario: Callable[[Firewall], Coroutine[Any, Any, None]
     context.play(scenario(context.guard()))
 
 
-def test_without_it_everybody_may_speak(site: Site) -> None:
+def test_all_traffic_passes_without_firewall(site: Site) -> None:
     assert site.admits(STRANGER, PORT)
     assert site.admits(STRANGER, SEALED)
     assert site.lets_process_speak(MEMBER, PORT)
 
 
-def test_members_and_nobody_else(site: Site) -> None:
+def test_only_members_are_admitted(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
         await guard.apply(TABLE)
         assert (site.admits(MEMBER, PORT), site.admits(STRANGER, PORT)) == (True, False)
@@ -145,7 +145,7 @@ def test_members_and_nobody_else(site: Site) -> None:
     held(site, scenario)
 
 
-def test_processes_speak_to_no_member_and_to_everybody_else(site: Site) -> None:
+def test_processes_can_send_only_to_non_members(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
         await guard.apply(replace(TABLE, sealed=SEALED))
         assert not site.lets_process_speak(MEMBER, PORT)
@@ -157,7 +157,7 @@ def test_processes_speak_to_no_member_and_to_everybody_else(site: Site) -> None:
     held(site, scenario)
 
 
-def test_the_sealed_port_takes_nothing_in_the_clear(site: Site) -> None:
+def test_encrypted_port_drops_cleartext(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
         await guard.apply(replace(TABLE, sealed=SEALED))
         assert (site.admits(MEMBER, SEALED), site.admits(STRANGER, SEALED)) == (False, False)

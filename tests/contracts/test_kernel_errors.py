@@ -1,5 +1,4 @@
-"""Where the kernel gives no sockets, or a link goes while it is looked at, the adapters say so as their ports promise:
-the agent goes on with everything else."""
+"""The adapters raise NetworkError when sockets run out or a link disappears, so the agent can continue."""
 
 from __future__ import annotations
 
@@ -18,24 +17,24 @@ from tests.contracts.netlab import Lab
 
 OUT_OF_FILES = """
 import os, resource
-from swarmpy.adapters.nftables import library
-from swarmpy.ports import FabricError
+from swarmpy.adapters.nftables import libnftables
+from swarmpy.ports import NetworkError
 
-library._library()
+libnftables._load_library()
 free = os.dup(0)
 os.close(free)
 resource.setrlimit(resource.RLIMIT_NOFILE, (free, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 try:
-    library.run("list ruleset")
-except FabricError as error:
+    libnftables.run("list ruleset")
+except NetworkError as error:
     print(error)
 """
 
 
 @pytest.mark.root
-def test_nftables_ends_no_process_that_is_out_of_files() -> None:
+def test_libnftables_does_not_exit_when_out_of_descriptors() -> None:
     done = subprocess.run([sys.executable, "-c", OUT_OF_FILES], capture_output=True, text=True, check=False)
-    assert (done.stdout, done.stderr) == ("nftables cannot be reached: Too many open files\n", "")
+    assert (done.stdout, done.stderr) == ("cannot access nftables: Too many open files\n", "")
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +65,7 @@ CALLS: dict[str, Callable[[str], Coroutine[None, None, object]]] = {
 
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.root
-async def test_what_the_kernel_refuses_is_a_failure_of_the_fabric(
+async def test_kernel_errors_become_network_errors(
     space: str, call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def short(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""The worker on a real Engine that is killed, brought back, and frozen: what it says stays true."""
+"""The worker reports correct task states while a real Engine is killed, restarted and frozen."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def task(key: str, image: str) -> AssignedTask:
 
 
 class Node:
-    """A worker, and everything it said."""
+    """A worker and its status reports."""
 
     def __init__(self, house: Real, folder: Path) -> None:
         self.engine = DockerEngine(house.private.url)
@@ -96,7 +96,7 @@ async def test_the_engine_is_killed_and_comes_back(house: Real, tmp_path: Path) 
             "running", before["stays"].pid, before["stays"].started_at,
         )  # fmt: skip
         assert {key for key, _ in node.said[said:]} == {"ends"}
-        # Events are heard again: sooner than the next look round.
+        # The event stream has resumed: this is detected before the next poll.
         house.kill_container(stays.id)
         async with asyncio.timeout(5):
             await node.reaches("stays", "failed")
@@ -125,10 +125,10 @@ async def test_engine_and_agent_are_killed_together(house: Real, tmp_path: Path)
         assert found.id == before.id
 
 
-async def test_health_checks_go_on_after_a_restart_of_the_engine(
+async def test_health_checks_continue_after_engine_restart(
     house: Real, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Engines before 23 forget them: a task that was just starting never got further."""
+    """Engines before 23 stop running them, which would leave a starting task stuck."""
     monkeypatch.setattr(healthchecks, "POLL_INTERVAL", 0.2)
     monkeypatch.setattr(healthchecks, "OVERDUE_GRACE", 0.5)
     engine = DockerEngine(house.private.url)

@@ -1,8 +1,8 @@
-"""The contract of ports.Mesh, and of the returns in ports.Balancer, on the real kernel.
+"""Contract tests for ports.RoutingMesh and the return path of ports.Balancer, on the real kernel.
 
-Three nodes in namespaces on one underlay bridge, each with an ingress namespace; a bridge stands for the overlay
-between these and two backends. A backend has a second link, by which its default route leaves, as the Engine
-gives it. An outside client is on the underlay.
+Three nodes share an underlay bridge, each with an ingress namespace. Another bridge replaces the overlay
+between those and two backends. As under the Engine, each backend has a second link for its default route. An
+external client is on the underlay.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.root
 OUTSIDE = "10.99.0.200"
 BACKENDS = ("10.60.0.11", "10.60.0.12")
 PORT, SNAT, ONE, NOBODY = 8080, 8081, 8082, 8083
-"""Published: plainly; with the node's own address; at one address of the node; without backends."""
+"""Published ports: plain; with SNAT; bound to one address; without backends."""
 SECOND = "10.99.0.101"
 """Another address of the first node."""
 
@@ -59,7 +59,7 @@ class Node:
 
 @contextmanager
 def whole() -> Iterator[Lab]:
-    """Nodes, backends and clients."""
+    """Build the nodes, backends and clients."""
     made = Lab()
     try:
         for bridge in ("under", "over", "out"):
@@ -95,7 +95,7 @@ def returns(lab: Lab, address: str) -> SandboxTable:
 
 
 async def repair(lab: Lab) -> None:
-    """All as it should be; what a test changed is made good."""
+    """Restore the desired state after a test."""
     balancer = NftBalancer()
     for node in lab.nodes:
         await node.mesh.apply(node.table, None)
@@ -109,15 +109,15 @@ async def mesh(lab: Lab) -> Lab:
     return lab
 
 
-async def test_every_node_answers_from_every_backend_and_the_client_is_seen(mesh: Lab) -> None:
+async def test_every_node_reaches_every_backend_and_preserves_client_address(mesh: Lab) -> None:
     for node in mesh.nodes:
         seen = [call(mesh.outside, node.address, PORT) for _ in range(4)]
         assert Counter(who for who, _ in seen) == dict.fromkeys(BACKENDS, 2)
         assert {source for _, source in seen} == {OUTSIDE}
 
 
-async def test_a_client_whose_address_the_ingress_network_has_too(mesh: Lab) -> None:
-    """Its subnet is 10.0.0.0/24 as a rule, and so is many an office's."""
+async def test_client_address_inside_ingress_subnet(mesh: Lab) -> None:
+    """The ingress subnet is usually 10.0.0.0/24, as are many office networks."""
     client, outside = "10.60.0.77", mesh.name(mesh.outside)
     ip(f"-n {outside} address replace {client}/32 dev lo")
     for node in mesh.nodes:
@@ -136,7 +136,7 @@ async def test_udp(mesh: Lab) -> None:
         assert seen == {(address, OUTSIDE) for address in BACKENDS}
 
 
-async def test_sctp_by_its_first_packet(mesh: Lab) -> None:
+async def test_sctp_init_is_forwarded(mesh: Lab) -> None:
     with ExitStack() as opened:
         heard = [opened.enter_context(raw_sctp(space)) for space in mesh.backends]
         sender = opened.enter_context(raw_sctp(mesh.outside))
@@ -156,9 +156,12 @@ async def test_from_the_node_itself(mesh: Lab) -> None:
             assert {source for _, source in seen} == {node.own}
 
 
-async def test_the_nodes_own_resolver_keeps_its_port(mesh: Lab) -> None:
-    """systemd-resolved is at 127.0.0.53: a name server with port 53 published would take all its questions,
-    those of containers too, and get its own ones back."""
+async def test_local_resolver_keeps_its_port(mesh: Lab) -> None:
+    """systemd-resolved listens on 127.0.0.53.
+
+    A DNS service published on port 53 must not capture its queries, including those from containers and from
+    the service itself.
+    """
     space = mesh.nodes[0].space
     with run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
         own.bind(("127.0.0.53", PORT))
@@ -173,8 +176,8 @@ async def test_from_one_node_to_another(mesh: Lab) -> None:
     assert {call(one.space, other.address, PORT)[1] for _ in range(2)} == {one.address}
 
 
-async def test_one_address_and_port_of_a_client_through_two_nodes(mesh: Lab) -> None:
-    """The backend sees two connections that look the same but for the node that they came through."""
+async def test_same_client_address_and_port_through_two_nodes(mesh: Lab) -> None:
+    """The two connections differ only in the node that they entered through."""
     for node in mesh.nodes:
         ports = tuple(replace(port, backends=BACKENDS[:1]) for port in node.table.ports)
         await node.mesh.apply(replace(node.table, ports=ports), node.table)
@@ -187,13 +190,13 @@ async def test_one_address_and_port_of_a_client_through_two_nodes(mesh: Lab) -> 
             connection.close()
 
 
-async def test_a_port_may_hide_the_client(mesh: Lab) -> None:
+async def test_snat_port_hides_client_address(mesh: Lab) -> None:
     for node in mesh.nodes:
         assert call(mesh.outside, node.address, SNAT)[1] == node.own
     assert call(mesh.outside, mesh.nodes[0].address, PORT)[1] == OUTSIDE
 
 
-async def test_hiding_needs_nothing_in_the_backend(mesh: Lab) -> None:
+async def test_snat_needs_no_return_path(mesh: Lab) -> None:
     for space in mesh.backends:
         await NftBalancer().clear(space)
     assert call(mesh.outside, mesh.nodes[0].address, SNAT)[1] == mesh.nodes[0].own
@@ -209,8 +212,8 @@ async def test_a_port_at_one_address_only(mesh: Lab) -> None:
             call(space, address, ONE)
 
 
-async def test_nobody_gets_past_that_by_the_links_to_the_ingress_network(mesh: Lab) -> None:
-    """Whoever sends his packets to the node, such as a neighbour or a container, may name any address."""
+async def test_address_binding_cannot_be_bypassed_via_veth(mesh: Lab) -> None:
+    """A neighbour or a container can send the node packets with any destination address."""
     first = mesh.nodes[0]
     seen = json.loads(ip(f"-n {mesh.name(first.ingress)} -j -4 address show dev {INNER}"))
     inner = seen[0]["addr_info"][0]["local"]
@@ -221,13 +224,13 @@ async def test_nobody_gets_past_that_by_the_links_to_the_ingress_network(mesh: L
     assert call(mesh.outside, SECOND, ONE)[1] == OUTSIDE
 
 
-async def test_refused_at_once(mesh: Lab) -> None:
+async def test_connections_are_refused_immediately(mesh: Lab) -> None:
     for port in (NOBODY, PORT + 99):
         with pytest.raises(ConnectionRefusedError):
             call(mesh.outside, mesh.nodes[2].address, port, timeout=1)
 
 
-async def test_backends_come_and_go_without_a_failure(mesh: Lab) -> None:
+async def test_backend_changes_cause_no_failed_connections(mesh: Lab) -> None:
     node = mesh.nodes[0]
     opened = connect(mesh.outside, node.address, PORT)[0]
     flow = datagrams(mesh.outside, node.address, PORT)
@@ -252,8 +255,8 @@ async def test_backends_come_and_go_without_a_failure(mesh: Lab) -> None:
             table = changed
 
 
-async def test_a_backend_with_a_port_of_its_own(mesh: Lab) -> None:
-    """As while an update changes what a published port leads to: nobody notices who speaks to one that stays."""
+async def test_per_backend_target_port(mesh: Lab) -> None:
+    """During an update of the target port, clients of an unchanged backend are unaffected."""
     node, (first, second) = mesh.nodes[0], BACKENDS
     mesh.server.listen(mesh.backends[1], "moved", 81)
 
@@ -295,7 +298,7 @@ async def test_a_port_is_published_and_withdrawn(mesh: Lab) -> None:
     assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
 
 
-async def test_a_port_on_an_interface_is_at_the_addresses_that_it_has_now(mesh: Lab) -> None:
+async def test_interface_port_follows_address_changes(mesh: Lab) -> None:
     node, name = mesh.nodes[0], mesh.name(mesh.nodes[0].space)
     first, later = "10.99.0.111", "10.99.0.112"
     table = replace(node.table, hosts=(("tcp", ONE, "pub0"),))
@@ -327,8 +330,8 @@ async def test_a_port_on_an_interface_is_at_the_addresses_that_it_has_now(mesh: 
         ip(f"-n {name} address flush to {first}")
 
 
-async def test_a_container_cannot_leave_through_a_node(mesh: Lab) -> None:
-    """The way through the ingress network is for replies."""
+async def test_container_cannot_use_node_as_gateway(mesh: Lab) -> None:
+    """The route through the ingress network is only for replies."""
     node, backend = mesh.nodes[0], mesh.backends[0]
     mesh.server.listen(mesh.outside, "outside", 9000)
     ip(f"-n {mesh.name(backend)} route add {OUTSIDE}/32 via {node.own}")
@@ -360,7 +363,7 @@ INNER_DAMAGE = (
     ("place", "damage"),
     [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
 )
-async def test_damage_by_others_is_seen_and_mended(mesh: Lab, place: str, damage: str) -> None:
+async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
     print_of = await node.mesh.observe()
     assert print_of
@@ -381,7 +384,7 @@ RETURN_DAMAGE = (
 )
 
 
-async def test_an_address_that_the_kernel_gives_the_link_later_is_no_damage(mesh: Lab) -> None:
+async def test_late_link_local_address_is_not_drift(mesh: Lab) -> None:
     node = mesh.nodes[0]
     print_of = await node.mesh.observe()
     name = mesh.name(node.ingress)
@@ -391,7 +394,7 @@ async def test_an_address_that_the_kernel_gives_the_link_later_is_no_damage(mesh
     assert await node.mesh.observe() == print_of
 
 
-async def test_a_container_that_is_plugged_in_is_no_damage(mesh: Lab) -> None:
+async def test_attached_container_is_not_drift(mesh: Lab) -> None:
     node = mesh.nodes[0]
     print_of, name = await node.mesh.observe(), mesh.name(node.ingress)
     assert print_of
@@ -407,7 +410,7 @@ async def test_a_container_that_is_plugged_in_is_no_damage(mesh: Lab) -> None:
 
 
 @pytest.mark.parametrize("damage", RETURN_DAMAGE)
-async def test_damaged_returns_are_seen_and_mended(mesh: Lab, damage: str) -> None:
+async def test_return_path_drift_is_detected_and_repaired(mesh: Lab, damage: str) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, BACKENDS[0])
     print_of = await balancer.observe(backend)
     assert print_of
@@ -419,7 +422,7 @@ async def test_damaged_returns_are_seen_and_mended(mesh: Lab, damage: str) -> No
         assert {call(mesh.outside, node.address, PORT)[0] for _ in range(2)} == set(BACKENDS)
 
 
-async def test_a_node_that_is_no_ingress_node_any_more(mesh: Lab) -> None:
+async def test_ingress_node_is_removed(mesh: Lab) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, BACKENDS[0])
     less = replace(wanted, returns=wanted.returns[1:])
     await balancer.apply(backend, less, wanted)
@@ -429,12 +432,12 @@ async def test_a_node_that_is_no_ingress_node_any_more(mesh: Lab) -> None:
     assert "back_zone" not in run_in_netns(backend, libnftables.run, "list ruleset\n")
 
 
-async def test_without_its_link_a_sandbox_is_told_to_wait(mesh: Lab) -> None:
+async def test_sandbox_without_ingress_link_fails_until_attached(mesh: Lab) -> None:
     with pytest.raises(NetworkError, match=r"no link has the ingress address 10\.60\.0\.77"):
         await NftBalancer().apply(mesh.backends[0], returns(mesh, "10.60.0.77"), None)
 
 
-async def test_the_pair_of_links_keeps_out_of_the_way(mesh: Lab) -> None:
+async def test_veth_subnet_avoids_used_subnets(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     name = mesh.name(node.space)
@@ -450,7 +453,7 @@ async def test_the_pair_of_links_keeps_out_of_the_way(mesh: Lab) -> None:
         ip(f"-n {name} link del other")
 
 
-async def test_dockers_filter_lets_the_mesh_pass(mesh: Lab) -> None:
+async def test_mesh_passes_docker_forward_rules(mesh: Lab) -> None:
     node, theirs = mesh.nodes[0], "-s 203.0.113.9/32 -j DROP"
     for rule in (
         "-N DOCKER-USER",
@@ -478,8 +481,8 @@ async def test_dockers_filter_lets_the_mesh_pass(mesh: Lab) -> None:
         run_in(mesh, node.space, "nft flush ruleset")
 
 
-async def test_a_drop_policy_without_dockers_chain_lets_the_mesh_pass(mesh: Lab) -> None:
-    """As with an Engine that uses nftables. When the Engine adds its jump later, that is no drift."""
+async def test_mesh_passes_drop_policy_without_docker_chain(mesh: Lab) -> None:
+    """As with an Engine that uses nftables. A jump that the Engine adds later is not drift."""
     node = mesh.nodes[0]
     run_in(mesh, node.space, "iptables -P FORWARD DROP")
     try:
@@ -514,24 +517,24 @@ async def test_a_firewall_that_blocks_the_mesh_is_found(mesh: Lab, drops: str) -
         run_in(mesh, node.space, "nft delete table inet admin")
 
 
-async def test_at_boot_forwarding_is_left_for_the_engine_to_turn_on(mesh: Lab) -> None:
-    """The Engine restricts forwarding only if it turns it on. A mesh that exists is kept up without an Engine."""
+async def test_engine_enables_forwarding_first_at_boot(mesh: Lab) -> None:
+    """The Engine restricts forwarding only if it enables it. An existing mesh is maintained without it."""
     node = mesh.nodes[0]
     early = NftMesh(lambda network_id: node.ingress, node.space, engine_started=lambda: False)
     assert await early.apply(node.table, None) == await node.mesh.observe()
     await node.mesh.clear()
     run_in(mesh, node.space, "sysctl -qw net.ipv4.ip_forward=0")
-    with pytest.raises(NetworkError, match="once the Docker Engine has started"):
+    with pytest.raises(NetworkError, match="until the Docker Engine has started"):
         await early.apply(node.table, None)
     assert run_in(mesh, node.space, "sysctl -n net.ipv4.ip_forward").strip() == "0"
 
 
-async def test_udev_has_no_reason_to_replace_the_links_mac_address(mesh: Lab) -> None:
-    """It replaces those that the kernel chose at random (1), not those that were set (3)."""
+async def test_veth_mac_is_set_explicitly_for_udev(mesh: Lab) -> None:
+    """udev replaces MAC addresses that the kernel chose at random (1), but not explicitly set ones (3)."""
     assert run_in(mesh, mesh.nodes[0].space, "cat /sys/class/net/gwi/addr_assign_type").strip() == "3"
 
 
-async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
+async def test_clear_leaves_nothing(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     assert await node.mesh.observe() == ""
@@ -546,12 +549,12 @@ async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
         assert ip(f"-n {mesh.name(space)} route show table all").count("via") == 1
 
 
-async def test_a_foreign_link_of_that_name_is_left_alone(mesh: Lab) -> None:
+async def test_unmanaged_link_with_same_name_is_left_alone(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     ip(f"-n {mesh.name(node.space)} link add gwi type bridge")
     try:
-        with pytest.raises(NetworkError, match="is not ours"):
+        with pytest.raises(NetworkError, match="is not managed by swarmpy"):
             await node.mesh.apply(node.table, None)
         await node.mesh.clear()
         assert "gwi" in ip(f"-n {mesh.name(node.space)} link")

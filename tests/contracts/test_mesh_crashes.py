@@ -1,7 +1,8 @@
-"""An agent that is killed while it makes, changes or clears the routing mesh, before each of its calls that
-change the kernel: its next life can tell, and mends or clears whatever was left.
+"""Crash recovery of the routing mesh.
 
-On the first node of test_mesh_ipv6.py, behind Docker's filter.
+The agent is killed before each kernel change while it creates, updates or clears the mesh. After a restart it
+must detect the partial state, and repair or remove it. Uses the first node of test_mesh_ipv6.py, with
+Docker's iptables rules.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ def lab() -> Iterator[Lab]:
 
 
 async def bring(node: Node, table: MeshTable | None, before: MeshTable | None = None) -> str:
-    """An agent's new life makes it so, and ends."""
-    mesh = NftMesh(lambda _: node.ingress, node.space, libnftables.run)  # the mortal one, where it is to die
+    """Apply `table`, or clear the mesh, as a newly started agent."""
+    mesh = NftMesh(lambda _: node.ingress, node.space, libnftables.run)  # patched during crash injection
     if table:
         return await mesh.apply(table, before)
     await mesh.clear()
@@ -49,7 +50,7 @@ async def bring(node: Node, table: MeshTable | None, before: MeshTable | None = 
 
 
 def rules(node: Node) -> Counter[str]:
-    """The words of all rules: their order is another after a change, and so are the names of seals."""
+    """Count the words in the ruleset, because rule order and marker names change with an update."""
     text = "".join(
         run_in_netns(space, libnftables.run, "list ruleset\n") for space in (node.space, node.ingress)
     )
@@ -73,7 +74,7 @@ def leftovers(lab: Lab, node: Node) -> list[str]:
     ],
 )
 @pytest.mark.full
-async def test_death_at_every_step(lab: Lab, what: str, steps: int, then: str) -> None:
+async def test_crash_at_every_step(lab: Lab, what: str, steps: int, then: str) -> None:
     node, client = lab.nodes[0], lab.outside
     former = MeshTable(
         "ingress", (FORMER_OWN, node.own),
@@ -113,7 +114,7 @@ async def test_death_at_every_step(lab: Lab, what: str, steps: int, then: str) -
         assert await next_life.apply(wanted, None) == mark == await next_life.observe()
         assert rules(node) == right
         assert backend() == call(client, HOST, PORT)[0] == OLD[1]
-        if what == "change":  # new links speak IPv6 after a second or two
+        if what == "change":  # IPv6 on a new link takes a second or two
             assert call(client, node.address, PORT)[0] == BACKENDS[1]
         with pytest.raises(ConnectionRefusedError):
             call(client, HOST, FORMER_PORT)

@@ -1,8 +1,7 @@
-"""The contract of ports.Mesh, and of the returns in ports.Balancer, over IPv6 on the real kernel.
+"""IPv6 contract tests for ports.RoutingMesh and the return path of ports.Balancer, on the real kernel.
 
-As test_mesh.py: three nodes in namespaces on one underlay bridge, each with an ingress namespace; a bridge stands
-for the overlay. Of two backends one has a way out over IPv6, and one has none, as most containers. A router leads
-to a client far away, behind a narrow link.
+The topology follows test_mesh.py. One backend has an IPv6 default route and the other, like most containers,
+has none. A remote client sits behind a router and a link with a small MTU.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ OUTSIDE, FAR, ROUTER = "2001:db8::200", "2001:db8:f::2", "2001:db8::fe"
 OLD = ("10.60.0.11", "10.60.0.12")
 BACKENDS = ("fd60::11", "fd60::12")
 PORT, SNAT, ONE, LOOP, NOBODY = 8080, 8081, 8082, 8083, 8084
-"""Published: plainly; with the node's own address; at one address; at ::1; without a backend over IPv6."""
+"""Published ports: plain; with SNAT; bound to one address; bound to ::1; without an IPv6 backend."""
 SECOND = "2001:db8::101"
 LONG = "x" * 20_000
 
@@ -63,7 +62,7 @@ class Node:
 
 @contextmanager
 def whole() -> Iterator[Lab]:
-    """Nodes, backends and clients."""
+    """Build the nodes, backends and clients."""
     made = Lab()
     try:
         for bridge in ("under", "over", "out", "beyond"):
@@ -113,7 +112,7 @@ def returns(lab: Lab, number: int) -> SandboxTable:
 
 
 async def repair(lab: Lab) -> None:
-    """All as it should be; what a test changed is made good."""
+    """Restore the desired state after a test."""
     for node in lab.nodes:
         await node.mesh.apply(node.table, None)
     for number, space in enumerate(lab.backends):
@@ -127,7 +126,7 @@ async def mesh(lab: Lab) -> Lab:
 
 
 def answers(lab: Lab, space: str, address: str, port: int = PORT) -> None:
-    """Every backend answers, once in turn."""
+    """Assert that every backend answers, in round-robin order."""
     seen = [call(space, address, port) for _ in range(4)]
     assert Counter(who for who, _ in seen) == dict.fromkeys(BACKENDS, 2)
 
@@ -138,7 +137,7 @@ def asked_by_datagram(space: str, address: str) -> tuple[str, ...]:
         return tuple(made.recv(100).decode().split())
 
 
-async def test_every_node_answers_and_the_client_is_seen(mesh: Lab) -> None:
+async def test_every_node_answers_and_preserves_client_address(mesh: Lab) -> None:
     for node in mesh.nodes:
         seen = [call(mesh.outside, node.address, PORT) for _ in range(4)]
         assert Counter(seen) == dict.fromkeys(((backend, OUTSIDE) for backend in BACKENDS), 2)
@@ -164,7 +163,7 @@ async def test_from_one_node_to_another(mesh: Lab) -> None:
 
 
 async def test_from_a_container_of_the_node(mesh: Lab) -> None:
-    """One that has a way out over IPv6, through the node: by the node's own address and by another's."""
+    """The container's IPv6 default route is via the node. It connects to that node and to another."""
     node, other = mesh.nodes[0], mesh.nodes[1]
     space = mesh.space("client")
     ip(f"-n {node.name} link add br-c type bridge")
@@ -180,7 +179,7 @@ async def test_from_a_container_of_the_node(mesh: Lab) -> None:
         assert {call(space, node.address, PORT) for _ in range(2)} == {
             (backend, "fd77::2") for backend in BACKENDS
         }
-        # Nobody who comes later is listened to for routes.
+        # Links created later do not accept router advertisements.
         assert run_in_netns(node.space, read, "/proc/sys/net/ipv6/conf/br-c/accept_ra") == "1"
         with pytest.raises(TimeoutError):
             call(space, other.address, PORT, timeout=1)  # the node does not forward for it
@@ -189,7 +188,7 @@ async def test_from_a_container_of_the_node(mesh: Lab) -> None:
         ip(f"-n {node.name} link del br-c")
 
 
-async def test_one_address_and_port_of_a_client_through_every_node(mesh: Lab) -> None:
+async def test_same_client_address_and_port_through_every_node(mesh: Lab) -> None:
     for node in mesh.nodes:
         ports = tuple(replace(port, backends=BACKENDS[:1]) for port in node.table.ports)
         await node.mesh.apply(replace(node.table, ports=ports), node.table)
@@ -202,7 +201,7 @@ async def test_one_address_and_port_of_a_client_through_every_node(mesh: Lab) ->
             connection.close()
 
 
-async def test_where_a_port_is_published(mesh: Lab) -> None:
+async def test_port_bind_addresses(mesh: Lab) -> None:
     first = mesh.nodes[0]
     assert call(mesh.outside, first.address, SNAT)[1] == first.own
     assert call(mesh.outside, SECOND, ONE)[1] == OUTSIDE
@@ -216,11 +215,11 @@ async def test_where_a_port_is_published(mesh: Lab) -> None:
     assert call(mesh.outside, "10.99.0.1", NOBODY)[0] in OLD
 
 
-async def test_the_marks_of_ipvs_lead_replies_back_too(mesh: Lab) -> None:
+async def test_return_path_works_with_ipvs_marks(mesh: Lab) -> None:
     for number, space in enumerate(mesh.backends):
         await NftBalancer().clear(space)
         marks, table = NftMarker(), returns(mesh, number)
-        run_in_netns(space, lambda: marks.write(space, table, {}, marks.read(space)))  # noqa: B023  done at once
+        run_in_netns(space, lambda: marks.write(space, table, {}, marks.read(space)))  # noqa: B023  called immediately
     for node in mesh.nodes:
         answers(mesh, mesh.outside, node.address)
         assert asked_by_datagram(mesh.outside, node.address)[1] == OUTSIDE
@@ -228,8 +227,8 @@ async def test_the_marks_of_ipvs_lead_replies_back_too(mesh: Lab) -> None:
         run_in_netns(space, NftMarker().clear, space)
 
 
-async def test_a_narrow_link_far_away_is_learned_of_through_the_mesh(mesh: Lab) -> None:
-    """The router's packet-too-big finds the backend; and that of the ingress network the client."""
+async def test_path_mtu_discovery_through_mesh(mesh: Lab) -> None:
+    """Packet Too Big from the router reaches the backend, and from the ingress network reaches the client."""
     node = mesh.nodes[1]
     wide = (*node.table.ports[:-1], MeshPort("tcp", NOBODY, 81, BACKENDS))
     await node.mesh.apply(replace(node.table, ports=wide), node.table)
@@ -255,24 +254,24 @@ def read_all(address: str, port: int) -> int:
         return count
 
 
-# ---------------------------------------------------------------- the way by some node is for replies
+# ---------------------------------------------------------------- the fallback route is only for replies
 
 
-async def test_a_container_without_a_way_out_is_told_so_at_once(mesh: Lab) -> None:
+async def test_container_without_default_route_fails_immediately(mesh: Lab) -> None:
     alone, served = mesh.backends
     with pytest.raises(OSError, match="unreachable") as refused:
         call(alone, OUTSIDE, 9000, timeout=5)
     assert refused.value.errno == errno.ENETUNREACH
     with datagrams(alone, OUTSIDE, 9000) as made, pytest.raises(PermissionError):
         made.send(b"x")
-    # Who has one is not kept from it.
+    # A container that has a default route can still use it.
     mesh.plug(space := mesh.space("gate"), "eth0", "out", "fd18::1/64", "2001:db8:99::1/64")
     mesh.server.listen(space, "gate", 9000, family=socket.AF_INET6)
     assert call(served, "2001:db8:99::1", 9000) == ("gate", "fd18::3")
 
 
-async def test_a_container_cannot_leave_through_a_node(mesh: Lab) -> None:
-    # Not the first node: the container's own rules refuse that way, before the node could.
+async def test_container_cannot_use_node_as_gateway(mesh: Lab) -> None:
+    # Skip the first node: the container's own rules reject that route before the node could.
     node, backend = mesh.nodes[1], mesh.backends[0]
     mesh.server.listen(mesh.outside, "outside", 9000, family=socket.AF_INET6)
     ip(f"-n {mesh.name(backend)} route add {OUTSIDE}/128 via {node.own}")
@@ -283,7 +282,7 @@ async def test_a_container_cannot_leave_through_a_node(mesh: Lab) -> None:
         ip(f"-n {mesh.name(backend)} route del {OUTSIDE}/128")
 
 
-async def test_a_container_in_which_ipv6_was_switched_off_goes_on_with_ipv4(mesh: Lab) -> None:
+async def test_container_with_ipv6_disabled_uses_ipv4(mesh: Lab) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, 0)
     run_in(mesh, backend, "sysctl -qw net.ipv6.conf.ing0.disable_ipv6=1")
     try:
@@ -302,7 +301,7 @@ async def test_a_container_in_which_ipv6_was_switched_off_goes_on_with_ipv4(mesh
 # ---------------------------------------------------------------- the host
 
 
-async def test_without_ipv6_in_the_network_nothing_of_it_is_touched(mesh: Lab) -> None:
+async def test_ipv4_only_network_leaves_ipv6_untouched(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     ports = tuple(replace(port, backends=OLD) for port in node.table.ports)
@@ -315,7 +314,7 @@ async def test_without_ipv6_in_the_network_nothing_of_it_is_touched(mesh: Lab) -
     assert ip(f"-n {node.name} -6 address show dev gwi scope global") == ""
 
 
-async def test_a_host_without_ipv6_publishes_over_it_once_it_has_an_address(mesh: Lab) -> None:
+async def test_ipv6_is_published_once_host_has_an_address(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     for address in (node.address, SECOND):
@@ -334,7 +333,7 @@ async def test_a_host_without_ipv6_publishes_over_it_once_it_has_an_address(mesh
     answers(mesh, mesh.outside, node.address)
 
 
-async def test_a_host_that_forwarded_nothing_forwards_for_the_mesh_only(mesh: Lab) -> None:
+async def test_non_forwarding_host_forwards_only_mesh_traffic(mesh: Lab) -> None:
     node = mesh.nodes[0]
     ip(f"-n {mesh.name(mesh.outside)} route add 2001:db8:f::/64 via {node.address}")
     mesh.server.listen(mesh.far, "far", 9001, family=socket.AF_INET6)
@@ -343,7 +342,7 @@ async def test_a_host_that_forwarded_nothing_forwards_for_the_mesh_only(mesh: La
         assert forwarding(mesh, node) == "1"
         with pytest.raises(TimeoutError):
             call(mesh.outside, FAR, 9001, timeout=1)
-        # As another process finds it, and after somebody flushed all rules.
+        # The restriction survives a daemon restart and a ruleset flush.
         node.mesh = NftMesh(lambda network_id: node.ingress, node.space)
         await node.mesh.apply(node.table, None)
         run_in(mesh, node.space, "nft flush ruleset")
@@ -352,7 +351,7 @@ async def test_a_host_that_forwarded_nothing_forwards_for_the_mesh_only(mesh: La
             call(mesh.outside, FAR, 9001, timeout=1)
         await node.mesh.clear()
         assert forwarding(mesh, node) == "0"
-        # Who forwarded before goes on with it, also afterwards.
+        # A host that was already forwarding continues to, even after the mesh is removed.
         run_in(mesh, node.space, "sysctl -qw net.ipv6.conf.all.forwarding=1")
         await node.mesh.apply(node.table, None)
         assert call(mesh.outside, FAR, 9001) == ("far", OUTSIDE)
@@ -364,10 +363,8 @@ async def test_a_host_that_forwarded_nothing_forwards_for_the_mesh_only(mesh: La
 
 
 @pytest.mark.parametrize(("bridge", "reached"), [("br-5f0e2d9c1a7b", True), ("br-lan", False)])
-async def test_what_is_routed_into_the_engines_bridges_is_left_to_its_rules(
-    mesh: Lab, bridge: str, reached: bool
-) -> None:
-    """As with gateway_mode_ipv6=routed. Other bridges stay closed."""
+async def test_engine_rules_control_traffic_to_engine_bridges(mesh: Lab, bridge: str, reached: bool) -> None:
+    """As with gateway_mode_ipv6=routed. Traffic to other bridges stays blocked."""
     node, container, outside = mesh.nodes[0], mesh.space(bridge[3:6]), mesh.name(mesh.outside)
     ip(f"-n {node.name} link add {bridge} type bridge")
     try:
@@ -393,8 +390,8 @@ async def test_what_is_routed_into_the_engines_bridges_is_left_to_its_rules(
         ip(f"-n {node.name} link del {bridge}")
 
 
-async def test_the_engines_own_networks_have_their_way_out(mesh: Lab) -> None:
-    """They were made after the mesh had switched forwarding on, and nothing left them over IPv6."""
+async def test_engine_networks_keep_outbound_access(mesh: Lab) -> None:
+    """Networks created after the mesh enabled forwarding need outbound IPv6 too."""
     node, container = mesh.nodes[0], mesh.space("plain")
     ip(f"-n {node.name} link add docker9 type bridge")
     ip(f"-n {node.name} address add 2001:db8:9::1/64 dev docker9 nodad")
@@ -473,7 +470,7 @@ INNER_DAMAGE = (
     ("place", "damage"),
     [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
 )
-async def test_damage_by_others_is_seen_and_mended(mesh: Lab, place: str, damage: str) -> None:
+async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
     print_of = await node.mesh.observe()
     assert print_of
@@ -496,7 +493,7 @@ RETURN_DAMAGE: tuple[Callable[[str], str], ...] = (
 
 
 @pytest.mark.parametrize("damage", RETURN_DAMAGE, ids=["rules", "marks", "rest", "any", "first"])
-async def test_damaged_returns_are_seen_and_mended(mesh: Lab, damage: Callable[[str], str]) -> None:
+async def test_return_path_drift_is_detected_and_repaired(mesh: Lab, damage: Callable[[str], str]) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, 0)
     print_of = await balancer.observe(backend)
     assert print_of
@@ -508,7 +505,7 @@ async def test_damaged_returns_are_seen_and_mended(mesh: Lab, damage: Callable[[
         answers(mesh, mesh.outside, node.address)
 
 
-async def test_dockers_filter_lets_the_mesh_pass(mesh: Lab) -> None:
+async def test_mesh_passes_docker_forward_rules(mesh: Lab) -> None:
     node = mesh.nodes[0]
     for rule in (
         "-N DOCKER-USER",
@@ -524,14 +521,14 @@ async def test_dockers_filter_lets_the_mesh_pass(mesh: Lab) -> None:
         print_of = await node.mesh.apply(node.table, node.table)
         assert await node.mesh.observe() == print_of
         assert call(mesh.outside, node.address, PORT)[1] == OUTSIDE
-        ip(f"-n {node.name} link del gwi")  # as after a death while another pair was made
+        ip(f"-n {node.name} link del gwi")  # as after a crash while the pair was being recreated
         await node.mesh.clear()
         assert "gwi" not in run_in(mesh, node.space, "ip6tables -S")
     finally:
         run_in(mesh, node.space, "nft flush ruleset")
 
 
-async def test_nothing_is_left_when_it_is_cleared(mesh: Lab) -> None:
+async def test_clear_leaves_nothing(mesh: Lab) -> None:
     node = mesh.nodes[0]
     await node.mesh.clear()
     assert await node.mesh.observe() == ""

@@ -1,7 +1,7 @@
-"""What the routing mesh keeps from others, on the real kernel: ports of the loopback, sources that the administrator
-refuses, and the way through a host that forwards over IPv6 for the mesh only.
+"""Isolation tests for the routing mesh, on the real kernel.
 
-On the nodes of test_mesh_ipv6.py, which have both IP versions.
+They cover loopback ports, sources that the administrator blocks, and restricted IPv6 forwarding. Uses the
+dual-stack nodes of test_mesh_ipv6.py.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ async def mesh(lab: Lab) -> Lab:
 # ---------------------------------------------------------------- the loopback
 
 
-async def test_a_port_of_the_loopback_is_for_the_node_itself(mesh: Lab) -> None:
-    """A neighbour, or a container, puts 127.0.0.1 on a packet and sends it to the node's MAC."""
+async def test_loopback_port_is_local_only(mesh: Lab) -> None:
+    """A neighbour or a container sends a packet for 127.0.0.1 to the node's MAC."""
     node, seen = (
         mesh.nodes[0],
         run_in_netns(mesh.backends[0], socket.socket, socket.AF_INET, socket.SOCK_DGRAM),
@@ -63,7 +63,7 @@ async def test_a_port_of_the_loopback_is_for_the_node_itself(mesh: Lab) -> None:
 
 
 def throw(mac: bytes, target: str, data: bytes) -> None:
-    """A UDP datagram as a frame, past the sender's own routes."""
+    """Send a UDP datagram as a raw frame, bypassing the sender's routes."""
     udp = struct.pack("!HHHH", 40000, 8085, 8 + len(data), 0) + data
     head = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(udp), 1, 0, 64, 17, 0,
                        socket.inet_aton(CLIENT), socket.inet_aton(target))  # fmt: skip
@@ -84,7 +84,7 @@ def mac_of(lab: Lab, node: Node) -> bytes:
 
 
 def docker(lab: Lab, node: Node, *rules: str) -> None:
-    """As Docker makes its filter, with rules of the administrator's."""
+    """Set up Docker's filter chains with the administrator's `rules`."""
     for rule in ("-N DOCKER-USER", *(f"-A DOCKER-USER {rule}" for rule in rules), "-A FORWARD -j DOCKER-USER",
                  "-P FORWARD DROP"):  # fmt: skip
         run_in(lab, node.space, f"iptables {rule}")
@@ -95,7 +95,7 @@ def docker(lab: Lab, node: Node, *rules: str) -> None:
 async def test_the_administrators_rules_come_first(mesh: Lab, end: list[str], former: bool) -> None:
     node, refused = mesh.nodes[0], f"-s {CLIENT} -p tcp --dport {PORT} -j DROP"
     ip(f"-n {mesh.name(mesh.outside)} address replace {OTHER}/24 dev eth0")
-    # A former version had its exceptions before everybody else's rules.
+    # Older versions put their exceptions before all other rules.
     ours = [f"-{side} gwi -j ACCEPT" for side in "io"] if former else []
     docker(mesh, node, *ours, refused, *end)
     try:
@@ -113,7 +113,7 @@ async def test_the_administrators_rules_come_first(mesh: Lab, end: list[str], fo
         for rule in ("-D", "-I"):  # as Docker does whenever it starts
             run_in(mesh, node.space, f"iptables {rule} FORWARD -j DOCKER-USER")
         await holds()
-        # Should ours come to stand before them, that is noticed.
+        # Our rules moving ahead of the administrator's is detected as drift.
         run_in(mesh, node.space, "iptables -D FORWARD -j DOCKER-USER")
         run_in(mesh, node.space, "iptables -A FORWARD -j DOCKER-USER")
         assert await life.observe() == ""
@@ -130,8 +130,8 @@ async def test_the_administrators_rules_come_first(mesh: Lab, end: list[str], fo
 
 
 @pytest.mark.parametrize("then", ["start", "leave"])
-async def test_who_flushes_all_rules_makes_no_router_of_the_node(mesh: Lab, then: str) -> None:
-    """The daemon ended, somebody flushed the rules, and it began again: it switched forwarding on itself once."""
+async def test_ruleset_flush_does_not_make_node_a_router(mesh: Lab, then: str) -> None:
+    """The ruleset is flushed while the daemon is down. It must still know that it enabled forwarding."""
     node, behind = mesh.nodes[0], mesh.nodes[1]
     assert forwarding(mesh, node) == "1"
     run_in(mesh, node.space, "nft flush ruleset")

@@ -1,8 +1,7 @@
-"""The routing mesh over the real overlay: balancer, mesh and overlay know nothing of each other, and must not
-take each other's work apart.
+"""The routing mesh on the real overlay: the balancer, mesh and overlay must not undo each other's changes.
 
-Two nodes in namespaces, a backend on the second, an outside client. What comes in at either node gets to the
-backend through VXLAN, and the backend sees the client.
+There are two nodes, a backend on the second, and an external client. Traffic entering at either node reaches
+the backend over VXLAN with the client's address.
 """
 
 from __future__ import annotations
@@ -70,13 +69,13 @@ async def lab() -> AsyncIterator[Lab]:
                 await node.mesh.clear()
                 await node.overlay.clear()
                 node.overlay.close()
-                # the overlay binds its folder onto itself with its first namespace
+                # the overlay bind-mounts its directory when it creates the first namespace
                 subprocess.run(["umount", str(node.directory)], capture_output=True, check=False)
             made.close()
 
 
 async def begin(lab: Lab) -> str:
-    """Links, stations, the backend; returns its namespace."""
+    """Set up the links, neighbour entries and backend. Return the backend's namespace."""
     first, second = lab.nodes
     for node in lab.nodes:
         await node.overlay.ensure(node.link)
@@ -100,7 +99,7 @@ async def begin(lab: Lab) -> str:
     return space
 
 
-async def test_every_node_leads_to_a_backend_on_another(lab: Lab) -> None:
+async def test_every_node_reaches_remote_backend(lab: Lab) -> None:
     await begin(lab)
     prints = [await node.mesh.apply(node.table, None) for node in lab.nodes]
     for _ in range(2):
@@ -113,7 +112,7 @@ async def test_every_node_leads_to_a_backend_on_another(lab: Lab) -> None:
                 with datagrams(lab.outside, address, 8080) as made:
                     made.send(b"x")
                     assert made.recv(100).decode().split() == ["backend", client]
-            # what the one mends leaves the other's work as it is
+            # reconciling the overlay must not disturb the mesh
             await node.overlay.ensure(node.link)
             assert (await node.overlay.observe())[NETWORK].link == node.link
             assert await node.mesh.observe() == print_of
@@ -124,7 +123,7 @@ async def test_every_node_leads_to_a_backend_on_another(lab: Lab) -> None:
         call(lab.outside, first.address, 8080)
 
 
-async def test_the_network_made_anew_gets_its_mesh_again(lab: Lab) -> None:
+async def test_mesh_is_restored_after_network_is_recreated(lab: Lab) -> None:
     first, _ = lab.nodes
     await begin(lab)
     await first.mesh.apply(first.table, None)

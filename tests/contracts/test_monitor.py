@@ -1,4 +1,4 @@
-"""What the kernel tells of changes: all that balancers depend on, in every namespace, and when too much came."""
+"""ChangeMonitor: notifications for all state that the balancers depend on, and overrun handling."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def heard() -> Iterator[ChangeMonitor]:
 
 
 @pytest.mark.parametrize("what", CHANGES)
-def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: ChangeMonitor, what: str) -> None:
+def test_change_affects_only_its_namespace(lab: Lab, heard: ChangeMonitor, what: str) -> None:
     one, other = lab.space("one"), lab.space("other")
     before, elsewhere, home = heard.checkpoint(one), heard.checkpoint(other), heard.checkpoint(PROCESS_NETNS)
     assert before is not None
@@ -66,26 +66,24 @@ def test_a_change_is_heard_of_that_namespace_only(lab: Lab, heard: ChangeMonitor
     assert heard.is_unchanged(now)
 
 
-def test_changes_of_the_own_namespace_are_heard_too() -> None:
-    """By a process in a new one: the machine's own is left alone."""
+def test_changes_in_own_namespace_are_detected() -> None:
+    """Runs a subprocess in a new namespace, to leave the host's untouched."""
     work = """
-from swarmpy.adapters.linux.netns import OWN, inside
-from swarmpy.adapters.nftables import library
-from swarmpy.adapters.nftables.monitor import News
-news = News()
-before = news.since(OWN)
-assert news.quiet(before)
-inside(OWN, library.run, "add table inet other\\n")
-assert not news.quiet(before)
-assert news.quiet(news.since(OWN))
-news.close()
+from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
+from swarmpy.adapters.nftables import libnftables
+from swarmpy.adapters.nftables.monitor import ChangeMonitor
+monitor = ChangeMonitor()
+before = monitor.checkpoint(PROCESS_NETNS)
+assert monitor.is_unchanged(before)
+run_in_netns(PROCESS_NETNS, libnftables.run, "add table inet other\\n")
+assert not monitor.is_unchanged(before)
+assert monitor.is_unchanged(monitor.checkpoint(PROCESS_NETNS))
+monitor.close()
 """
     subprocess.run(["unshare", "--net", sys.executable, "-c", work], check=True)
 
 
-def test_another_namespace_at_the_same_path_is_not_the_one_that_was_quiet(
-    lab: Lab, heard: ChangeMonitor
-) -> None:
+def test_new_namespace_at_same_path_counts_as_changed(lab: Lab, heard: ChangeMonitor) -> None:
     one = lab.space("one")
     before = heard.checkpoint(one)
     assert before is not None
@@ -95,13 +93,11 @@ def test_another_namespace_at_the_same_path_is_not_the_one_that_was_quiet(
     assert not heard.is_unchanged(before)
 
 
-def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(
-    lab: Lab, heard: ChangeMonitor
-) -> None:
+def test_overrun_invalidates_all_checkpoints(lab: Lab, heard: ChangeMonitor) -> None:
     one, other = lab.space("one"), lab.space("other")
     before = heard.checkpoint(other)
     assert before is not None
-    assert heard.checkpoint(one) is not None  # of others nothing is told
+    assert heard.checkpoint(one) is not None  # only namespaces with an ID send notifications
 
     def many() -> None:
         head = struct.pack("=BBBBI", 2, 32, 0, 0, 1)
@@ -117,8 +113,8 @@ def test_where_more_is_told_than_there_is_room_for_nothing_counts_as_quiet(
     assert heard.is_unchanged(now)
 
 
-def test_news_that_cannot_be_read_leave_nothing_quiet(lab: Lab, heard: ChangeMonitor) -> None:
-    """And raise nothing: who asks looks for himself, and the next is told again."""
+def test_read_error_invalidates_all_checkpoints(lab: Lab, heard: ChangeMonitor) -> None:
+    """Nothing is raised: the caller polls instead, and the next checkpoint resubscribes."""
     before = heard.checkpoint(lab.space("one"))
     assert before is not None
     assert heard._sockets
@@ -134,7 +130,7 @@ def test_news_that_cannot_be_read_leave_nothing_quiet(lab: Lab, heard: ChangeMon
 
 
 @pytest.mark.parametrize("lasts", [False, True])
-def test_what_is_short_for_a_moment_makes_nobody_deaf(
+def test_transient_error_does_not_disable_monitoring(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, lasts: bool
 ) -> None:
     def refuse(*_: object) -> None:
@@ -149,9 +145,7 @@ def test_what_is_short_for_a_moment_makes_nobody_deaf(
     made.close()
 
 
-async def test_a_sandbox_in_which_nothing_changed_is_not_entered(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unchanged_sandbox_is_not_entered(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     one, balancer = lab.space("one"), NftBalancer()
     held = await balancer.apply(one, TABLE, None)
     assert await balancer.observe(one) == held
@@ -161,9 +155,7 @@ async def test_a_sandbox_in_which_nothing_changed_is_not_entered(
     assert await balancer.observe(one) == "entered"
 
 
-async def test_where_nothing_is_told_everything_is_looked_at(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_falls_back_to_polling_without_notifications(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError("no such option")
 

@@ -1,6 +1,6 @@
-"""What every ports.Overlay does: one suite for the simulated kernel and for the real one.
+"""Contract tests for ports.Overlay, on the simulated and the real kernel.
 
-The second half is about what only the real kernel can show: bytes on a wire, sizes, counters, threads.
+The second half needs the real kernel: packets on the wire, sizes, counters and threads.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ async def look(node: Any, network_id: str = NET) -> ObservedLink | None:
 
 
 async def settle(node: Any, link: Link = LINK) -> None:
-    """Links, a peer, and a plug whose free end is in a sandbox."""
+    """Set up the links, one peer, and one endpoint in a sandbox."""
     await node.overlay.ensure(link)
     await node.overlay.update_neighbors(NET, [PEER], [])
     await node.overlay.add_veth(PLUG)
@@ -89,7 +89,7 @@ WHOLE = ObservedLink(NET, LINK, {PEER.mac: PEER}, {PLUG.endpoint_id: PLUG})
 # ---------------------------------------------------------------- links
 
 
-def test_a_kernel_that_can_says_so(site: Site) -> None:
+def test_probe_reports_features(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         assert await node.overlay.probe() == {"overlay", "ipv6"}
@@ -110,7 +110,7 @@ LINKS = (
 
 
 @pytest.mark.parametrize("link", LINKS, ids=["usual", "bare", "over-ipv6", "ingress", "many-gateways"])
-def test_what_is_ensured_is_observed_also_after_a_restart(site: Site, link: Link) -> None:
+def test_ensured_link_is_observed_after_restart(site: Site, link: Link) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         assert await node.overlay.observe() == {}
@@ -124,7 +124,7 @@ def test_what_is_ensured_is_observed_also_after_a_restart(site: Site, link: Link
     site.run(scenario())
 
 
-def test_addresses_written_in_another_way_are_no_drift(site: Site) -> None:
+def test_address_spelling_is_not_drift(site: Site) -> None:
     link = replace(LINK, local="fd99::1", gateways=("fd20::a/64",), bridge_mac="02:00:00:00:00:ab")
     odd = replace(link, local="FD99:0::1", gateways=("FD20:0:0::A/64",), bridge_mac="02:00:00:00:00:AB")
 
@@ -139,7 +139,7 @@ def test_addresses_written_in_another_way_are_no_drift(site: Site) -> None:
     site.run(scenario())
 
 
-def test_networks_do_not_touch_each_other(site: Site) -> None:
+def test_networks_are_independent(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         other = Link(OTHER, 4097, 1450, ADDRESSES[0], 4789, ("10.20.0.1/24",))
@@ -161,7 +161,7 @@ DRIFTS = ["tunnel gone", "tunnel down", "tunnel mtu", "tunnel loose", "another t
 
 
 @pytest.mark.parametrize("what", DRIFTS)
-def test_drift_is_seen_and_mended(site: Site, what: str) -> None:
+def test_drift_is_detected_and_repaired(site: Site, what: str) -> None:
     link = replace(LINK, bridge_mac="02:00:00:00:00:77")
 
     async def scenario() -> None:
@@ -177,7 +177,7 @@ def test_drift_is_seen_and_mended(site: Site, what: str) -> None:
         assert seen.link == link
         assert seen.plugs == ({} if what == "port nameless" else WHOLE.plugs)
         lost: dict[str, Any] = {"tunnel gone": {}, "another tunnel": {}}
-        lost["tunnel down"] = {PEER.mac: replace(PEER, addresses=())}  # so does the kernel
+        lost["tunnel down"] = {PEER.mac: replace(PEER, addresses=())}  # the kernel drops them too
         assert seen.neighbours == lost.get(what, WHOLE.neighbours)
         node.steps.clear()
         await node.overlay.ensure(link)
@@ -186,7 +186,7 @@ def test_drift_is_seen_and_mended(site: Site, what: str) -> None:
     site.run(scenario())
 
 
-def test_a_port_that_somebody_removed_is_missed_and_does_not_come_back_by_itself(site: Site) -> None:
+def test_removed_port_is_detected_and_not_recreated(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await settle(node)
@@ -207,7 +207,7 @@ def test_a_port_that_somebody_removed_is_missed_and_does_not_come_back_by_itself
      {"gateways": ("10.20.0.2/24", "10.20.0.1/24", "fd20::1/64")}],
     ids=str,
 )  # fmt: skip
-def test_other_settings_leave_plugs_and_neighbours(site: Site, change: dict[str, Any]) -> None:
+def test_changed_settings_keep_endpoints_and_neighbours(site: Site, change: dict[str, Any]) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await settle(node)
@@ -220,7 +220,7 @@ def test_other_settings_leave_plugs_and_neighbours(site: Site, change: dict[str,
     site.run(scenario())
 
 
-def test_an_address_does_not_take_others_with_it(site: Site) -> None:
+def test_removing_an_address_keeps_the_others(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         both = replace(LINK, gateways=("10.20.0.1/24", "10.20.0.2/24"))
@@ -231,16 +231,16 @@ def test_an_address_does_not_take_others_with_it(site: Site) -> None:
     site.run(scenario())
 
 
-def test_a_vni_or_port_in_use_is_refused_with_a_sentence(site: Site) -> None:
+def test_vni_or_port_in_use_is_reported(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         node.strange_tunnel(LINK.vni, LINK.port)
         with pytest.raises(NetworkError) as refused:
             await node.overlay.ensure(LINK)
         assert str(refused.value).startswith(
-            f"cannot make the VXLAN device (VNI 4096, UDP port 4789) of network {NET}: File exists"
+            f"cannot create the VXLAN device (VNI 4096, UDP port 4789) of network {NET}: File exists"
         )
-        assert "give the network another VNI" in str(refused.value)
+        assert "give the network a different VNI" in str(refused.value)
         assert (await look(node)) == ObservedLink(NET, None)
         node.remove_strange_tunnel()
         await node.overlay.ensure(LINK)
@@ -249,23 +249,23 @@ def test_a_vni_or_port_in_use_is_refused_with_a_sentence(site: Site) -> None:
     site.run(scenario())
 
 
-def test_gateways_that_are_no_addresses_are_refused(site: Site) -> None:
+def test_invalid_gateways_are_rejected(site: Site) -> None:
     async def scenario() -> None:
-        with pytest.raises(NetworkError, match=f"cannot read the addresses of network {NET}"):
+        with pytest.raises(NetworkError, match=f"cannot parse the addresses of network {NET}"):
             await site.nodes[0].overlay.ensure(replace(LINK, gateways=("nonsense",)))
         assert await look(site.nodes[0]) is None
 
     site.run(scenario())
 
 
-def test_what_others_have_is_left_alone(site: Site) -> None:
+def test_unmanaged_objects_are_left_alone(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         node.foreign(NET)
         assert await node.overlay.observe() == {}
         for call in (node.overlay.ensure(LINK), node.overlay.remove(NET), node.overlay.add_veth(PLUG),
                      node.overlay.update_neighbors(NET, [PEER], [])):  # fmt: skip
-            with pytest.raises(NetworkError, match="belongs to nobody we know"):
+            with pytest.raises(NetworkError, match="belongs to an unknown owner"):
                 await call
         await node.overlay.clear()
         assert Path(node.overlay.namespace(NET)).name in (
@@ -277,21 +277,21 @@ def test_what_others_have_is_left_alone(site: Site) -> None:
         site.nodes[0].drop_foreign()
 
 
-def test_without_links_there_is_a_sentence(site: Site) -> None:
+def test_missing_links_are_reported(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         for call in (node.overlay.add_veth(PLUG), node.overlay.update_neighbors(NET, [PEER], [])):
             with pytest.raises(
-                NetworkError, match=f"of network {NET}: its namespace is not there on this node"
+                NetworkError, match=f"of network {NET}: its namespace does not exist on this node"
             ):
                 await call
         await node.overlay.remove_veth(NET, PLUG.endpoint_id)
         await settle(node)
         node.drift(NET, "tunnel gone")
-        with pytest.raises(NetworkError, match="its VXLAN device is not there"):
+        with pytest.raises(NetworkError, match="its VXLAN device does not exist"):
             await node.overlay.update_neighbors(NET, [PEER], [])
         node.drift(NET, "bridge gone")
-        with pytest.raises(NetworkError, match="its bridge is not there"):
+        with pytest.raises(NetworkError, match="its bridge does not exist"):
             await node.overlay.add_veth(PLUG)
 
     site.run(scenario())
@@ -300,7 +300,7 @@ def test_without_links_there_is_a_sentence(site: Site) -> None:
 # ---------------------------------------------------------------- forwarding
 
 
-def test_forwarding_entries_come_and_go(site: Site) -> None:
+def test_forwarding_entries_are_added_and_removed(site: Site) -> None:
     other = Neighbor(derive_mac("other"), "10.231.0.3", ("10.20.0.10",))
     moved = replace(PEER, vtep="10.231.0.3")
 
@@ -319,7 +319,7 @@ def test_forwarding_entries_come_and_go(site: Site) -> None:
         await then([PEER], [], PEER, other)
         await then([moved], [PEER], moved, other)
         await then([PEER], [], PEER, other)
-        # An address that goes to another station: removals come first.
+        # An address moves to another endpoint, so removals must come first.
         heir = replace(other, mac=derive_mac("heir"))
         await then([heir], [other], PEER, heir)
         await then([], [other, heir], PEER)
@@ -343,7 +343,7 @@ def test_forwarding_entries_over_ipv6(site: Site) -> None:
     site.run(scenario())
 
 
-def test_an_entry_that_others_doubled_is_seen_and_mended(site: Site) -> None:
+def test_duplicate_entry_is_detected_and_repaired(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await settle(node)
@@ -358,8 +358,10 @@ def test_an_entry_that_others_doubled_is_seen_and_mended(site: Site) -> None:
 
 
 def test_thousands_of_entries(site: Site) -> None:
-    """More than the 1,024 that the kernel's neighbour tables hold of entries it may throw away. The bound on
-    time is far above what is needed, and far below what one message at a time through objects takes."""
+    """Exceeds the kernel's limit of 1,024 evictable neighbour entries.
+
+    The time limit is far above what batching needs, and far below what one pyroute2 request per entry takes.
+    """
     peers = [Neighbor(derive_mac("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
                        (f"10.20.{number >> 8}.{number & 255}", f"fd20::{number:x}"))
              for number in range(1, 3001)]  # fmt: skip
@@ -382,10 +384,10 @@ def test_thousands_of_entries(site: Site) -> None:
     site.run(scenario())
 
 
-# ---------------------------------------------------------------- plugs
+# ---------------------------------------------------------------- endpoints
 
 
-def test_plugs_come_and_go(site: Site) -> None:
+def test_veths_are_added_and_removed(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
@@ -396,7 +398,7 @@ def test_plugs_come_and_go(site: Site) -> None:
         await node.overlay.add_veth(nobodys)
         seen = await look(node)
         assert seen == ObservedLink(NET, LINK, {}, {PLUG.endpoint_id: PLUG, nobodys.endpoint_id: nobodys})
-        # Made anew: another task, the same name.
+        # Recreate it with the same name for another task.
         again = replace(PLUG, task_id="t9", mac=derive_mac("task9"))
         assert await node.overlay.add_veth(again) == name
         assert node.free_end(PLUG.endpoint_id) == (again.mac, 1450)
@@ -408,7 +410,7 @@ def test_plugs_come_and_go(site: Site) -> None:
     site.run(scenario())
 
 
-def test_a_pair_goes_wherever_its_free_end_is(site: Site) -> None:
+def test_veth_is_removed_from_any_namespace(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
@@ -427,7 +429,7 @@ def test_a_pair_goes_wherever_its_free_end_is(site: Site) -> None:
     site.run(scenario())
 
 
-def test_an_endpoint_has_one_plug_though_networks_be_mixed_up(site: Site) -> None:
+def test_endpoint_has_one_veth_across_networks(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await settle(node)
@@ -441,12 +443,12 @@ def test_an_endpoint_has_one_plug_though_networks_be_mixed_up(site: Site) -> Non
     site.run(scenario())
 
 
-def test_ids_that_cannot_be_written_down_are_refused(site: Site) -> None:
+def test_ids_invalid_in_an_alias_are_rejected(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
         for bad in ("with a space", "x" * 250):
-            with pytest.raises(NetworkError, match="spaces or is longer"):
+            with pytest.raises(NetworkError, match="spaces or the alias exceeds"):
                 await node.overlay.add_veth(replace(PLUG, endpoint_id=bad))
         assert await look(node) == ObservedLink(NET, LINK)
 
@@ -470,8 +472,8 @@ def test_clear_leaves_nothing(site: Site) -> None:
 
 
 @pytest.mark.root
-def test_a_namespace_that_refuses_keeps_no_others(real: RealSite) -> None:
-    """The first one that could not be removed kept all that came after it."""
+def test_clear_continues_after_a_failure(real: RealSite) -> None:
+    """A namespace that cannot be removed must not block the ones after it."""
 
     async def scenario() -> None:
         node, refused = real.nodes[0], list[str]()
@@ -502,7 +504,7 @@ async def die_everywhere(
     call: tuple[Any, ...],
     after: Callable[[], Awaitable[None]],
 ) -> int:
-    """The call made by a process that dies before its first step, its second, and so on until none is left."""
+    """Run the call in a process that crashes before each of its steps in turn."""
     for at in itertools.count():
         await before()
         died = await node.crash(call[0], call[1:], at)
@@ -513,14 +515,14 @@ async def die_everywhere(
 
 
 @pytest.mark.parametrize("way", ["ensure", "remove", "clear"])
-def test_death_while_links_are_made(site: Site, way: str) -> None:
+def test_crash_during_creation(site: Site, way: str) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
 
         async def after() -> None:
             seen = await look(node)
             assert seen is None or seen.link in (None, LINK) or len(seen.link.gateways) < 2
-            if seen is None:  # not even a name is left of one that nobody would ever ask for again
+            if seen is None:  # no namespace file may be left behind
                 assert node.leftovers() == []
             if way == "ensure":
                 await node.overlay.ensure(LINK)
@@ -539,7 +541,7 @@ def test_death_while_links_are_made(site: Site, way: str) -> None:
     site.run(scenario())
 
 
-def test_death_while_links_are_mended(site: Site) -> None:
+def test_crash_during_repair(site: Site) -> None:
     wanted = replace(LINK, vni=4099, mtu=1400, gateways=("10.20.0.2/24",), bridge_mac="02:00:00:00:00:77")
 
     async def scenario() -> None:
@@ -563,7 +565,7 @@ def test_death_while_links_are_mended(site: Site) -> None:
 
 
 @pytest.mark.parametrize("first", [False, True], ids=["anew", "first"])
-def test_death_while_plugging(site: Site, first: bool) -> None:
+def test_crash_during_add_veth(site: Site, first: bool) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
 
@@ -583,24 +585,27 @@ def test_death_while_plugging(site: Site, first: bool) -> None:
             if first:
                 await node.overlay.remove_veth(NET, PLUG.endpoint_id)
 
-        assert await die_everywhere(node, before, ("plug", PLUG), after) >= 1
+        assert await die_everywhere(node, before, ("add_veth", PLUG), after) >= 1
 
     site.run(scenario())
 
 
 CALLS = (
-    ("unplug", NET, PLUG.endpoint_id),
-    ("forward", NET, (), (PEER,)),
+    ("remove_veth", NET, PLUG.endpoint_id),
+    ("update_neighbors", NET, (), (PEER,)),
     ("remove", NET),
     ("clear",),
 )
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call[0])
-def test_death_while_things_are_taken_away(site: Site, call: tuple[Any, ...]) -> None:
+def test_crash_during_removal(site: Site, call: tuple[Any, ...]) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
-        wanted = {"unplug": replace(WHOLE, plugs={}), "forward": replace(WHOLE, neighbours={})}.get(call[0])
+        wanted = {
+            "remove_veth": replace(WHOLE, plugs={}),
+            "update_neighbors": replace(WHOLE, neighbours={}),
+        }.get(call[0])
 
         async def before() -> None:
             await settle(node)
@@ -618,7 +623,7 @@ def test_death_while_things_are_taken_away(site: Site, call: tuple[Any, ...]) ->
 
 
 async def joined(context: Site) -> None:
-    """A network on two nodes with one station on each, by IPv4 and IPv6."""
+    """Set up a dual-stack network on two nodes, with one endpoint on each."""
     for number, node in enumerate(context.nodes):
         await node.overlay.ensure(replace(LINK, local=node.address))
         plug = VethPort(f"e{number}", NET, derive_mac(f"task{number}"), 1450)
@@ -636,7 +641,7 @@ async def joined(context: Site) -> None:
         )
 
 
-def test_frames_arrive_where_entries_say_so(site: Site) -> None:
+def test_frames_follow_forwarding_entries(site: Site) -> None:
     async def scenario() -> None:
         await joined(site)
         here, there = site.nodes
@@ -658,7 +663,7 @@ def test_frames_arrive_where_entries_say_so(site: Site) -> None:
     site.run(scenario())
 
 
-# ---------------------------------------------------------------- the real kernel alone
+# ---------------------------------------------------------------- real kernel only
 
 
 def counter(node: RealNode, word: str) -> int:
@@ -667,7 +672,7 @@ def counter(node: RealNode, word: str) -> int:
 
 
 @pytest.mark.root
-def test_tcp_across_and_back(real: RealSite) -> None:
+def test_tcp_round_trip(real: RealSite) -> None:
     real.run(joined(real))
     for family, address in ((socket.AF_INET, "10.20.0.11"), (socket.AF_INET6, "fd20::11")):
         with real.socket(real.nodes[1], "s1", family, socket.SOCK_STREAM) as server:
@@ -679,7 +684,7 @@ def test_tcp_across_and_back(real: RealSite) -> None:
                 with peer:
                     peer.settimeout(PATIENCE)
                     assert source == address[:-1] + "0"
-                    # A megabyte, so that full-size segments have to get through.
+                    # Send a megabyte, to force full-size segments.
                     sent = os.urandom(1 << 20)
                     writer = threading.Thread(target=client.sendall, args=(sent,))
                     writer.start()
@@ -693,7 +698,7 @@ def test_tcp_across_and_back(real: RealSite) -> None:
 @pytest.mark.parametrize(("family", "address", "most"),
                          [(socket.AF_INET, "10.20.0.11", 1422), (socket.AF_INET6, "fd20::11", 1402)])  # fmt: skip
 @pytest.mark.root
-def test_the_size_of_a_datagram_is_exact(real: RealSite, family: int, address: str, most: int) -> None:
+def test_maximum_datagram_size(real: RealSite, family: int, address: str, most: int) -> None:
     real.run(joined(real))
     with real.socket(real.nodes[1], "s1", family) as ear, real.socket(real.nodes[0], "s0", family) as mouth:
         ear.bind((address, 7002))
@@ -708,7 +713,7 @@ def test_the_size_of_a_datagram_is_exact(real: RealSite, family: int, address: s
 
 
 @pytest.mark.root
-def test_unknown_addresses_raise_no_packet(real: RealSite) -> None:
+def test_unknown_addresses_cause_no_traffic(real: RealSite) -> None:
     real.run(joined(real))
     here = real.nodes[0]
     space = here.sandbox("s0")
@@ -729,8 +734,8 @@ def test_unknown_addresses_raise_no_packet(real: RealSite) -> None:
 
 
 @pytest.mark.root
-def test_names_are_those_of_ip_netns(real: RealSite) -> None:
-    """In the usual folder, where `ip netns` looks."""
+def test_namespaces_are_visible_to_ip_netns(real: RealSite) -> None:
+    """Uses the default directory, as `ip netns` does."""
     network = f"{os.getpid():012d}" + "z" * 13
 
     async def scenario() -> None:
@@ -749,9 +754,10 @@ def test_names_are_those_of_ip_netns(real: RealSite) -> None:
 
 
 @pytest.mark.root
-def test_removal_is_over_when_it_returns(real: RealSite) -> None:
-    """The kernel clears a namespace some time after its end; a network that is made again at once must not
-    meet the VNI of its former life."""
+def test_removal_is_synchronous(real: RealSite) -> None:
+    """The kernel destroys namespaces asynchronously. A recreated network must not collide with its old
+    VNI.
+    """
 
     async def scenario() -> None:
         overlay = real.nodes[0].overlay
@@ -764,14 +770,14 @@ def test_removal_is_over_when_it_returns(real: RealSite) -> None:
 
 
 @pytest.mark.root
-def test_a_port_of_another_program_is_refused_with_a_sentence(real: RealSite) -> None:
+def test_port_used_by_another_program_is_reported(real: RealSite) -> None:
     node = real.nodes[0]
 
     async def scenario() -> None:
         with inside(node.home, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other:
             other.bind(("0.0.0.0", LINK.port))
             with pytest.raises(
-                NetworkError, match=r"Address already in use; UDP port 4789 is taken by another program"
+                NetworkError, match=r"Address already in use; UDP port 4789 is in use by another program"
             ):
                 await node.overlay.ensure(LINK)
         await node.overlay.ensure(LINK)
@@ -779,24 +785,26 @@ def test_a_port_of_another_program_is_refused_with_a_sentence(real: RealSite) ->
     real.run(scenario())
 
 
-def test_without_rights_there_is_a_sentence(tmp_path: Path) -> None:
+def test_missing_privileges_are_reported(tmp_path: Path) -> None:
     program = (
         "import asyncio, os\nfrom swarmpy.adapters.overlay import KernelOverlay\nos.setuid(65534)\n"
-        "from swarmpy.ports import FabricError\n"
+        "from swarmpy.ports import NetworkError\n"
         "async def main():\n"
         "    try:\n        await KernelOverlay('/nowhere').probe()\n"
-        "    except FabricError as error:\n        print(error)\n"
+        "    except NetworkError as error:\n        print(error)\n"
         "asyncio.run(main())\n"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout.startswith(
-        "cannot try what the kernel can do: Operation not permitted; run the daemon as root"
+        "cannot probe the kernel's overlay support: Operation not permitted; run the daemon as root"
     )
 
 
 @pytest.mark.root
-def test_threads_come_home(real: RealSite) -> None:
-    """The loop's thread never leaves; the worker is back after each failure, wherever it was thrown."""
+def test_threads_return_to_host_namespace(real: RealSite) -> None:
+    """The event loop's thread never switches namespace, and the worker returns after a failure at any
+    step.
+    """
     here = "/proc/thread-self/ns/net"
     node = real.nodes[0]
 
@@ -819,7 +827,7 @@ def test_threads_come_home(real: RealSite) -> None:
             except ZeroDivisionError:
                 broken = True
             assert await overlay._worker.run(lambda: os.stat(here).st_ino) == home
-            # Even a job that leaves the thread elsewhere does no harm to the next one.
+            # A job that leaves the thread in another namespace does not affect the next job.
             await overlay._worker.run(lambda: netns._libc_call("unshare", netns._CLONE_NEWNET))
             assert await overlay._worker.run(lambda: os.stat(here).st_ino) == home
             overlay.close()
@@ -848,8 +856,8 @@ def test_bridge_filtering_is_off(real: RealSite) -> None:
 
 
 @pytest.mark.root
-def test_nothing_speaks_for_itself(real: RealSite) -> None:
-    """No link-local address, so no router or group messages on anybody's wire."""
+def test_links_send_no_traffic_of_their_own(real: RealSite) -> None:
+    """Without link-local addresses, there are no router solicitations or multicast reports."""
 
     async def scenario() -> None:
         await real.nodes[0].overlay.ensure(LINK)
@@ -861,10 +869,10 @@ def test_nothing_speaks_for_itself(real: RealSite) -> None:
     assert not held["fd20::1"].get("tentative")
 
 
-# ---------------------------------------------------------------- the simulated kernel alone
+# ---------------------------------------------------------------- simulated kernel only
 
 
-def test_a_simulated_kernel_can_lack_and_refuse() -> None:
+def test_simulated_kernel_missing_features_and_errors() -> None:
     context = SimSite()
     node = context.nodes[0]
     assert isinstance(node, SimNode)
@@ -872,7 +880,7 @@ def test_a_simulated_kernel_can_lack_and_refuse() -> None:
     async def scenario() -> None:
         node.stack.missing_features.add("ipv6")
         assert await node.overlay.probe() == {"overlay"}
-        with pytest.raises(NetworkError, match="IPv6 is off on this node"):
+        with pytest.raises(NetworkError, match="IPv6 is disabled on this node"):
             await node.overlay.ensure(LINK)
         node.stack.missing_features.add("overlay")
         with pytest.raises(NetworkError, match="modprobe vxlan"):
@@ -904,7 +912,7 @@ def test_a_simulated_kernel_can_lack_and_refuse() -> None:
 # ---------------------------------------------------------------- identities
 
 
-def test_identities_survive_being_written_down() -> None:
+def test_aliases_round_trip() -> None:
     gateways = ("10.0.0.1/8", "fd00::1/64", "10.0.0.2/8", "9.0.0.1/8")
     own = NamespaceIdentity.of("n1", "02:00:00:00:00:01", gateways)
     assert parse_network_alias(own.alias) == own

@@ -1,4 +1,4 @@
-"""Trying networks out, on the real kernel: over a real VXLAN between two nodes, and a real name server."""
+"""Path probes on the real kernel, with VXLAN between two nodes and a real DNS server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.root
 NETWORK, MTU = "net-under-trial", 1450
 PATIENCE = 5.0
 SHORT = 0.7
-"""Seconds after which nobody will answer any more: two attempts."""
+"""Seconds to wait before concluding that there is no reply. Allows two attempts."""
 
 
 class Node:
@@ -78,7 +78,7 @@ async def nodes() -> AsyncIterator[tuple[Lab, Node, Node]]:
             lab.close()
 
 
-async def test_a_container_on_another_node_answers_small_and_full_packets(
+async def test_remote_container_answers_small_and_full_size_probes(
     nodes: tuple[Lab, Node, Node],
 ) -> None:
     lab, first, second = nodes
@@ -90,17 +90,17 @@ async def test_a_container_on_another_node_answers_small_and_full_packets(
         assert await trials.probe_overlay(second.room, second.station, [first.station], size, PATIENCE) == {
             first.station
         }
-    # One byte more than the container takes is not answered: the size is what it says.
+    # One byte over the container's MTU gets no reply, so the size is exact.
     assert (
         await trials.probe_overlay(first.room, first.station, [second.station], MTU + 1, SHORT) == frozenset()
     )
-    # The trial leaves no trace: the bridge believes the containers to be where they are.
+    # The probe does not change what the bridge has learned.
     learned = ip(f"netns exec {lab.name(first.space)} nsenter --net={first.room} bridge fdb show dev vx0")
     assert first.mac not in learned
 
 
-async def test_a_leader_of_a_thousand_nodes_can_try_too(nodes: tuple[Lab, Node, Node]) -> None:
-    """Its sessions have all the descriptors that select(2) can wait for."""
+async def test_probe_works_with_high_descriptor_numbers(nodes: tuple[Lab, Node, Node]) -> None:
+    """On a leader of a thousand nodes, sessions use all the descriptors that select(2) supports."""
     _, first, second = nodes
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as undo:
@@ -114,7 +114,7 @@ async def test_a_leader_of_a_thousand_nodes_can_try_too(nodes: tuple[Lab, Node, 
     assert found == {second.station}
 
 
-async def test_a_blocked_port_a_wrong_entry_and_a_narrow_way_are_seen(nodes: tuple[Lab, Node, Node]) -> None:
+async def test_blocked_port_wrong_entry_and_small_mtu_are_detected(nodes: tuple[Lab, Node, Node]) -> None:
     lab, first, second = nodes
     trials = KernelPathProber()
     block = "add table inet t\nadd chain inet t i { type filter hook input priority 0; }\nadd rule inet t i udp dport 4789 drop\n"
@@ -133,15 +133,15 @@ async def test_a_blocked_port_a_wrong_entry_and_a_narrow_way_are_seen(nodes: tup
     assert await trials.probe_overlay(first.room, first.station, [second.station], 84, PATIENCE)
 
 
-async def test_a_namespace_without_links_is_refused_with_a_sentence(nodes: tuple[Lab, Node, Node]) -> None:
+async def test_namespace_without_links_is_reported(nodes: tuple[Lab, Node, Node]) -> None:
     lab, first, second = nodes
-    with pytest.raises(NetworkError, match="cannot be tried out: No such device"):
+    with pytest.raises(NetworkError, match="cannot probe the network: No such device"):
         await KernelPathProber().probe_overlay(lab.hub, first.station, [second.station], 84, SHORT)
-    with pytest.raises(NetworkError, match="cannot be opened"):
+    with pytest.raises(NetworkError, match="cannot open network namespace"):
         await KernelPathProber().probe_overlay("/run/netns/none", first.station, [second.station], 84, SHORT)
 
 
-async def test_name_servers_that_serve_answer_and_others_do_not(nodes: tuple[Lab, Node, Node]) -> None:
+async def test_only_running_dns_servers_answer(nodes: tuple[Lab, Node, Node]) -> None:
     _, first, _ = nodes
     servers, trials = NetworkDnsServers(), KernelPathProber()
     asked: list[str] = []

@@ -1,4 +1,4 @@
-"""The Prober port: one contract for the simulated one in virtual time and the real one in namespaces."""
+"""Contract tests for ports.Prober: the simulated one in virtual time, and the real one in namespaces."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Work = Callable[["Site"], Coroutine[Any, Any, None]]
 
 
 class Site:
-    """Two machines: `a` asks, `b` answers."""
+    """Two hosts: `a` sends probes and `b` replies."""
 
     def __init__(self, a: Prober, b: Prober, narrow: Callable[[], None]) -> None:
         self.a, self.b, self.narrow = a, b, narrow
@@ -34,13 +34,13 @@ class Site:
         b.set_reply_callback(lambda *_what: None)
 
     async def numbers(self, *wanted: int, timeout: float = 5.0) -> None:
-        """Wait until these questions are answered."""
+        """Wait for the replies to these probes."""
         async with asyncio.timeout(timeout):
             while {number for _, number, _ in self.heard} < set(wanted):
                 await asyncio.sleep(0.01)
 
     async def nothing_but(self, *, number: int, size: int = 0) -> None:
-        """What was asked before is surely not answered once this later question is."""
+        """Wait for a sentinel probe's reply, and assert that no earlier probe was answered."""
         self.a.send_probe(B, number, size)
         await self.numbers(number)
         assert [item[1] for item in self.heard] == [number]
@@ -102,7 +102,7 @@ def play(request: pytest.FixtureRequest) -> Callable[[Work], None]:
     return run
 
 
-def test_questions_small_and_wide_are_answered(play: Callable[[Work], None]) -> None:
+def test_small_and_padded_probes_are_answered(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         await context.a.serve(A, PORT, KEY)
         await context.b.serve(B, PORT, KEY)
@@ -114,7 +114,7 @@ def test_questions_small_and_wide_are_answered(play: Callable[[Work], None]) -> 
     play(work)
 
 
-def test_what_is_too_wide_for_the_way_is_lost_and_nothing_else(play: Callable[[Work], None]) -> None:
+def test_only_probes_over_path_mtu_are_lost(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         await context.a.serve(A, PORT, KEY)
         await context.b.serve(B, PORT, KEY)
@@ -125,7 +125,7 @@ def test_what_is_too_wide_for_the_way_is_lost_and_nothing_else(play: Callable[[W
     play(work)
 
 
-def test_only_who_has_the_key_is_answered(play: Callable[[Work], None]) -> None:
+def test_probe_with_wrong_key_is_ignored(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         await context.a.serve(A, PORT, OTHER)
         await context.b.serve(B, PORT, KEY)
@@ -137,7 +137,7 @@ def test_only_who_has_the_key_is_answered(play: Callable[[Work], None]) -> None:
     play(work)
 
 
-def test_who_stopped_neither_asks_nor_answers_and_may_begin_again(play: Callable[[Work], None]) -> None:
+def test_stopped_prober_is_inactive_and_can_restart(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         context.a.send_probe(B, 0)
         await context.a.serve(A, PORT, KEY)
@@ -153,7 +153,7 @@ def test_who_stopped_neither_asks_nor_answers_and_may_begin_again(play: Callable
 
 
 async def greeted(prober: Prober) -> list[tuple[str, int]]:
-    """What came with greetings, as soon as there is any."""
+    """Wait for keepalive acknowledgements and return them."""
     async with asyncio.timeout(5):
         while not (found := prober.take_keepalive_replies()):
             await asyncio.sleep(0.01)
@@ -161,11 +161,11 @@ async def greeted(prober: Prober) -> list[tuple[str, int]]:
     return [(peer, number) for peer, number, _ in found]
 
 
-def test_who_greets_is_answered_by_greetings_and_anybody_else_at_once(play: Callable[[Work], None]) -> None:
+def test_keepalives_are_acknowledged_by_keepalive_or_direct_reply(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         await context.a.serve(A, PORT, KEY)
         await context.b.serve(B, PORT, KEY)
-        context.a.send_keepalive(B, 1)  # who has not asked yet, and might not greet
+        context.a.send_keepalive(B, 1)  # B has not probed yet, so it may not send keepalives
         await context.numbers(1)
         context.b.send_keepalive(A, 50)
         assert await greeted(context.a) == [(B, 1)]
@@ -180,21 +180,21 @@ def test_who_greets_is_answered_by_greetings_and_anybody_else_at_once(play: Call
 
 
 @pytest.mark.root
-def test_an_address_that_the_machine_does_not_have_is_refused_with_a_sentence(lab: Lab) -> None:
+def test_non_local_address_is_reported(lab: Lab) -> None:
     async def work() -> None:
-        with pytest.raises(NetworkError, match=r"at 10\.66\.0\.9, UDP port 7946: .*what else uses that port"):
+        with pytest.raises(NetworkError, match=r"on 10\.66\.0\.9, UDP port 7946: .*what else uses that port"):
             await UdpProber(lab.hub).serve("10.66.0.9", PORT, KEY)
 
     asyncio.run(work())
 
 
-# ---------------------------------------------------------------- the real one among strangers
+# ---------------------------------------------------------------- unauthenticated traffic (real prober)
 
 LOCAL = "127.0.0.1"
 
 
 async def ready(key: bytes = KEY) -> tuple[UdpProber, list[tuple[str, int, int]], int]:
-    """A prober on loopback, its answers, and a port that was free."""
+    """Return a prober on the loopback, its reply list and its port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
         free.bind((LOCAL, 0))
         port = free.getsockname()[1]
@@ -213,7 +213,7 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
         prober.send_probe("127.0.0.2", 5, 100)
         frame = unauthenticated.recv(2000)
         assert len(frame) == 100
-        # Sent back as it is (a question to somebody else), shortened, bent, as garbage, as nothing.
+        # Reflected (addressed to another node), truncated, corrupted, garbage and empty frames.
         for bad in (
             frame,
             frame[:-1],
@@ -224,9 +224,9 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
         ):
             unauthenticated.sendto(bad, (LOCAL, port))
         bent = bytearray(frame)
-        bent[4] = 2  # the question made an answer, with the question's seal
+        bent[4] = 2  # turn the request into a reply, keeping the request's MAC
         unauthenticated.sendto(bytes(bent), (LOCAL, port))
-        # A question sealed for us by somebody who knows the key is answered, and only that.
+        # Only a probe addressed to us and authenticated with the key is answered.
         friend = UdpProber()
         await friend.serve("127.0.0.3", port, KEY)
         seen: list[tuple[str, int, int]] = []
@@ -244,7 +244,7 @@ async def test_forged_repeated_and_broken_frames_are_not_answered() -> None:
 
 
 @pytest.mark.root
-async def test_forged_greetings_vouch_for_nobody() -> None:
+async def test_forged_keepalives_are_ignored() -> None:
     prober, _, port = await ready()
     friend = UdpProber()
     friend.set_reply_callback(lambda *_: None)
@@ -256,7 +256,7 @@ async def test_forged_greetings_vouch_for_nobody() -> None:
             unauthenticated.sendto(b"swp1\3" + bytes(size), (LOCAL, port))
     async with asyncio.timeout(5):
         while not (found := prober.take_keepalive_replies()):
-            friend.take_keepalive_replies()  # as every node does before it greets
+            friend.take_keepalive_replies()  # as every node does before it sends keepalives
             friend.send_keepalive(LOCAL, 9)
             await asyncio.sleep(0.01)
     assert {item[:2] for item in found} == {("127.0.0.3", 8)}
@@ -265,7 +265,7 @@ async def test_forged_greetings_vouch_for_nobody() -> None:
 
 
 class Flooded:
-    """A socket in which a greeting, and before and after it forged ones, wait without end."""
+    """A fake socket with an endless stream of forged hellos and one genuine one."""
 
     def __init__(self, genuine: tuple[Any, ...], at: int) -> None:
         self._genuine, self._at, self.reads = genuine, at, 0
@@ -278,12 +278,12 @@ class Flooded:
         )
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing."""
 
 
 @pytest.mark.root
-async def test_a_flood_of_forged_greetings_leaves_the_loop_to_others() -> None:
-    """The loop read until nothing was left: for as long as somebody sent faster than that, it did nothing else."""
+async def test_keepalive_flood_does_not_starve_event_loop() -> None:
+    """Reading until the socket is empty would block the loop for as long as the flood lasts."""
     prober, _, port = await ready()
     friend = UdpProber()
     friend.set_reply_callback(lambda *_: None)
@@ -303,7 +303,7 @@ async def test_a_flood_of_forged_greetings_leaves_the_loop_to_others() -> None:
     assert not prober.take_keepalive_replies()
     assert flood.reads < 600
     async with asyncio.timeout(5):
-        while flood.reads < 2000:  # what is there is read on, a little at a time
+        while flood.reads < 2000:  # reading continues in small batches
             before = flood.reads
             await asyncio.sleep(0.001)
             assert flood.reads - before < 600
@@ -332,14 +332,14 @@ async def test_a_node_answers_while_its_loop_is_busy() -> None:
 
     thread = threading.Thread(target=lambda: asyncio.run(ask()))
     thread.start()
-    came = answered.wait(20)  # the node's loop turns no further than this line
+    came = answered.wait(20)  # blocks the node's event loop
     thread.join()
     assert came
     await busy.stop()
 
 
 @pytest.mark.root
-def test_sockets_are_opened_in_the_namespace_of_the_underlay(lab: Lab) -> None:
+def test_sockets_are_opened_in_underlay_namespace(lab: Lab) -> None:
     space = f"/run/netns/{lab.spaces[1]}"
 
     async def work() -> None:

@@ -1,4 +1,4 @@
-"""Namespaces are seen as soon as they are mounted, and nobody waits on after that."""
+"""MountWatcher detects a namespace as soon as it is mounted, and then stops watching."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def watching() -> bool:
     return any(thread.name == "mounts" for thread in threading.enumerate())
 
 
-async def test_a_namespace_that_appears_wakes_all_who_wait_and_the_thread_ends(name: str) -> None:
+async def test_mount_wakes_all_waiters_and_thread_exits(name: str) -> None:
     watch, path = MountWatcher(), f"/run/netns/{name}"
     waiting = [asyncio.ensure_future(watch.wait_for(path, timeout=30)) for _ in range(3)]
     other = asyncio.ensure_future(watch.wait_for(path + "x", timeout=30))
@@ -49,19 +49,19 @@ async def test_a_namespace_that_appears_wakes_all_who_wait_and_the_thread_ends(n
     assert await watch.wait_for(path, timeout=0)
 
 
-async def test_one_that_never_appears_is_not_waited_for_for_ever(name: str) -> None:
+async def test_wait_times_out(name: str) -> None:
     assert not await MountWatcher().wait_for(f"/run/netns/{name}", timeout=0.05)
 
 
-async def test_a_file_is_no_namespace(tmp_path) -> None:
+async def test_plain_file_is_not_a_namespace(tmp_path) -> None:
     (tmp_path / "file").write_text("")
     assert not await MountWatcher().wait_for(str(tmp_path / "file"), timeout=0.05)
 
 
-async def test_a_machine_without_a_thread_for_a_moment_has_one_later(
+async def test_recovers_after_thread_start_failure(
     name: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """All later containers began without their balancers until the daemon was restarted."""
+    """Otherwise all later containers would start without load balancing until the daemon restarts."""
 
     def none(_thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -71,7 +71,7 @@ async def test_a_machine_without_a_thread_for_a_moment_has_one_later(
     with monkeypatch.context() as poor:
         poor.setattr(threading.Thread, "start", none)
         assert not await watch.wait_for(path, timeout=30)
-    assert "no thread left" in caplog.text
+    assert "cannot start a thread" in caplog.text
     assert len(os.listdir("/proc/self/fd")) == files
     waiting = asyncio.ensure_future(watch.wait_for(path, timeout=30))
     await asyncio.sleep(0)
@@ -80,10 +80,10 @@ async def test_a_machine_without_a_thread_for_a_moment_has_one_later(
     assert await waiting
 
 
-async def test_who_cannot_look_at_mounts_for_a_moment_looks_again(
+async def test_retries_when_mountinfo_cannot_be_opened(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No free descriptor, say: all later containers began without their balancers."""
+    """A brief lack of file descriptors must not leave later containers without load balancing."""
     monkeypatch.setattr("swarmpy.adapters.linux.sandboxes.MOUNTINFO", str(tmp_path / "none"))
     watch, path = MountWatcher(), f"/run/netns/{name}"
     waiting = asyncio.ensure_future(watch.wait_for(path, timeout=30))

@@ -1,5 +1,4 @@
-"""What programs listen on, as it is seen from outside: real processes in namespaces of their own, and simulated
-containers, held to the same promises."""
+"""Contract tests for ports.Sockets, with real processes in namespaces and with simulated containers."""
 
 from __future__ import annotations
 
@@ -45,13 +44,13 @@ for line in sys.stdin:
         made.listen(500)
     print("done", flush=True)
 """
-"""A program of a container: does what it is told, one line at a time."""
+"""A stand-in for a container's process. It executes one command per input line."""
 
 ASKED = frozenset({80, 81})
 
 
 class Program:
-    """A real process in a network namespace of its own."""
+    """A real process in its own network namespace."""
 
     def __init__(self) -> None:
         command = ["unshare", "--net", sys.executable, "-c", PROGRAM]
@@ -80,7 +79,7 @@ class Program:
 
 
 class Simulated:
-    """A simulated container that listens when it is told to."""
+    """A simulated container that listens on request."""
 
     def __init__(self, daemon: Dockerd, name: str) -> None:
         self._daemon = daemon
@@ -116,7 +115,7 @@ def play(state: str, scenario: Scenario) -> None:
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
-def test_what_listens_is_seen_in_its_own_namespace(world: str) -> None:
+def test_listeners_are_found_per_namespace(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         asked = {one.pid: ASKED, other.pid: ASKED}
         assert await seen.listening_ports(asked) == {one.pid: frozenset(), other.pid: frozenset()}
@@ -132,7 +131,7 @@ def test_what_listens_is_seen_in_its_own_namespace(world: str) -> None:
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
-def test_who_is_gone_is_not_in_the_answer(world: str) -> None:
+def test_exited_process_is_omitted(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         one.opens(80)
         other.end()
@@ -144,7 +143,7 @@ def test_who_is_gone_is_not_in_the_answer(world: str) -> None:
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
-def test_the_addresses_of_an_interface(world: str) -> None:
+def test_interface_addresses(world: str) -> None:
     async def scenario(seen: Sockets, _one: Any_, _other: Any_) -> None:
         found = await seen.addresses(["lo", "nosuch0"])
         assert "127.0.0.1" in found.pop("lo")
@@ -153,7 +152,7 @@ def test_the_addresses_of_an_interface(world: str) -> None:
     play(world, scenario)
 
 
-# ------------------------------------------------------------ the kernel's own ways
+# ------------------------------------------------------------ real kernel only
 
 
 @pytest.fixture
@@ -168,7 +167,7 @@ async def _open(pid: int, *ports: int) -> frozenset[int]:
 
 
 @pytest.mark.root
-async def test_what_only_the_program_itself_can_reach_does_not_count(program: Program) -> None:
+async def test_loopback_listeners_do_not_count(program: Program) -> None:
     for address in ("127.0.0.1", "127.0.0.53", "::1", "::ffff:127.0.0.2"):
         program.does(f"listen {address} 80")
         assert await _open(program.pid) == frozenset(), address
@@ -184,7 +183,7 @@ async def test_udp_and_sockets_that_are_only_bound_do_not_count(program: Program
 
 
 @pytest.mark.root
-async def test_connections_are_not_read_through(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reading_stops_before_connections(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     program.opens(80)
     program.does("fill 127.0.0.1 80")
     program.opens(81)
@@ -208,13 +207,13 @@ async def test_connections_are_not_read_through(program: Program, monkeypatch: p
 
 
 @pytest.mark.root
-async def test_a_process_in_the_namespace_of_another_sees_what_listens_there(program: Program) -> None:
+async def test_shared_namespace_shows_all_listeners(program: Program) -> None:
     """As a container on the host network does."""
     program.opens(80)
     standalone = subprocess.Popen(["nsenter", "-t", str(program.pid), "-n", "sleep", "1000"])
     try:
         async with asyncio.timeout(10):
-            while await _open(standalone.pid) != frozenset({80}):  # nsenter is on its way there
+            while await _open(standalone.pid) != frozenset({80}):  # nsenter has not switched yet
                 await asyncio.sleep(0.01)
     finally:
         standalone.kill()
@@ -222,16 +221,14 @@ async def test_a_process_in_the_namespace_of_another_sees_what_listens_there(pro
 
 
 @pytest.mark.root
-async def test_a_kernel_without_ipv6_is_read_as_well(
-    program: Program, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_kernel_without_ipv6(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     program.opens(80)
     monkeypatch.setattr(sockets, "TABLES", ("tcp", "tcp-that-is-not-there"))
     assert await _open(program.pid) == frozenset({80})
 
 
-def test_without_free_descriptors_nobody_is_taken_to_have_ended() -> None:
-    """The Engine cannot be reached then, either: all of a node's tasks were given up, and stopped afterwards."""
+def test_descriptor_shortage_is_not_process_exit() -> None:
+    """The Engine is unreachable then too, so all of the node's tasks would be failed and later stopped."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
     try:
@@ -241,7 +238,7 @@ def test_without_free_descriptors_nobody_is_taken_to_have_ended() -> None:
     assert found == {os.getpid(): frozenset()}
 
 
-def test_a_simulated_container_that_is_deaf_never_listens() -> None:
+def test_simulated_container_can_be_set_never_to_listen() -> None:
     loop = SimLoop()
     try:
         daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
@@ -253,8 +250,8 @@ def test_a_simulated_container_that_is_deaf_never_listens() -> None:
 
 
 @pytest.mark.root
-def test_no_table_is_read_without_need(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To see that a new container's process is there took almost half of what its start cost the agent."""
+def test_tables_are_read_only_when_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reading one just to check that a process exists is almost half of the agent's cost per start."""
     read, listeners = [], sockets._parse_listeners
     monkeypatch.setattr(
         sockets, "_parse_listeners", lambda lines: read.append(lines.name) or listeners(lines)

@@ -1,4 +1,4 @@
-"""ports.TaskMounts: the contract of the fake and the tmpfs, and what only the real one has."""
+"""Contract tests for ports.TaskMounts, and tests specific to the tmpfs implementation."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ FILES = Mounts((TaskFile("/a", b"one", 7, 8, 0o440), TaskFile("/b", b"two")))
 
 @pytest.fixture
 def daemon(tmp_path_factory):
-    """Makes the adapter of a new daemon, whose sockets answer with its name."""
+    """Factory for a new daemon's adapter, whose sockets reply with its name."""
     root, made = tmp_path_factory.mktemp("m") / "t", []
 
     def start(name="first"):
@@ -39,7 +39,7 @@ def mounts(request):
     return SimMounts() if request.param == "fake" else request.getfixturevalue("daemon")()
 
 
-async def test_each_file_has_its_own_source_which_stays_the_same(mounts):
+async def test_each_file_has_a_stable_source(mounts):
     sources = await mounts.prepare("t1", FILES)
     other = await mounts.prepare("t2", FILES)
     assert (len({*sources.files, *other.files}), sources.api) == (4, "")

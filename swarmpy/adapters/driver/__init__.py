@@ -1,7 +1,7 @@
-"""The Engine's network driver: a libnetwork remote driver on a unix socket. See docs/design/networking.md
-for what the Engine must be sent so that a container comes up on its networks.
+"""The Engine's network driver: a libnetwork remote driver on a Unix socket.
 
-server: the socket and the calls. calls: the bodies of the calls and of the answers.
+`server` handles the socket and the calls; `messages` defines the request and response bodies. See
+docs/design/networking.md for what the Engine must be sent to start a container on its networks.
 """
 
 from swarmpy.adapters.driver.server import SOCKET, NetworkDriver

@@ -1,8 +1,4 @@
-"""Bodies of libnetwork's calls and of our answers.
-
-What belongs here: their form, and the rules libnetwork has for them. What does not: sockets, waiting.
-Bodies hold more fields than these; what we do not need is not looked at.
-"""
+"""Request and response bodies of the libnetwork remote driver protocol. Unused fields are ignored."""
 
 from __future__ import annotations
 
@@ -17,23 +13,23 @@ from swarmpy.ports.network import JoinResponse, NetworkError
 STATIC_RESPONSES: Mapping[str, Mapping[str, Any]] = {
     "/Plugin.Activate": {"Implements": ["NetworkDriver"]},
     "/NetworkDriver.GetCapabilities": {"Scope": "local", "ConnectivityScope": "local"},
-    # A network of the Engine is only a name for us: links and addresses are the Plumber's, per endpoint.
+    # An Engine network is only a name here. The EndpointHandler sets up links and addresses per endpoint.
     "/NetworkDriver.CreateNetwork": {},
     "/NetworkDriver.DeleteNetwork": {},
     "/NetworkDriver.EndpointOperInfo": {"Value": {}},
     "/NetworkDriver.DiscoverNew": {},
     "/NetworkDriver.DiscoverDelete": {},
-    # Ports of a container are published on the link that the Engine adds itself.
+    # A container's ports are published on the gateway link that the Engine adds itself.
     "/NetworkDriver.ProgramExternalConnectivity": {},
     "/NetworkDriver.RevokeExternalConnectivity": {},
 }
-"""Calls that are always answered the same."""
+"""Calls with a constant response."""
 ROUTE_CONNECTED = 1
-"""libnetwork's type of a route without a next hop."""
+"""libnetwork's route type for a route without a next hop."""
 
 
 class Interface(msgspec.Struct, frozen=True, rename="pascal"):
-    """What the Engine decided already: empty with the null address management."""
+    """Addresses that the Engine has already assigned; empty with the null IPAM driver."""
 
     address: str = ""
     address_ipv6: str = msgspec.field(default="", name="AddressIPv6")
@@ -41,7 +37,7 @@ class Interface(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class CreateEndpoint(msgspec.Struct, frozen=True):
-    """NetworkDriver.CreateEndpoint."""
+    """Request body of NetworkDriver.CreateEndpoint."""
 
     id: str = msgspec.field(name="EndpointID")
     interface: Interface | None = msgspec.field(default=None, name="Interface")
@@ -49,26 +45,29 @@ class CreateEndpoint(msgspec.Struct, frozen=True):
 
 
 class Join(msgspec.Struct, frozen=True):
-    """NetworkDriver.Join. Its Options are the sandbox's, not the endpoint's."""
+    """Request body of NetworkDriver.Join. Its Options are the sandbox's, not the endpoint's."""
 
     id: str = msgspec.field(name="EndpointID")
     sandbox: str = msgspec.field(name="SandboxKey")
 
 
 class Endpoint(msgspec.Struct, frozen=True):
-    """NetworkDriver.Leave and DeleteEndpoint."""
+    """Request body of NetworkDriver.Leave and NetworkDriver.DeleteEndpoint."""
 
     id: str = msgspec.field(name="EndpointID")
 
 
 def driver_options(options: Mapping[str, Any] | None) -> dict[str, str]:
-    """The endpoint's DriverOpts among its options: those that are texts."""
+    """Return the endpoint's DriverOpts: the options with string values."""
     return {key: value for key, value in (options or {}).items() if isinstance(value, str)}
 
 
 def create_endpoint_response(requested: Interface, addresses: Sequence[str], mac: str) -> dict[str, Any]:
-    """The answer to CreateEndpoint. libnetwork takes it as an error when a driver answers what the Engine
-    decided itself, even if it is the same; where it differs, the container would get wrong addresses."""
+    """Build the CreateEndpoint response.
+
+    Fields that the Engine assigned are omitted, because libnetwork rejects them even if they are equal.
+    Raises NetworkError if they differ, since the container would get the wrong addresses.
+    """
     given = {
         "Address": requested.address,
         "AddressIPv6": requested.address_ipv6,
@@ -82,8 +81,9 @@ def create_endpoint_response(requested: Interface, addresses: Sequence[str], mac
         if value and not _values_match(field, value, assigned.get(field, "")):
             expected = assigned.get(field) or "none"
             raise NetworkError(
-                f"the Engine chose {field} {value} for a container of a swarmpy network, where it must be "
-                f"{expected}: create the network with the IPAM driver 'null', and choose no MAC address"
+                f"the Engine chose {field} {value} for a container on a swarmpy network, expected "
+                f"{expected}: create the network with the IPAM driver 'null' and do not set a MAC "
+                "address"
             )
     return {"Interface": {field: value for field, value in assigned.items() if value and not given[field]}}
 
@@ -98,8 +98,7 @@ def _values_match(field: str, one: str, other: str) -> bool:
 
 
 def join_response(joined: JoinResponse) -> dict[str, Any]:
-    """The answer to Join. Without a gateway the Engine adds a link of its own for the way out, unless it is
-    told not to."""
+    """Build the Join response. With no gateway, the Engine adds its own gateway link unless disabled."""
     response: dict[str, Any] = {"InterfaceName": {"SrcName": joined.link, "DstPrefix": joined.prefix}}
     if joined.extra_subnets:
         response["StaticRoutes"] = [

@@ -1,11 +1,11 @@
-"""The network driver's socket and calls.
+"""The network driver's HTTP server.
 
-What belongs here: listening, bounding each call in time and size, remembering an endpoint between its
-creation and its joining. What does not: links and addresses (the Plumber's).
+It limits each call's duration and size, and caches an endpoint's options between CreateEndpoint and Join. The
+EndpointHandler manages links and addresses.
 
-libnetwork waits for an answer without end, so each call has a deadline here: a Plumber that hangs delays the
-container it was asked for, then fails its start with a sentence. Errors are {"Err": TEXT} with status 200;
-methods that we do not know get 404, which libnetwork takes for "not implemented".
+libnetwork waits indefinitely for a response, so each call has a deadline here: a hung handler delays one
+container, then fails its start with an error. Errors are {"Err": TEXT} with status 200. Unknown methods get
+404, which libnetwork treats as "not implemented".
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from swarmpy.ports.network import EndpointHandler, EndpointRequest, NetworkError
 log = logging.getLogger(__name__)
 
 SOCKET = "/run/docker/plugins/swarmpy.sock"
-"""Where the Engine looks; the file's name is the driver's."""
+"""The Engine discovers plugins in this directory, and takes the driver name from the file name."""
 CALL_TIMEOUT = 20.0
-"""Seconds for one call."""
+"""Deadline for one call, in seconds."""
 SOCKET_CHECK_INTERVAL = 5.0
-"""Seconds between looks whether the socket is still there."""
+"""Seconds between checks that the socket file still exists."""
 MAX_BODY_SIZE = 1 << 20
 MAX_CACHED_ENDPOINTS = 4096
-"""Endpoints whose options are kept; the oldest are forgotten. The Engine joins right after creating."""
+"""Endpoints whose options are cached; the oldest are evicted. The Engine joins right after creating."""
 
 T = TypeVar("T")
 Body = dict[str, Any]
@@ -47,14 +47,14 @@ Body = dict[str, Any]
 
 @dataclass(slots=True)
 class _EndpointLock:
-    """Whose call for an endpoint is under way, and how many want to be."""
+    """Serializes the calls for one endpoint. `users` counts the holder and the waiters."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0
 
 
 class NetworkDriver:
-    """Serves one local Engine. Implements the port Driver."""
+    """Implements ports.Driver for one local Engine."""
 
     def __init__(self, path: str | Path = SOCKET, *, timeout: float = CALL_TIMEOUT) -> None:
         self._path = Path(path)
@@ -75,7 +75,7 @@ class NetworkDriver:
     # ------------------------------------------------------------------ the socket
 
     async def start(self, handler: EndpointHandler) -> None:
-        """Serve; a socket that nobody serves any more is replaced. Raises OSError."""
+        """Start serving, replacing a stale socket file. Raises OSError."""
         self._handler = handler
         listener = self._listen()
         app = web.Application(client_max_size=MAX_BODY_SIZE)
@@ -94,8 +94,10 @@ class NetworkDriver:
         return listener
 
     async def _watch_socket(self, runner: web.AppRunner) -> None:
-        """Listen anew where somebody removed the socket: no container could be connected any more. One that
-        another driver has put in its place stays."""
+        """Recreate the socket if it is removed, since no container could attach without it.
+
+        A socket that another driver has put in its place is left alone.
+        """
         last_error = ""
         while True:
             await asyncio.sleep(SOCKET_CHECK_INTERVAL)
@@ -108,22 +110,22 @@ class NetworkDriver:
                     await old_site.stop()
                 await web.SockSite(runner, listener).start()
             except OSError as error:
-                if listener is not None:  # or the next look would take it for served
+                if listener is not None:  # otherwise the next check would assume it is served
                     listener.close()
                     self._path.unlink(missing_ok=True)
                 if last_error != str(error):
-                    log.warning("the network driver's socket was removed, and cannot be made anew: %s", error)
+                    log.warning("cannot recreate removed network driver socket: error=%s", error)
                 last_error = str(error)
                 continue
-            log.warning("the network driver's socket was removed: there is a new one")
+            log.warning("network driver socket was removed and has been recreated")
             last_error = ""
 
     async def stop(self) -> None:
-        """Serve no longer: calls under way are given up, the socket is removed. Idempotent."""
+        """Stop serving, cancel calls in progress and remove the socket. Idempotent."""
         if self._runner is None:
             return
         runner, self._runner = self._runner, None
-        # A driver that was started after us has replaced the socket: that one stays.
+        # Keep the socket if a newer driver has replaced it.
         with contextlib.suppress(FileNotFoundError):
             stat = self._path.stat()
             if (stat.st_dev, stat.st_ino) == self._inode:
@@ -136,7 +138,7 @@ class NetworkDriver:
 
     async def _handle(self, request: web.Request) -> web.Response:
         if request.method != "POST":
-            return _reply({"Err": "only POST is understood here"}, status=405)
+            return _reply({"Err": "only POST is supported"}, status=405)
         static = messages.STATIC_RESPONSES.get(request.path)
         method = self._methods.get(request.path)
         if static is None and method is None:
@@ -145,40 +147,42 @@ class NetworkDriver:
             async with asyncio.timeout(self._timeout):
                 body = await request.read()
         except TimeoutError:
-            return _reply({"Err": "the call's body did not arrive in time"})
+            return _reply({"Err": "timed out reading the request body"})
         except web.HTTPRequestEntityTooLarge:
-            return _reply({"Err": f"the call's body is larger than {MAX_BODY_SIZE} bytes"})
+            return _reply({"Err": f"the request body is larger than {MAX_BODY_SIZE} bytes"})
         if method is None:
             return _reply(static or {})
         return _reply(await self._invoke(request.path, method, body))
 
     async def dispatch(self, path: str, body: bytes) -> Body:
-        """The answer to one call, however it arrived."""
+        """Handle one call, independently of its transport, and return the response body."""
         method = self._methods.get(path)
         if method is None:
             return dict(messages.STATIC_RESPONSES.get(path, {"Err": f"{path[1:100]} is not implemented"}))
         return await self._invoke(path, method, body)
 
     async def _invoke(self, path: str, method: Callable[[bytes], Awaitable[Body]], body: bytes) -> Body:
-        """The answer, or the error in a sentence: nothing that goes wrong may look like a dead driver, which
-        the Engine would ask again and again for half a minute."""
+        """Call `method` and convert any exception to an error response.
+
+        A failure must not look like a dead driver, which the Engine would retry for 30 s.
+        """
         try:
             return await method(body)
         except NetworkError as error:
-            log.warning("%s: %s", path[1:], error)
+            log.warning("network driver call failed: method=%s error=%s", path[1:], error)
             return {"Err": str(error)}
         except (msgspec.DecodeError, ValueError) as error:
-            return {"Err": f"{path[1:]}: the call is malformed: {error}"}
+            return {"Err": f"{path[1:]}: malformed request: {error}"}
         except Exception as error:
-            log.exception("%s failed", path[1:])
-            return {"Err": f"swarmpy's network driver failed ({type(error).__name__}); its log tells more"}
+            log.exception("network driver call failed unexpectedly: method=%s", path[1:])
+            return {"Err": f"the swarmpy network driver failed ({type(error).__name__}); see the swarmpy log"}
 
     async def _create(self, body: bytes) -> Body:
         call = msgspec.json.decode(body, type=messages.CreateEndpoint)
         endpoint = EndpointRequest(_require_id(call.id), messages.driver_options(call.options))
         self._options.pop(call.id, None)
         addresses, mac = await self._call_handler(
-            call.id, lambda: self._active_handler.create(endpoint), "give it addresses"
+            call.id, lambda: self._active_handler.create(endpoint), "assign addresses"
         )
         response = messages.create_endpoint_response(call.interface or messages.Interface(), addresses, mac)
         self._options[call.id] = dict(endpoint.options)
@@ -191,23 +195,23 @@ class NetworkDriver:
         options = self._options.get(_require_id(call.id))
         if options is None:
             raise NetworkError(
-                f"endpoint {call.id[:12]} is not known: swarmpy was restarted since the Engine created it; "
+                f"unknown endpoint {call.id[:12]}: swarmpy restarted after the Engine created it; "
                 "start the container again"
             )
         plugged = EndpointRequest(call.id, options, call.sandbox)
         joined = await self._call_handler(
-            call.id, lambda: self._active_handler.join(plugged), "plug it in", undo=True
+            call.id, lambda: self._active_handler.join(plugged), "attach the endpoint", undo=True
         )
         return messages.join_response(joined)
 
     async def _leave(self, body: bytes) -> Body:
         call = msgspec.json.decode(body, type=messages.Endpoint)
         key = _require_id(call.id)
-        await self._call_handler(key, lambda: self._active_handler.leave(key), "unplug it")
+        await self._call_handler(key, lambda: self._active_handler.leave(key), "detach the endpoint")
         return {}
 
     async def _delete(self, body: bytes) -> Body:
-        """Unplugs too: the Engine deletes without leaving where the joining failed."""
+        """Handle DeleteEndpoint. Also detach, because the Engine skips Leave after a failed Join."""
         response = await self._leave(body)
         self._options.pop(msgspec.json.decode(body, type=messages.Endpoint).id, None)
         return response
@@ -217,13 +221,14 @@ class NetworkDriver:
         assert self._handler is not None
         return self._handler
 
-    # ------------------------------------------------------------------ bounds
+    # ------------------------------------------------------------------ deadlines and locking
 
     async def _call_handler(
         self, endpoint_id: str, func: Callable[[], Awaitable[T]], operation: str, *, undo: bool = False
     ) -> T:
-        """The Plumber's answer within the deadline. Calls for one endpoint run one after the other. Work that
-        does not even heed its cancellation is left alone; with `undo`, it is undone should it ever succeed.
+        """Run a handler call with a deadline. Calls for the same endpoint are serialized.
+
+        A call that ignores cancellation is left running. With `undo`, it is reverted if it later succeeds.
         """
         task = asyncio.ensure_future(self._run_locked(endpoint_id, func))
         self._tasks.add(task)
@@ -231,14 +236,14 @@ class NetworkDriver:
         done, _ = await asyncio.wait({task}, timeout=self._timeout)
         if done:
             if task.cancelled():
-                raise NetworkError("swarmpy is stopping: start the container again when it is back")
+                raise NetworkError("swarmpy is stopping: start the container again once swarmpy is running")
             return task.result()
         task.cancel()
         if undo:
             task.add_done_callback(lambda late_task: self._undo_late_join(endpoint_id, late_task))
         raise NetworkError(
             f"swarmpy could not {operation} within {self._timeout:g} s (endpoint {endpoint_id[:12]}); "
-            "its log tells what it waits for"
+            "see the swarmpy log"
         )
 
     async def _run_locked(self, endpoint_id: str, func: Callable[[], Awaitable[T]]) -> T:
@@ -255,12 +260,12 @@ class NetworkDriver:
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # asked for, so that one nobody waits for any more is not reported as lost
+            task.exception()  # avoids "exception was never retrieved" for an abandoned task
 
     def _undo_late_join(self, endpoint_id: str, late_task: asyncio.Task[Any]) -> None:
         if late_task.cancelled() or late_task.exception() is not None:
             return
-        log.warning("endpoint %s was plugged in after its deadline: unplugged", endpoint_id[:12])
+        log.warning("join completed after its deadline, detaching endpoint: endpoint=%s", endpoint_id[:12])
         task = asyncio.ensure_future(
             self._run_locked(endpoint_id, lambda: self._active_handler.leave(endpoint_id))
         )
@@ -283,13 +288,15 @@ def _reply(body: object, status: int = 200) -> web.Response:
 
 
 def _listen(path: Path) -> socket.socket:
-    """A listening socket of which nobody but root ever had a chance to take hold. It is made aside and moved
-    into place, so the Engine never finds none where there was one."""
+    """Return a listening socket that only root can ever have connected to.
+
+    It is bound under a temporary name and renamed, so an existing socket is replaced atomically.
+    """
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     if path.exists() and not path.is_socket():
-        raise FileExistsError(errno.EEXIST, "it is not a socket: remove it", str(path))
+        raise FileExistsError(errno.EEXIST, "not a socket: remove it", str(path))
     if path.is_socket() and _is_served(path):
-        raise OSError(errno.EADDRINUSE, "another swarmpy serves it", str(path))
+        raise OSError(errno.EADDRINUSE, "in use by another swarmpy daemon", str(path))
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     temporary.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -314,5 +321,5 @@ def _is_served(path: Path) -> bool:
         except (ConnectionRefusedError, FileNotFoundError):
             return False
         except OSError:
-            return True  # full or slow, but somebody's
+            return True  # overloaded or slow, but in use
         return True

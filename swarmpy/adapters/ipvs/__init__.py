@@ -1,7 +1,6 @@
-"""Virtual addresses with IPVS.
+"""VIP load balancing with IPVS: virtual services, and the firewall marks that steer packets to them.
 
-What belongs here: services in the kernel's IPVS, and the marks by which packets get to them. What does not:
-which services there are, and who serves them (plan, agent); the routing mesh (nftables).
+The routing mesh always uses nftables.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""ports.Balancer with IPVS. See diff.py for what a virtual address is there.
+"""ports.Balancer with IPVS: orders the updates of marks, services and conntrack entries.
 
-What belongs here: the order in which marks, services and tracked flows are changed. What does not: how.
-
-IPVS works where a client's packets leave its namespace; nothing is masqueraded, and the virtual address is on
-no link. What drains is not part of the fingerprint; it is removed when it is found idle.
+IPVS runs on the output path of the client's namespace. Nothing is masqueraded, and the VIP is not assigned to
+any link. Draining servers are excluded from the digest, and are removed once they are found idle. See diff.py
+for how a VIP maps to IPVS services.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 
 class IpvsBalancer:
-    """Virtual addresses by IPVS, in the namespaces of those who use them."""
+    """Client-side VIP load balancing with IPVS, in each container's namespace."""
 
     name = "ipvs"
 
@@ -38,11 +37,11 @@ class IpvsBalancer:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it, tried in a namespace made for that. What is missing is in the log."""
+        """Return whether IPVS works, by testing it in a temporary namespace. A failure is logged."""
         try:
             await asyncio.to_thread(run_in_new_netns, self._probe)
         except NetworkError as error:
-            logger.warning("connections to services cannot be balanced with IPVS here: %s", error)
+            logger.warning("IPVS load balancing unavailable: error=%s", error)
             return False
         return True
 
@@ -58,15 +57,15 @@ class IpvsBalancer:
         return _select_marker(self._marker_types)
 
     async def observe(self, sandbox: str) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return a digest of the sandbox's kernel state, or "" if it is missing or inconsistent."""
         return await self._run_locked(sandbox, self._observe, sandbox)
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        """Make the sandbox as the table says. `before` is not needed: the kernel is read."""
+        """Reconcile `sandbox` with `table`. `before` is unused: the current state is read from the kernel."""
         return await self._run_locked(sandbox, self._apply, sandbox, table)
 
     async def clear(self, sandbox: str) -> None:
-        """Remove everything of ours from the sandbox."""
+        """Remove all managed services, rules and routes from `sandbox`."""
         if await asyncio.to_thread(os.path.exists, sandbox):
             await self._run_locked(sandbox, self._clear, sandbox)
 
@@ -84,7 +83,7 @@ class IpvsBalancer:
         updates, removals = diff.partition_commands(
             diff.plan_commands(services, desired, numbers, sandbox), numbers
         )
-        # Servers are there before packets arrive, and stay until none arrives any more.
+        # Add services before packets are marked for them, and remove services only after the marking stops.
         kernel.execute(updates)
         try:
             marker.write(sandbox, table, diff.with_flags(numbers, desired), current)
@@ -116,7 +115,7 @@ class IpvsBalancer:
 
 @cache
 def _select_marker(marker_types: tuple[type[PacketMarker], ...]) -> PacketMarker:
-    """The first way of marking that works here; refusals are not remembered."""
+    """Return the first marker that works on this kernel. Failures are not cached."""
     errors = []
     for marker_type in marker_types:
         marker = marker_type()
@@ -124,14 +123,16 @@ def _select_marker(marker_types: tuple[type[PacketMarker], ...]) -> PacketMarker
             run_in_new_netns(marker.probe)
         except NetworkError as error:
             errors.append(str(error).splitlines()[0])
-            logger.warning("packets cannot be marked for IPVS by %s: %s", marker_type.__name__, errors[-1])
+            logger.warning(
+                "IPVS packet marker unavailable: marker=%s error=%s", marker_type.__name__, errors[-1]
+            )
         else:
             return marker
-    raise NetworkError("packets cannot be marked for IPVS: " + "; ".join(errors))
+    raise NetworkError("cannot mark packets for IPVS: " + "; ".join(errors))
 
 
 def _remove_drained(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:
-    """Services, after those were removed that have drained."""
+    """Remove drained servers and services, and return the remaining services."""
     live = _marks(numbers)
     services = kernel.list_services(live)
     return kernel.list_services(live) if kernel.execute(diff.remove_drained(services, live)) else services
@@ -144,8 +145,11 @@ def _marks(numbers: Mapping[str, int]) -> list[int]:
 def _allocate_numbers(
     desired: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, diff.Service]
 ) -> tuple[Mapping[int, diff.Service], dict[str, int]]:
-    """The services, and the number of each virtual address. One that still drains has a number, too, and may
-    be missing in the kernel's list: whether a number is free is asked for before it is given away."""
+    """Return the services and each VIP's number.
+
+    A draining service still holds its number but may be missing from the kernel's dump, so each number is
+    looked up directly before it is assigned.
+    """
     while True:
         numbers = diff.assign_numbers(desired, known, services)
         unlisted = kernel.get_services(mark for mark in _marks(numbers) if mark not in services)
@@ -157,7 +161,7 @@ def _allocate_numbers(
 def _changed_vips(
     services: Mapping[int, diff.Service], numbers: Mapping[str, int], desired: Mapping[str, tuple[str, ...]]
 ) -> dict[str, tuple[str, ...]]:
-    """Virtual addresses that are new, have lost backends or went, and where their flows may go."""
+    """Return the valid backends of each VIP that is new, is removed or has lost backends."""
     found = {}
     for vip, backends in desired.items():
         service = services.get(diff.marks_of(vip, numbers[vip])[1]) if vip in numbers else None

@@ -1,11 +1,8 @@
-"""What IPVS leaves in a namespace in which another balancer has taken over.
+"""Cleanup of IPVS state in a namespace after a switch to the nftables balancer.
 
-What belongs here: taking it away without ending an open connection. What does not: when
-(adapters/balancer_fallback.py), and the rules by which nftables marked packets: they are in the table that the other
-balancer replaces.
-
-IPVS finds packets of open connections by their addresses, without a mark, so those go on until they end:
-their servers drain, as those of a service that is removed do.
+IPVS matches packets of open connections by address, without a mark, so those connections continue. Their
+servers drain like those of a removed service. The nftables marking rules need no cleanup, because the new
+balancer replaces their table.
 """
 
 from __future__ import annotations
@@ -18,9 +15,11 @@ from swarmpy.adapters.linux import conntrack
 
 
 def drain_ipvs(vips: Collection[str] = (), *, graceful: bool = True) -> bool:
-    """Take away what is ours of IPVS in the thread's namespace; whether something is left, because
-    connections are open (not `patient`: they end). `vips` are the virtual addresses of the other balancer:
-    datagrams that went to them by IPVS go by that one from now on. Raises FabricError."""
+    """Remove our IPVS state from the thread's namespace. Return whether any is still draining.
+
+    Without `graceful`, open connections are dropped. `vips` are the new balancer's VIPs: UDP flows to them
+    move to that balancer. Raises NetworkError.
+    """
     if not kernel.is_loaded():
         return False
     services = kernel.list_services()
@@ -35,7 +34,7 @@ def drain_ipvs(vips: Collection[str] = (), *, graceful: bool = True) -> bool:
         kernel.execute(diff.plan_commands(services, {}, {}, ""))
         migrated = {diff.normalize_address(vip) for vip in vips}
         conntrack.delete_flows(lambda flow: flow.target in migrated)
-        kernel.clear_routing()  # comes last: as long as one is there, all of this is done again
+        kernel.clear_routing()  # last: while any routing remains, the next call repeats these steps
         services = kernel.list_services()
     if graceful:
         kernel.execute(diff.remove_drained(services, ()))

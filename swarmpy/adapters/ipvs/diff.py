@@ -1,12 +1,8 @@
-"""From what IPVS has to what it should have. Pure.
+"""Computes the IPVS commands that turn the current services into the desired ones. Pure.
 
-What belongs here: marks of virtual addresses, and which services and servers are added, drained and removed
-in which order. What does not: how the kernel is told (kernel.py), how packets get their mark (fwmark_nftables.py,
-fwmark_iptables.py).
-
-A virtual address is two services of IPVS, told apart by the mark of the packet: one for what has an end of
-its own (TCP, SCTP), one for datagrams. A server that goes is drained in the first, by weight 0, until its
-last connection has ended; in the second it is removed at once, and its flows move with their next packet.
+Each VIP has two fwmark services: one for connections (TCP, SCTP) and one for UDP. In the first, a removed
+backend drains at weight 0 until its last connection ends. In the second, it is deleted immediately, and its
+flows move with their next packet.
 """
 
 from __future__ import annotations
@@ -22,15 +18,17 @@ from swarmpy.ports import NetworkError, SandboxTable
 
 MARK = 0x54000000
 MASK = 0xFF000000
-"""The marks of ours; those of the routing mesh's returns begin with another number."""
+"""Selects the prefix of our marks. The routing mesh's return marks have a different prefix."""
 NO_BACKENDS = 0x200000
-"""In numbers, and in marks of new connections: nobody serves this address. They are refused by rules: IPVS
-says so with a message that a caller does not hear while he is still sending."""
+"""Flag in VIP numbers and in the marks of new connections: the VIP has no backends.
+
+Firewall rules reject these connections, because a client that is still sending misses the error from IPVS.
+"""
 _UDP_FLAG, _IPV6_FLAG, _NUMBER_MASK = 0x800000, 0x400000, 0x1FFFFF
 
 
 class CommandType(IntEnum):
-    """Commands of IPVS, as the kernel numbers them."""
+    """IPVS generic netlink commands (IPVS_CMD_*)."""
 
     ADD_SERVICE = 1
     SET_SERVICE = 2
@@ -42,7 +40,7 @@ class CommandType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command. `server` and `weight` only for those about a server."""
+    """An IPVS command. `server` and `weight` apply only to server commands."""
 
     kind: CommandType
     mark: int
@@ -52,8 +50,7 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class RealServer:
-    """A server as IPVS has it; `busy` counts connections that are open or closing, `right` says whether its
-    address is translated, as we ask for."""
+    """An IPVS real server. `connections` counts open and closing ones; `is_nat` is the expected method."""
 
     weight: int
     connections: int
@@ -62,83 +59,82 @@ class RealServer:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A service as IPVS has it; `right` says whether it takes its servers in turn and does nothing else."""
+    """An IPVS virtual service. `is_round_robin` means the rr scheduler with no extra flags."""
 
     servers: Mapping[str, RealServer]
     is_round_robin: bool = True
 
 
 def accepts_connections(service: Service) -> bool:
-    """Whether new connections would get one of its servers."""
+    """Return whether any server has a nonzero weight."""
     return any(server.weight for server in service.servers.values())
 
 
 def marks_of(vip: str, number: int) -> tuple[int, int]:
-    """(mark of connections, mark of datagrams)."""
+    """Return a VIP's (connection mark, UDP mark)."""
     mark = MARK | (_IPV6_FLAG if ":" in vip else 0) | number
     return mark, mark | _UDP_FLAG
 
 
 def is_managed(mark: int) -> bool:
-    """Whether a service is one of ours."""
+    """Return whether `mark` belongs to a swarmpy service."""
     return mark & MASK == MARK
 
 
 def number_of(mark: int) -> int:
-    """The number of the virtual address in a mark."""
+    """Return the VIP number in `mark`."""
     return mark & _NUMBER_MASK
 
 
 def flagged_number_of(mark: int) -> int:
-    """The same, as `flagged` says it."""
+    """Return the VIP number in `mark`, including the NO_BACKENDS flag."""
     return mark & (_NUMBER_MASK | NO_BACKENDS)
 
 
 def has_no_backends(number: int) -> bool:
-    """Whether a number says that nobody serves the address."""
+    """Return whether `number` has the NO_BACKENDS flag."""
     return bool(number & NO_BACKENDS)
 
 
 def with_flags(numbers: Mapping[str, int], desired: Mapping[str, tuple[str, ...]]) -> dict[str, int]:
-    """Numbers that tell which addresses nobody serves."""
+    """Return `numbers` with NO_BACKENDS set for each VIP that has no backends."""
     return {vip: one if desired[vip] else one | NO_BACKENDS for vip, one in numbers.items()}
 
 
 def without_flags(numbers: Mapping[str, int]) -> dict[str, int]:
-    """Numbers alone."""
+    """Return `numbers` with the flags cleared."""
     return {vip: one & _NUMBER_MASK for vip, one in numbers.items()}
 
 
 def is_ipv6(mark: int) -> bool:
-    """Whether it is for IPv6."""
+    """Return whether `mark` belongs to an IPv6 VIP."""
     return bool(mark & _IPV6_FLAG)
 
 
 def normalize_address(address: str) -> str:
-    """The one way in which an address is written here. Raises FabricError."""
+    """Return the canonical form of `address`. Raises NetworkError if it is invalid."""
     try:
         return str(ipaddress.ip_address(address))
     except ValueError:
-        raise NetworkError(f"{address!r} is no address that can be balanced") from None
+        raise NetworkError(f"cannot load balance {address!r}: not a valid IP address") from None
 
 
 def backends_of(table: SandboxTable) -> dict[str, tuple[str, ...]]:
-    """Backends by virtual address. Raises FabricError."""
+    """Return the normalized backends by VIP. Raises NetworkError."""
     found = {
         normalize_address(service.vip): tuple(map(normalize_address, service.backends))
         for service in table.services
     }
     for vip, backends in found.items():
         if any((":" in backend) != (":" in vip) for backend in backends):
-            raise NetworkError(f"{vip} cannot stand for addresses of the other IP version")
+            raise NetworkError(f"VIP {vip} cannot have backends of the other IP version")
     return found
 
 
 def assign_numbers(
     vips: Iterable[str], known: Mapping[str, int], services: Mapping[int, Service]
 ) -> dict[str, int]:
-    """Number of each virtual address: the one it has, else the lowest that nothing uses; what still drains
-    uses one."""
+    """Keep each known VIP's number and give new VIPs the lowest free ones. Draining services keep theirs."""
     vips = list(vips)
     numbers = {vip: known[vip] for vip in vips if vip in known}
     used = {*numbers.values(), *map(number_of, services)}
@@ -155,8 +151,10 @@ def plan_commands(
     numbers: Mapping[str, int],
     seed: str,
 ) -> Iterator[Command]:
-    """What makes the services as they should be; additions before removals, so that at no time fewer serve
-    than before and after."""
+    """Yield the commands that reconcile `services` with `desired`.
+
+    Additions precede removals, so a service never has fewer servers than both before and after.
+    """
     marks: set[int] = set()
     for vip, backends in desired.items():
         order = rotate_backends(backends, f"{seed} {vip}")
@@ -175,7 +173,7 @@ def plan_commands(
 def partition_commands(
     commands: Iterable[Command], numbers: Mapping[str, int]
 ) -> tuple[list[Command], list[Command]]:
-    """(those about the virtual addresses with these numbers, those about others)."""
+    """Split `commands` into those for the VIPs in `numbers` and the rest."""
     updates: list[Command] = []
     removals: list[Command] = []
     live = set(numbers.values())
@@ -190,7 +188,7 @@ def _service_commands(mark: int, service: Service | None, backends: tuple[str, .
     elif not service.is_round_robin:
         yield Command(CommandType.SET_SERVICE, mark)
     servers = service.servers if service else {}
-    # the kernel begins with the one that was added last
+    # The kernel starts with the server added last.
     for backend in reversed(backends):
         if backend not in servers:
             yield Command(CommandType.ADD_SERVER, mark, backend, 1)
@@ -211,8 +209,10 @@ def _retire_servers(mark: int, service: Service, keep: frozenset[str]) -> Iterat
 
 
 def remove_drained(services: Mapping[int, Service], live: Iterable[int]) -> Iterator[Command]:
-    """Removes what no longer serves anybody: servers of weight 0 without connections, services of no virtual
-    address (`live` are the marks that packets get) without servers."""
+    """Yield commands that remove idle servers of weight 0, and emptied services that are not in `live`.
+
+    `live` lists the marks that packets still get.
+    """
     alive = set(live)
     for mark, service in services.items():
         idle = [
@@ -228,7 +228,7 @@ def remove_drained(services: Mapping[int, Service], live: Iterable[int]) -> Iter
 def active_backends(
     services: Mapping[int, Service], numbers: Mapping[str, int]
 ) -> dict[str, frozenset[str]] | None:
-    """Who serves each virtual address. None where something is not as we make it."""
+    """Return the active backends by VIP, or None if the services have drifted."""
     found = {}
     for vip, number in numbers.items():
         sets = []
@@ -250,6 +250,6 @@ def active_backends(
 
 
 def digest(label: object, active: Mapping[str, Iterable[str]]) -> str:
-    """Fingerprint of a sandbox."""
+    """Return the digest of a sandbox's marking label and active backends."""
     services = sorted((vip, sorted(set(backends))) for vip, backends in active.items())
     return hashlib.blake2b(repr((label, services)).encode(), digest_size=8).hexdigest()

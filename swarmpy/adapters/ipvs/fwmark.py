@@ -1,6 +1,6 @@
-"""How packets to a virtual address get the mark by which IPVS knows them.
+"""Interface for setting the firewall marks by which IPVS matches packets to a VIP.
 
-What belongs here: what both ways have in common. What does not: their rules (fwmark_nftables.py, fwmark_iptables.py).
+Implemented by fwmark_nftables.py and fwmark_iptables.py.
 """
 
 from __future__ import annotations
@@ -15,8 +15,11 @@ from swarmpy.ports import SandboxTable
 
 @dataclass(frozen=True, slots=True)
 class MarkState:
-    """What the thread's namespace has: numbers of virtual addresses (flagged), `label` of what was written
-    ("" where it is not as it was left); `seal` and `shown` are the ways' own."""
+    """The marking rules in a namespace.
+
+    `numbers` maps each VIP to its flagged number. `label` is the digest of the applied input, or "" after
+    drift. `fingerprint` is used only by NftMarker, and `saved_rules` only by IptablesMarker.
+    """
 
     numbers: Mapping[str, int] = field(default_factory=dict)
     label: str = ""
@@ -25,21 +28,21 @@ class MarkState:
 
 
 class PacketMarker(Protocol):
-    """Rules that mark packets, in the thread's namespace. All calls raise FabricError."""
+    """Manages the marking rules in the calling thread's namespace. All methods may raise NetworkError."""
 
     def probe(self) -> None:
-        """Raises FabricError where it cannot be done; in a namespace made for that."""
+        """Raise NetworkError if this marker is unsupported. Call in a temporary namespace."""
 
     def read(self, sandbox: str) -> MarkState:
-        """What there is."""
+        """Return the current marking state."""
 
     def label(self, table: SandboxTable) -> str:
-        """What `read` says of a sandbox that was written with this table."""
+        """Return the label that `read` reports after `table` is written."""
 
     def write(
         self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
     ) -> None:
-        """Make the rules as the table says; nothing is done where they are."""
+        """Update the rules to match `table`. Do nothing if they already match."""
 
     def clear(self, sandbox: str) -> None:
-        """Remove them."""
+        """Remove the marking rules."""

@@ -1,8 +1,6 @@
-"""Marks by iptables, for kernels with IPVS and without nftables.
+"""Packet marking with iptables, for kernels that have IPVS but not nftables.
 
-What belongs here: rules, and reading them back. What does not: numbers of virtual addresses (diff.py).
-The returns of the routing mesh need nftables, as the mesh itself does: a container on the ingress network is
-refused with a sentence.
+The routing mesh and its return path require nftables, so a container on the ingress network gets an error.
 """
 
 from __future__ import annotations
@@ -47,15 +45,15 @@ _TABLES = ("mangle", "nat", "filter")
 
 
 class IptablesMarker:
-    """Rules of iptables. A namespace has none for an IP version of which it has no virtual address."""
+    """Marks packets with iptables. An IP version without VIPs gets no rules."""
 
     def probe(self) -> None:
-        """Load every kind of rule."""
+        """Load every kind of rule to check kernel support."""
         for family, vip in (("4", "192.0.2.1"), ("6", "2001:db8::1")):
             _write(family, {vip: 1 | NO_BACKENDS}, [])
 
     def read(self, sandbox: str) -> MarkState:
-        """What there is, of both families."""
+        """Return the marking state for IPv4 and IPv6."""
         numbers: dict[str, int] = {}
         intact = True
         saved = {family: _read_rules(family) for family in _FAMILIES}
@@ -67,25 +65,25 @@ class IptablesMarker:
         return MarkState(numbers, _label(empty) if intact else "", saved_rules=saved)
 
     def label(self, table: SandboxTable) -> str:
-        """Digest of the virtual addresses, and which of them nobody serves."""
+        """Return a digest of the VIPs and whether each has backends."""
         return _label({vip: not backends for vip, backends in backends_of(table).items()})
 
     def write(
         self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
     ) -> None:
-        """One transaction for each family and table."""
+        """Update the rules, in one transaction per address family and table."""
         if current.label != self.label(table) or current.numbers != numbers:
             for family in _FAMILIES:
                 family_numbers = {vip: one for vip, one in numbers.items() if (":" in vip) == (family == "6")}
                 _write(family, family_numbers, current.saved_rules.get(family, ()))
         if table.returns:
             raise NetworkError(
-                "containers on the ingress network need nftables, which this kernel lacks: it has IPVS only; "
+                "containers on the ingress network require nftables, but this kernel has only IPVS: "
                 "use a kernel with nf_tables, or keep services with published ports off this node"
             )
 
     def clear(self, sandbox: str) -> None:
-        """Remove them."""
+        """Remove the marking rules."""
         for family in _FAMILIES:
             _write(family, {}, _read_rules(family))
 
@@ -100,7 +98,7 @@ def _parse_numbers(saved: Iterable[str]) -> dict[str, int]:
 
 
 def _write(family: str, numbers: Mapping[str, int], saved: Sequence[str]) -> None:
-    """Make the rules of the family so, from what is shown."""
+    """Update one address family's rules, given their current state in `saved`."""
     if list(saved) == _expected_lines(family, numbers):
         return
     lines = []
@@ -126,7 +124,7 @@ def _table_lines(saved: Sequence[str], table: str) -> Sequence[str]:
 
 
 def _expected_lines(family: str, numbers: Mapping[str, int]) -> list[str]:
-    """All our lines, as they are shown."""
+    """Return our rules as iptables-save prints them."""
     if not numbers:
         return []
     lines = []
@@ -140,7 +138,7 @@ def _rules_by_table(family: str, numbers: Mapping[str, int]) -> list[tuple[str, 
         f"-m mark --mark {MARK:#x}/{MASK:#x}",
         f"-m mark --mark {MARK | NO_BACKENDS:#x}/{MASK | NO_BACKENDS:#x}",
     )
-    # what IPVS sends elsewhere passes here once more, and is routed anew: by its new address alone
+    # Packets translated by IPVS pass here again. Clear the mark to reroute them by address only.
     marking = [f"-A {_CHAIN} {marked} -j MARK --set-xmark 0x0/0xffffffff"]
     for vip, one in sorted(numbers.items(), key=lambda item: item[1] & ~NO_BACKENDS):
         connections, datagrams = marks_of(vip, one & ~NO_BACKENDS)
@@ -162,13 +160,13 @@ def _label(empty: Mapping[str, bool]) -> str:
 
 
 def _read_rules(family: str) -> list[str]:
-    """Our lines of the kernel's rules, by table, counters apart. Raises FabricError."""
+    """Return our lines of iptables-save, by table, with zeroed counters. Raises NetworkError."""
     saved: dict[str, list[str]] = {}
     table = ""
     if _TABLE_NAME_FILES[family].exists() and not set(_TABLE_NAME_FILES[family].read_text().split()) & set(
         _TABLES
     ):
-        return []  # no table was ever used here: no program needs to be started
+        return []  # the tables were never used here, so skip iptables-save
     for line in _run_iptables(family, "save", []).splitlines():
         if line.startswith("*"):
             table = line
@@ -182,8 +180,8 @@ def _run_iptables(family: str, action: str, options: list[str], text: str = "") 
     names = (f"{base}-legacy-{action}", f"{base}-{action}")
     program = next((found for name in names if (found := shutil.which(name, path=_PATH))), None)
     if program is None:
-        raise NetworkError(f"{names[0]} was not found; install iptables: apt-get install iptables")
+        raise NetworkError(f"{names[0]} not found; install iptables: apt-get install iptables")
     result = subprocess.run([program, *options], input=text, capture_output=True, text=True, check=False)
     if result.returncode:
-        raise NetworkError(f"{base} refused: {result.stderr.strip()[:300]}")
+        raise NetworkError(f"{base} failed: {result.stderr.strip()[:300]}")
     return result.stdout

@@ -1,7 +1,6 @@
-"""Marks by nftables, with the returns of the routing mesh.
+"""Packet marking with nftables, including the routing mesh's return path rules.
 
-What belongs here: rule sets and their seal. What does not: numbers of virtual addresses (diff.py). The name
-of a chain holds the virtual address and its number, so that the kernel's own list of chains tells all.
+Each chain name encodes a VIP and its number, so the state can be recovered from the kernel's chain list.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ _MATCH_NO_BACKENDS = f"meta mark and {MASK | NO_BACKENDS:#x} == {MARK | NO_BACKE
 
 
 class _Chain(NamedTuple):
-    """The chain of a virtual address."""
+    """A VIP's marking chain, and the verdict map that points to it."""
 
     map: str
     vip: str
@@ -34,19 +33,19 @@ class _Chain(NamedTuple):
 
 
 class NftMarker:
-    """Rules of nftables."""
+    """Marks packets with nftables."""
 
     def __init__(self) -> None:
         self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
 
     def probe(self) -> None:
-        """Load every kind of rule."""
+        """Load every kind of rule to check kernel support."""
         libnftables.run(
             _join_lines(_render_full(SandboxTable(), None, {"192.0.2.1": 1, "2001:db8::1": 2 | NO_BACKENDS}))
         )
 
     def read(self, sandbox: str) -> MarkState:
-        """What there is; a rule set of the other balancer counts as none of ours."""
+        """Return the marking state. A ruleset written by the nftables balancer counts as drift."""
         found = fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
         numbers = {}
         for chain in found.chains:
@@ -58,14 +57,14 @@ class NftMarker:
         return MarkState(numbers, found.label if intact else "", found)
 
     def label(self, table: SandboxTable) -> str:
-        """Digest of the virtual addresses, which of them nobody serves, and the returns."""
+        """Return a digest of the VIPs, whether each has backends, and the return path."""
         vips = sorted((vip, not backends) for vip, backends in backends_of(table).items())
         return fingerprint.digest((vips, table.ingress_address, table.returns, table.ingress_address6))
 
     def write(
         self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
     ) -> None:
-        """One transaction, sealed."""
+        """Update the rules in one transaction, then write the fingerprint."""
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
         label = self.label(table)
         if current.label == label and current.numbers == numbers:
@@ -84,7 +83,7 @@ class NftMarker:
         )
 
     def clear(self, sandbox: str) -> None:
-        """Remove rules and routes."""
+        """Remove the marking rules and return routes."""
         self._fingerprints.pop(sandbox, None)
         policy_routing.apply_return_routes(SandboxTable(), None)
         if fingerprint.read(_TABLE, balancer_rules.MAPS).chains:
@@ -101,7 +100,7 @@ def _render_full(
         " map vip4 { type ipv4_addr : verdict; }",
         " map vip6 { type ipv6_addr : verdict; }",
         f" chain {balancer_rules.IPVS_MARK_CHAIN} {{ type route hook output priority -150;"
-        # what IPVS sends elsewhere passes here once more, and is routed anew: by its new address alone
+        # Packets translated by IPVS pass here again. Clear the mark to reroute them by address only.
         f" meta mark and {MASK:#x} == {MARK:#x} meta mark set 0;"
         " ip daddr vmap @vip4; ip6 daddr vmap @vip6; }",
         f" chain out {{ type nat hook output priority -100; {_ICMP_REDIRECT}; }}",
@@ -145,7 +144,8 @@ def _add_chains(chains: Iterable[_Chain]) -> list[str]:
         lines += [
             f"add chain {balancer_rules.TABLE} {chain.name}",
             *(f"add rule {balancer_rules.TABLE} {chain.name} {rule}" for rule in rules),
-            f"add element {balancer_rules.TABLE} {chain.map} {{ {balancer_rules.validated(chain.vip)} : goto {chain.name} }}",
+            f"add element {balancer_rules.TABLE} {chain.map} "
+            f"{{ {balancer_rules.validated(chain.vip)} : goto {chain.name} }}",
         ]
     return lines
 

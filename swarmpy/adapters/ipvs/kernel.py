@@ -1,11 +1,8 @@
-"""IPVS of the thread's namespace.
+"""IPVS services, sysctls and routing in the calling thread's network namespace.
 
-What belongs here: reading it, telling it what to do, its settings. What does not: what there is to do
-(diff.py).
-
-Raw generic netlink, many commands in one message: pyroute2 takes 1 to 6 ms for each. /proc/net/ip_vs would
-tell everything in one text, but leaves services out where other namespaces have some too: the kernel counts
-theirs when it goes on after 4 kB, and does not when it finds its place again.
+Uses raw generic netlink, with many commands per batch, because pyroute2 takes 1 to 6 ms per command.
+/proc/net/ip_vs omits services when other namespaces also have some: the kernel counts their entries when it
+continues after 4 kB, but not when it seeks back to its position.
 
 The routes and rules use raw netlink too, because they are on a container's start path.
 """
@@ -59,35 +56,37 @@ _GET_SERVICE, _GET_SERVERS, _SET_CONFIG, _GET_CONFIG = 4, 8, 12, 13
 _HASHED, _FWD_MASK = 0x2, 0x7
 _PROC_IP_VS = Path("/proc/thread-self/net/ip_vs")
 TIMEOUTS = (432_000, 120, 300)
-"""Seconds until a silent connection is forgotten: open TCP as the kernel's own tracking does (IPVS's 15
-minutes break idle connections), TCP that is closing, datagrams."""
+"""Idle timeouts in seconds: established TCP, closing TCP, UDP.
+
+The first matches conntrack's default. IPVS's own 15 minutes would break idle connections.
+"""
 SYSCTLS = {
-    "conntrack": "1",  # the container's own rules (its name server's) track connections: they must agree
-    "conn_reuse_mode": "1",  # who comes from a port used before is balanced anew, not sent to the old server
-    "expire_nodest_conn": "1",  # datagrams to a server that went are balanced anew, not dropped
+    "conntrack": "1",  # must agree with the container's own conntrack-based rules (for DNS)
+    "conn_reuse_mode": "1",  # reschedule a connection from a reused source port
+    "expire_nodest_conn": "1",  # reschedule datagrams for a removed server instead of dropping them
     "expire_quiescent_template": "1",
-    "run_estimation": "0",  # nobody reads rates, and they cost a timer per service
+    "run_estimation": "0",  # rates are unused and cost a timer per service
 }
 _OPTIONAL_SYSCTLS = ("run_estimation",)  # kernels before 5.13 always estimate
 
 
 def load_modules() -> None:
-    """Load what the kernel needs. Raises FabricError where it has no IPVS."""
+    """Load the IPVS kernel modules. Raises NetworkError if IPVS is unavailable."""
     with suppress(NetworkError):
-        _genl_family()  # the kernel loads it by itself when it is asked for: this process may not be allowed to
+        _genl_family()  # triggers autoloading, which works even if this process may not load modules
     program = shutil.which("modprobe", path="/usr/sbin:/sbin:/usr/bin:/bin")
     if program and not _PROC_IP_VS.exists():
         subprocess.run([program, "-a", "ip_vs", "ip_vs_rr"], capture_output=True, check=False)
     if not _PROC_IP_VS.exists():
         raise NetworkError(
-            "the kernel has no IPVS (its modules ip_vs and ip_vs_rr are not there and could not be loaded); "
-            "use --balancer nftables, or a kernel with CONFIG_IP_VS"
+            "the kernel has no IPVS support (cannot load the modules ip_vs and ip_vs_rr): use "
+            "--balancer nftables, or a kernel with CONFIG_IP_VS"
         )
     _genl_family()
 
 
 def is_loaded() -> bool:
-    """Whether the kernel has IPVS at hand; asking it anything else would load it."""
+    """Return whether IPVS is loaded. Unlike a netlink request, this does not trigger autoloading."""
     return _PROC_IP_VS.exists()
 
 
@@ -96,14 +95,17 @@ def _genl_family() -> int:
     with Netlink(netlink.GENERIC) as nl:
         reply = nl.get(_GENL_ID_CTRL, _GET_FAMILY + string(2, "IPVS"), ignore=(errno.ENOENT,))
     if reply is None:
-        raise NetworkError("the kernel has no IPVS")
+        raise NetworkError("the kernel has no IPVS support")
     return int(struct.unpack_from("=H", attributes(reply[4:])[1])[0])
 
 
 def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
-    """Services of ours by mark; those that are expected are among them if they are there. The kernel's list
-    leaves some out while other namespaces change theirs: it finds its place again by counting those, too.
-    Raises FabricError."""
+    """Return our services by mark. Raises NetworkError.
+
+    The kernel's dump can skip services while other namespaces change theirs, because its resume position
+    counts theirs too. Marks in `expected` that are missing from the dump are therefore looked up
+    individually.
+    """
     with Netlink(netlink.GENERIC) as nl:
         listed = map(parse_service, nl.dump(_genl_family(), struct.pack("=BBH", _GET_SERVICE, 1, 0)))
         found = {
@@ -115,7 +117,7 @@ def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
 
 
 def get_services(marks: Iterable[int]) -> dict[int, Service]:
-    """Those of these services that are there, each asked for by itself. Raises FabricError."""
+    """Look up each mark individually and return the services that exist. Raises NetworkError."""
     found = {}
     with Netlink(netlink.GENERIC) as nl:
         for mark in marks:
@@ -133,14 +135,14 @@ def _list_servers(nl: Netlink, mark: int) -> Iterator[tuple[str, RealServer]]:
 
 
 def parse_service(body: bytes) -> tuple[int, bool]:
-    """(mark, whether it takes its servers in turn and does nothing else) out of the kernel's answer."""
+    """Parse a service reply into (mark, whether it is plain round-robin)."""
     attrs = attributes(attributes(body[4:])[1])
     flags = int(struct.unpack_from("=I", attrs[7])[0]) & ~_HASHED
     return read_uint(attrs.get(5)), read_string(attrs[6]) == "rr" and not flags
 
 
 def parse_server(body: bytes, v6: bool) -> tuple[str, RealServer]:
-    """(address, server) out of the kernel's answer."""
+    """Parse a real server reply into (address, server)."""
     attrs = attributes(attributes(body[4:])[2])
     address = str(ipaddress.ip_address(attrs[1] if v6 else attrs[1][:4]))
     method = read_uint(attrs[3]) & _FWD_MASK
@@ -150,14 +152,14 @@ def parse_server(body: bytes, v6: bool) -> tuple[str, RealServer]:
 
 
 def execute(commands: Iterable[Command]) -> int:
-    """Tell the kernel, in this order; how many steps. Raises FabricError."""
+    """Send `commands` in order and return their number. Raises NetworkError."""
     messages = [
         Message(_genl_family(), 0, struct.pack("=BBH", command.kind, 1, 0) + _command_body(command))
         for command in commands
     ]
     if messages:
         with Netlink(netlink.GENERIC) as nl:
-            nl.execute(messages, "a change of IPVS's services")
+            nl.execute(messages, "update IPVS services")
     return len(messages)
 
 
@@ -176,50 +178,53 @@ def _command_body(command: Command) -> bytes:
     if command.server:
         packed = ipaddress.ip_address(command.server).packed
         server = attribute(1, packed + bytes(16 - len(packed))) + attribute(2, bytes(2))
-        # translate the address; no limits
+        # NAT forwarding, no connection thresholds
         server += attribute(3, bytes(4)) + u32(4, command.weight)
         body += nested(2, server + attribute(5, bytes(4)) + attribute(6, bytes(4)))
     return body
 
 
 def add_routing() -> None:
-    """Packets with a mark of ours are routed to this namespace itself. IPVS routes those anew that it sends
-    elsewhere, and only those: without this, one for the namespace's own address would leave by the link to
-    the virtual one. Raises FabricError."""
-    messages = [
-        Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, 1, 1))
-    ]  # IPVS needs a loopback that is up
+    """Route packets with our marks to the loopback. Raises NetworkError.
+
+    IPVS reroutes only the packets that it sends elsewhere. Without this route, a packet for a backend in the
+    same namespace would leave by the link that leads to the VIP.
+    """
+    messages = [Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, 1, 1))]  # IPVS needs the loopback up
     for family in _enabled_families():
-        # type 2 and scope 254: local to this host
+        # type 2 is RTN_LOCAL, scope 254 is RT_SCOPE_HOST
         route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
         messages.append(Message(_NEW_ROUTE, CREATE | REPLACE, route + u32(15, MARK) + u32(4, 1)))
         if _count_rules(family) != 1:
             messages += [Message(_NEW_RULE, CREATE | EXCL, _rule_body(family))]
     with Netlink(netlink.ROUTE) as nl:
-        nl.execute(messages, "the way of packets to IPVS", ignore=(errno.EEXIST,))
+        nl.execute(messages, "add the IPVS routes and routing rules", ignore=(errno.EEXIST,))
 
 
 def has_routing() -> bool:
-    """Whether rules and routes are there: the kernel drops routes where IPv6 is switched off and on."""
+    """Return whether all rules and routes exist. Toggling IPv6 off and on drops its routes."""
     return all(
         _count_rules(family) == 1 and routes.has_local_default(MARK, family) for family in _enabled_families()
     )
 
 
 def has_any_routing() -> bool:
-    """Whether any rule or route is there."""
+    """Return whether any of our rules or routes exists."""
     return any(_count_rules(family) or routes.has_local_default(MARK, family) for family in routes.families())
 
 
 def _enabled_families() -> list[int]:
-    """IP versions that the namespace speaks. The Engine switches IPv6 off in containers whose networks have
-    none, and the kernel then refuses its routes; one that gets it later is mended when it is looked at."""
+    """Return the address families enabled in the namespace.
+
+    The Engine disables IPv6 in containers without an IPv6 network, and the kernel then rejects IPv6 routes.
+    If IPv6 is enabled later, the next drift check leads to a repair.
+    """
     ipv6_disabled = routes.read_sysctl("ipv6/conf/lo/disable_ipv6") != "0"
     return [socket.AF_INET] if ipv6_disabled else [socket.AF_INET, socket.AF_INET6]
 
 
 def clear_routing() -> None:
-    """They go."""
+    """Remove the rules and routes added by `add_routing`."""
     families = [
         socket.AF_INET,
         *([socket.AF_INET6] if routes.read_sysctl("ipv6/conf/lo/disable_ipv6") else []),
@@ -229,7 +234,7 @@ def clear_routing() -> None:
         route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
         messages.append(Message(_DELETE_ROUTE, 0, route + u32(15, MARK) + u32(4, 1)))
     with Netlink(netlink.ROUTE) as nl:
-        nl.execute(messages, "removing the way of packets to IPVS", ignore=(errno.ENOENT, errno.ESRCH))
+        nl.execute(messages, "remove the IPVS routes and routing rules", ignore=(errno.ENOENT, errno.ESRCH))
 
 
 def _rule_body(family: int) -> bytes:
@@ -238,7 +243,7 @@ def _rule_body(family: int) -> bytes:
 
 
 def _count_rules(family: int) -> int:
-    """How many of the rules are ours."""
+    """Return the number of our routing rules for `family`."""
     with Netlink(netlink.ROUTE) as nl:
         replies = nl.dump(_GET_RULE, struct.pack("=B11x", family))
     desired = attributes(_rule_body(family)[12:])
@@ -247,7 +252,7 @@ def _count_rules(family: int) -> int:
 
 
 def configure() -> None:
-    """The namespace's settings and routes. Raises FabricError."""
+    """Set the namespace's IPVS routing, sysctls and timeouts. Raises NetworkError."""
     add_routing()
     for setting, value in SYSCTLS.items():
         if setting not in _OPTIONAL_SYSCTLS or routes.read_sysctl(f"ipv4/vs/{setting}"):
@@ -256,11 +261,11 @@ def configure() -> None:
         body = b"".join(u32(4 + number, value) for number, value in enumerate(TIMEOUTS))
         with Netlink(netlink.GENERIC) as nl:
             message = Message(_genl_family(), 0, struct.pack("=BBH", _SET_CONFIG, 1, 0) + body)
-            nl.execute([message], "IPVS's timeouts")
+            nl.execute([message], "set the IPVS timeouts")
 
 
 def is_configured() -> bool:
-    """Whether the settings are as we make them."""
+    """Return whether the settings made by `configure` are intact."""
     for setting, value in SYSCTLS.items():
         current = routes.read_sysctl(f"ipv4/vs/{setting}")
         if current != value and (current or setting not in _OPTIONAL_SYSCTLS):
@@ -269,7 +274,7 @@ def is_configured() -> bool:
 
 
 def read_timeouts() -> tuple[int, ...]:
-    """Seconds, in the order of TIMEOUTS."""
+    """Return the current timeouts in seconds, in the order of TIMEOUTS."""
     with Netlink(netlink.GENERIC) as nl:
         reply = nl.get(_genl_family(), struct.pack("=BBH", _GET_CONFIG, 1, 0)) or b""
     attrs = attributes(reply[4:])

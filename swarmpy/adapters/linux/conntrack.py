@@ -1,11 +1,8 @@
-"""Tracked flows that must not go on as they do.
+"""Deletion of stale conntrack entries in the calling thread's network namespace.
 
-What belongs here: finding and deleting flows of the thread's namespace. What does not: which ones, and when
-(adapters/nftables/balancer.py, adapters/nftables/mesh.py).
-
-A flow is bound to a backend by its first packet. TCP ends by itself when its backend does; a UDP flow has no
-end as long as somebody sends, so it would be sent for ever to a backend that has gone, or to nowhere when it
-was begun before there was one. The same holds for a TCP connection that nobody answered yet.
+A flow is bound to a backend by its first packet. A TCP connection ends when its backend does, but a UDP flow
+lasts as long as the client keeps sending. It would stay bound to a removed backend, or to none if it started
+before there was one. The same applies to a TCP connection that has had no reply yet.
 
 Uses raw netlink because a dump can hold a hundred thousand flows.
 """
@@ -30,36 +27,42 @@ _STREAM_PROTOCOLS = (b"\x06", b"\x84")
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """A tracked flow: where it was sent, and who answers it."""
+    """A conntrack entry: its original destination (`target`) and the address that replies (`backend`)."""
 
     protocol: int
     source: str
     target: str
     port: int
-    """Of the target; 0 where the protocol has none."""
+    """Original destination port; 0 if the protocol has no ports."""
     backend: str
     backend_port: int
     key: bytes = field(repr=False)
 
 
 def delete_flows(predicate: Callable[[Flow], bool]) -> int:
-    """Delete the flows for which the condition holds, but not lasting ones; how many. Raises FabricError."""
+    """Delete the flows that match `predicate` and return their number.
+
+    TCP and SCTP connections that have seen a reply are never deleted. Raises NetworkError.
+    """
     if routes.read_sysctl("netfilter/nf_conntrack_count") == "0":
-        return 0  # else the kernel looks through the flows of all namespaces to find none
+        return 0  # a dump would scan the flows of all namespaces
     with Netlink(netlink.NETFILTER) as nl:
         deletions: list[Message] = []
-        # of both families: the kernel walks all its flows each time
+        # Dump both families at once: each dump walks the kernel's whole table.
         for reply in nl.dump(_GET, bytes(4)):
             flow = _parse_flow(reply)
             if flow is not None and predicate(flow):
                 deletions.append(Message(_DELETE, 0, flow.key))
-        nl.execute(deletions, "deleting flows to a backend that went", ignore=(errno.ENOENT,))
+        nl.execute(deletions, "delete stale conntrack entries", ignore=(errno.ENOENT,))
         return len(deletions)
 
 
 def _parse_flow(body: bytes) -> Flow | None:
-    """None also for connections that have their own end: they go on as they are. A busy node has a hundred
-    thousand of them, most of which are over already, so no more of them is read than that."""
+    """Parse a conntrack entry. Return None if it is incomplete, or is TCP or SCTP and has seen a reply.
+
+    A busy node has a hundred thousand such connections, mostly closed, so they are skipped before full
+    parsing.
+    """
     attrs = attributes(body[4:])
     if _ORIGINAL not in attrs or _REPLY not in attrs:
         return None
@@ -76,7 +79,7 @@ def _parse_flow(body: bytes) -> Flow | None:
 
 
 def _parse_tuple(data: bytes) -> tuple[int, str, str, int, int]:
-    """(protocol, source, target, target's port, source's port)."""
+    """Return (protocol, source, destination, destination port, source port)."""
     attrs = attributes(data)
     ip_attrs, proto_attrs = attributes(attrs.get(1, b"")), attributes(attrs.get(2, b""))
     source = ip_attrs.get(1) or ip_attrs.get(3) or b""

@@ -1,4 +1,4 @@
-"""The machine's addresses, by netlink. What does not belong here: choosing among them (node/addresses)."""
+"""Lookup of the host's IP addresses."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ SCOPE_GLOBAL = 0
 
 
 def has_address(address: str) -> bool:
-    """Whether the IP address is this machine's. Netlink would list the links of all containers for that; a
-    socket at the address tells it at once (where net.ipv4.ip_nonlocal_bind is set, every address is)."""
+    """Return whether `address` is local to this host.
+
+    Binding a socket is faster than netlink, which would list the links of all containers. With
+    net.ipv4.ip_nonlocal_bind set, every address counts as local.
+    """
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0))
@@ -23,7 +26,7 @@ def has_address(address: str) -> bool:
 
 
 def source_address_for(host: str) -> str:
-    """The IP address of this machine that the other one sees; "" without a route to it. Nothing is sent."""
+    """Return the source address used to reach `host`, or "" if there is no route. Sends no packets."""
     try:
         with socket.socket(_family(host), socket.SOCK_DGRAM) as probe:
             probe.connect((host, 9))
@@ -37,16 +40,16 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def interfaces() -> list[tuple[str, str]]:
-    """(interface, address) of each global unicast address.
+    """Return (interface, address) for each global unicast address.
 
-    Netlink sockets of pyroute2 bring an event loop of their own, which cannot run inside a running one.
+    Runs on a thread because pyroute2 has its own event loop, which cannot start inside a running one.
     """
     with ThreadPoolExecutor(max_workers=1) as pool:
         return pool.submit(_dump_addresses).result()
 
 
 def _dump_addresses() -> list[tuple[str, str]]:
-    with iproute("listing the addresses of this machine") as netlink:
+    with iproute("list the host's addresses") as netlink:
         names = {link["index"]: link.get_attr("IFLA_IFNAME") for link in netlink.get_links()}
         found: list[tuple[str, str]] = []
         for entry in netlink.get_addr(scope=SCOPE_GLOBAL):

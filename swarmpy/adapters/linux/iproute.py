@@ -20,10 +20,9 @@ if TYPE_CHECKING:
 def iproute(operation: str, *, ignore: Collection[int] = ()) -> Generator[IPRoute, None, None]:
     """Open an IPRoute in the calling thread's network namespace, and close it afterwards.
 
-    Call this on a worker thread: IPRoute runs its own event loop, which cannot start inside a running one.
-
-    A rejected request ends the block. Unless its errno is in `ignore`, it raises our NetlinkError, with
-    `what` as the name of the operation. (pyroute2's exception of that name is not an OSError.)
+    Call this on a worker thread: IPRoute runs its own event loop, which cannot start inside a running one. A
+    rejected request ends the block. Unless its errno is in `ignore`, it raises our NetlinkError with the
+    message "cannot `operation`". (pyroute2's exception of that name is not an OSError.)
     """
     import pyroute2  # costs 7 MiB and 0.1 s, so it is loaded on first use
 

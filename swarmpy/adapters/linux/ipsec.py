@@ -1,21 +1,17 @@
-"""ports.Cipher in the Linux kernel: IPsec (ESP with AES-256-GCM, transport mode) for the port of encrypted
-networks.
+"""ports.Ipsec with kernel XFRM: ESP with AES-256-GCM in transport mode, for encrypted networks.
 
-What belongs here: which associations and policies there are, and how they get into the kernel. What does not:
-who the peers are, when secrets change (plan).
+- Encrypted networks have their own UDP port, and policies select on it. No packet marks or firewall rules are
+  needed to encrypt outbound traffic or to drop inbound cleartext.
+- Each peer and direction has one security association (SA) per key in the ring, and a policy that selects the
+  sending SA. A key rotation adds SAs, then updates policies, then removes SAs that were unused for a full
+  rotation period, so packets in flight survive.
+- Below the per-peer policies, two policies block all other traffic to the port, inbound and outbound. Nothing
+  passes without keys or from unknown hosts.
+- Each direction of each peer pair has its own derived key, because senders must not share an AES-GCM key.
+  Sequence numbers restart when a node does. The kernel randomizes the IVs of each new SA, and receivers keep
+  no replay window.
 
-- Encrypted networks have a UDP port of their own, so policies select by that port. Nothing marks packets, and
-  no firewall has to be there for what leaves to be encrypted, or for what comes in the clear to be dropped.
-- For each peer and direction there is an association for every secret of the ring, and a policy that names
-  the one to send with. A turn of the ring adds associations, then changes policies, then removes associations
-  that nobody has used for a whole turn: nothing under way is lost.
-- Under the policies of pairs lie two that block whatever else goes to, or comes for, the port: without
-  secrets, or from strangers, nothing passes.
-- Each direction of each pair has a key of its own, derived from the secret: senders never share a key, which
-  AES-GCM would not forgive. Sequence numbers start again when a node does; the kernel's initialization
-  vectors are drawn anew with each association, and receivers keep no replay window.
-
-Ours is known by its request id, or by its priority where there is none.
+Our SAs are identified by their request ID, and our policies by their priority.
 
 Uses raw netlink because the work is bulk: six security associations and two policies per peer.
 """
@@ -40,16 +36,16 @@ logger = logging.getLogger(__name__)
 
 REQUEST_ID = 0x53574D50
 PEER_PRIORITY, BLOCK_PRIORITY = 0x53570001, 0x53570002
-"""Priorities: the lower number goes first."""
+"""Policy priorities. The lower number takes precedence."""
 DIR_IN, DIR_OUT = 0, 1
-_ACTION_ALLOW, _BLOCK_PRIORITY = 0, 1
+_ACTION_ALLOW, _ACTION_BLOCK = 0, 1
 _ESP, _UDP = 50, 17
 _NEW_SA, _DELETE_SA, _GET_SA = 0x10, 0x11, 0x12
 _DELETE_POLICY, _GET_POLICY, _UPDATE_POLICY = 0x14, 0x15, 0x19
 _XFRMA_TMPL, _XFRMA_ALG_AEAD = 5, 18
 _ALGORITHM = b"rfc4106(gcm(aes))"
 _KEY_BYTES, _ICV_BITS = 36, 128
-"""Bytes of key with its salt, bits of the check value."""
+"""Key length in bytes, including the salt; ICV length in bits."""
 _SELECTOR = struct.Struct("=16s16s2s2s2s2sHBBB3xiI")
 _ASSOCIATION = struct.Struct("=56s16s4sB3x16s64s32s12sIIHBBB7x")
 _POLICY = struct.Struct("=56s64s32sIIBBBB4x")
@@ -59,18 +55,18 @@ _ANY_ALGORITHM = 0xFFFFFFFF
 
 
 class Association(NamedTuple):
-    """One direction of one pair with one secret."""
+    """A security association: one direction of one peer pair, under one key."""
 
     source: bytes
     target: bytes
     spi: bytes
     key: bytes
     params: tuple[int, ...] = (REQUEST_ID, 0, 0, 0, _ICV_BITS)
-    """Request id, mode, replay window, flags, bits of the check value."""
+    """(request ID, mode, replay window, flags, ICV bits)."""
 
 
 class Policy(NamedTuple):
-    """What happens to packets to the port. `spi` is 0 where any will do; `blocks` those of no pair."""
+    """An XFRM policy for packets to `port`. A zero `spi` matches any SA."""
 
     direction: int
     family: int
@@ -79,17 +75,19 @@ class Policy(NamedTuple):
     port: int
     spi: bytes
     params: tuple[int, ...]
-    """Prefixes, protocol, action, priority, request id, mode, protocol and optionality of the pattern."""
+    """Source and destination prefix lengths, protocol, action and priority; then the template's request ID,
+    mode, protocol and optional flag.
+    """
 
 
 class XfrmState(NamedTuple):
-    """Everything of ours in the kernel."""
+    """The SAs and policies that swarmpy manages."""
 
     associations: frozenset[Association]
     policies: frozenset[Policy]
 
     def digest(self) -> str:
-        """Short digest, "" for nothing."""
+        """Return a short digest, or "" if the state is empty."""
         if not self.associations and not self.policies:
             return ""
         text = repr((sorted(self.associations), sorted(self.policies)))
@@ -97,55 +95,55 @@ class XfrmState(NamedTuple):
 
 
 class KernelIpsec:
-    """Encryption between nodes. `host` is the path of the namespace of the node's underlay."""
+    """IPsec between nodes. `host` is the path of the node's underlay network namespace."""
 
     def __init__(self, host: str = PROCESS_NETNS) -> None:
         self._host = host
         self._lock = asyncio.Lock()
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it: an association and policies are made in a namespace made for that."""
+        """Return whether the kernel supports IPsec, by adding SAs and policies in a temporary namespace."""
         table = IpsecTable("192.0.2.1", 4790, ("192.0.2.2",), 1, (IpsecKey(1, bytes(32)),))
         try:
             await asyncio.to_thread(run_in_new_netns, _apply, table)
         except NetworkError as error:
-            logger.info("networks cannot be encrypted here: %s", error)
+            logger.info("IPsec unavailable, encrypted networks are not supported: error=%s", error)
             return False
         return True
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return a digest of the current kernel state."""
         async with self._lock:
             current = await asyncio.to_thread(run_in_netns, self._host, _observe)
         return current.digest()
 
     async def apply(self, table: IpsecTable) -> str:
-        """Make it as the table says."""
+        """Reconcile the kernel state with `table` and return its digest."""
         async with self._lock:
             return await asyncio.to_thread(run_in_netns, self._host, _apply, table)
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove all managed SAs and policies."""
         async with self._lock:
             await asyncio.to_thread(run_in_netns, self._host, _clear)
 
 
-# ---------------------------------------------------------------- what there should be
+# ---------------------------------------------------------------- desired state
 
 
 def desired_state(table: IpsecTable) -> XfrmState:
-    """What the kernel is to hold. Raises FabricError where the table asks for what cannot be."""
+    """Compute the SAs and policies for `table`. Raises NetworkError if the table is invalid."""
     local = _packed(table.local)
     numbers = {secret.number for secret in table.secrets}
     if table.secrets and table.sending not in numbers:
-        raise NetworkError(f"there is no secret number {table.sending} to encrypt with")
+        raise NetworkError(f"cannot encrypt: sending key {table.sending} is not in the key ring")
     associations: set[Association] = set()
     policies = {_block_policy(direction, family, table.port) for direction in (DIR_IN, DIR_OUT)
                 for family in (socket.AF_INET, socket.AF_INET6)}  # fmt: skip
     for peer in table.peers if table.secrets else ():
         remote = _packed(peer)
         if len(remote) != len(local):
-            continue  # no packets go between addresses of two versions
+            continue  # no traffic flows between IPv4 and IPv6 addresses
         for secret in table.secrets:
             outbound, inbound = (
                 _derive_association(secret.key, local, remote),
@@ -159,13 +157,16 @@ def desired_state(table: IpsecTable) -> XfrmState:
 
 
 def _derive_association(secret: bytes, source: bytes, target: bytes) -> Association:
-    """HKDF-Expand (RFC 5869) of two blocks. Two that share a target and, by chance, an index would keep one
-    of them silent until the next turn; with a thousand peers that happens once in a thousand turns."""
+    """Derive an SA's key and SPI with two blocks of HKDF-Expand (RFC 5869).
+
+    If two SAs with the same destination get the same SPI, one of them carries no traffic until the next
+    rotation. With a thousand peers that happens once in a thousand rotations.
+    """
     info = b"swarmpy esp\0" + source + target
     first = hmac.new(secret, info + b"\x01", hashlib.sha256).digest()
     second = hmac.new(secret, first + info + b"\x02", hashlib.sha256).digest()
     key, spi = (first + second)[:_KEY_BYTES], second[8:12]
-    return Association(source, target, bytes([spi[0] | 1]) + spi[1:], key)  # the first 255 are reserved
+    return Association(source, target, bytes([spi[0] | 1]) + spi[1:], key)  # SPIs to 255 are reserved
 
 
 def _peer_policy(direction: int, source: bytes, target: bytes, port: int, spi: bytes) -> Policy:
@@ -183,11 +184,11 @@ def _block_policy(direction: int, family: int, port: int) -> Policy:
         any_address,
         port,
         bytes(4),
-        (0, 0, _UDP, _BLOCK_PRIORITY, BLOCK_PRIORITY, 0, 0, 0, 0),
+        (0, 0, _UDP, _ACTION_BLOCK, BLOCK_PRIORITY, 0, 0, 0, 0),
     )
 
 
-# ---------------------------------------------------------------- what there is
+# ---------------------------------------------------------------- current state
 
 
 def _open_xfrm() -> Netlink:
@@ -195,7 +196,7 @@ def _open_xfrm() -> Netlink:
         return Netlink(XFRM)
     except OSError as error:
         raise NetworkError(
-            f"the kernel has no IPsec ({error.strerror}); load the modules xfrm_user and esp4"
+            f"the kernel has no IPsec support ({error.strerror}): load the modules xfrm_user and esp4"
         ) from None
 
 
@@ -251,7 +252,7 @@ def _parse_policy(body: bytes) -> Policy | None:
     )
 
 
-# ---------------------------------------------------------------- from one to the other
+# ---------------------------------------------------------------- reconciliation
 
 
 def _apply(table: IpsecTable) -> str:
@@ -263,15 +264,15 @@ def _apply(table: IpsecTable) -> str:
         changed = {item for item in stale if (item.target, item.spi) in desired_ids}
         _remove(nl, changed)
         new_associations = sorted(desired.associations - current.associations)
-        # Of two that share a target and an index the first is there: only the other's peer is not heard.
+        # EEXIST is an SPI collision. The first SA wins, and only the second SA's peer is affected.
         nl.execute(
             [_add_sa_message(association) for association in new_associations],
-            "keys (ESP with AES-GCM)",
+            "add IPsec security associations (ESP with AES-GCM)",
             ignore=(errno.EEXIST,),
         )
-        # those that block go first
+        # Install the blocking policies first.
         new_policies = sorted(desired.policies - current.policies, key=lambda item: -item.params[4])
-        nl.execute([_update_policy_message(policy) for policy in new_policies], "policies of encryption")
+        nl.execute([_update_policy_message(policy) for policy in new_policies], "update IPsec policies")
         selectors = {(policy.direction, *_selector_key(policy)) for policy in desired.policies}
         stale_policies = [
             item
@@ -284,7 +285,7 @@ def _apply(table: IpsecTable) -> str:
 
 
 def _clear() -> None:
-    """Links went before, so that nothing leaves in the clear meanwhile."""
+    """Remove all managed state. The caller removes the links first, so that no cleartext is sent."""
     current = _observe()
     if not current.associations and not current.policies:
         return
@@ -297,50 +298,89 @@ def _selector_key(policy: Policy) -> tuple[object, ...]:
 
 
 def _remove(nl: Netlink, entries: Iterable[Association | Policy]) -> None:
-    """Policies of pairs first, so that those that block are there as long as anything is; what is gone
-    already is fine."""
+    """Delete policies and SAs, ignoring missing ones. Blocking policies outlast the per-peer policies."""
     policies = [entry for entry in entries if isinstance(entry, Policy)]
     associations = [entry for entry in entries if isinstance(entry, Association)]
     messages = [
         _delete_policy_message(policy) for policy in sorted(policies, key=lambda item: item.params[4])
     ]
     messages += [_delete_sa_message(association) for association in sorted(associations)]
-    nl.execute(messages, "removing what encrypts", ignore=(errno.ENOENT, errno.ESRCH))
+    nl.execute(
+        messages, "remove IPsec policies and security associations", ignore=(errno.ENOENT, errno.ESRCH)
+    )
 
 
-def _add_sa_message(one: Association) -> Message:
-    family = _family(one.source)
-    aead = _ALGORITHM.ljust(64, b"\0") + struct.pack("=II", len(one.key) * 8, _ICV_BITS) + one.key
-    body = _ASSOCIATION.pack(bytes(56), one.target, one.spi, _ESP, one.source, _NO_LIFETIME_LIMIT, bytes(32), bytes(12),
-                             0, REQUEST_ID, family, 0, 0, 0)  # fmt: skip
+def _add_sa_message(sa: Association) -> Message:
+    family = _family(sa.source)
+    aead = _ALGORITHM.ljust(64, b"\0") + struct.pack("=II", len(sa.key) * 8, _ICV_BITS) + sa.key
+    body = _ASSOCIATION.pack(
+        bytes(56),
+        sa.target,
+        sa.spi,
+        _ESP,
+        sa.source,
+        _NO_LIFETIME_LIMIT,
+        bytes(32),
+        bytes(12),
+        0,
+        REQUEST_ID,
+        family,
+        0,
+        0,
+        0,
+    )
     return Message(_NEW_SA, 0, body + attribute(_XFRMA_ALG_AEAD, aead))
 
 
-def _delete_sa_message(one: Association) -> Message:
-    body = struct.pack("=16s4sHBx", one.target, one.spi, _family(one.target), _ESP)
+def _delete_sa_message(sa: Association) -> Message:
+    body = struct.pack("=16s4sHBx", sa.target, sa.spi, _family(sa.target), _ESP)
     return Message(_DELETE_SA, 0, body)
 
 
-def _pack_selector(one: Policy) -> bytes:
+def _pack_selector(policy: Policy) -> bytes:
     mask = b"\xff\xff"
-    return _SELECTOR.pack(one.target, one.source, one.port.to_bytes(2), mask, bytes(2), bytes(2), one.family,
-                          one.params[1], one.params[0], one.params[2], 0, 0)  # fmt: skip
+    return _SELECTOR.pack(
+        policy.target,
+        policy.source,
+        policy.port.to_bytes(2),
+        mask,
+        bytes(2),
+        bytes(2),
+        policy.family,
+        policy.params[1],
+        policy.params[0],
+        policy.params[2],
+        0,
+        0,
+    )
 
 
-def _update_policy_message(one: Policy) -> Message:
-    _, _, _, action, priority, reqid, mode, kind, optional = one.params
+def _update_policy_message(policy: Policy) -> Message:
+    _, _, _, action, priority, reqid, mode, kind, optional = policy.params
     body = _POLICY.pack(
-        _pack_selector(one), _NO_LIFETIME_LIMIT, bytes(32), priority, 0, one.direction, action, 0, 0
+        _pack_selector(policy), _NO_LIFETIME_LIMIT, bytes(32), priority, 0, policy.direction, action, 0, 0
     )
     if kind:
-        template = _USER_TMPL.pack(one.target, one.spi, kind, one.family, one.source, reqid, mode, 0, optional,
-                                _ANY_ALGORITHM, _ANY_ALGORITHM, _ANY_ALGORITHM)  # fmt: skip
+        template = _USER_TMPL.pack(
+            policy.target,
+            policy.spi,
+            kind,
+            policy.family,
+            policy.source,
+            reqid,
+            mode,
+            0,
+            optional,
+            _ANY_ALGORITHM,
+            _ANY_ALGORITHM,
+            _ANY_ALGORITHM,
+        )
         body += attribute(_XFRMA_TMPL, template)
     return Message(_UPDATE_POLICY, 0, body)
 
 
-def _delete_policy_message(one: Policy) -> Message:
-    return Message(_DELETE_POLICY, 0, _pack_selector(one) + struct.pack("=IB3x", 0, one.direction))
+def _delete_policy_message(policy: Policy) -> Message:
+    return Message(_DELETE_POLICY, 0, _pack_selector(policy) + struct.pack("=IB3x", 0, policy.direction))
 
 
 def _family(raw: bytes) -> int:
@@ -355,4 +395,4 @@ def _packed(address: str) -> bytes:
     try:
         return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
     except OSError:
-        raise NetworkError(f"{address!r} is not an address that packets can be encrypted for") from None
+        raise NetworkError(f"cannot set up IPsec: {address!r} is not a valid IP address") from None

@@ -46,14 +46,14 @@ _RECEIVE_BUFFER = 4 << 20
 _TIMEOUT = 10.0
 """Seconds. Replies are already queued when `send` returns, so this expires only if something is broken."""
 _DUMP_ATTEMPTS = 20
-_READ_OPERATION = "reading the kernel's network tables"
+_READ_OPERATION = "read the kernel's network tables"
 
 
 class NetlinkError(OSError, NetworkError):
     """A netlink request failed.
 
-    Callers can handle it by `errno`, or let it propagate through a port as a FabricError. `strerror` includes
-    the kernel's extended ACK message, if there is one.
+    Callers can handle it by `errno`, or let it propagate through a port as a NetworkError. `strerror`
+    includes the kernel's extended ACK message, if there is one.
     """
 
     def __init__(self, code: int, operation: str, detail: str = "") -> None:
@@ -61,7 +61,7 @@ class NetlinkError(OSError, NetworkError):
         self._operation = operation
 
     def __str__(self) -> str:
-        return f"the kernel refused {self._operation}: {self.strerror}"
+        return f"cannot {self._operation}: {self.strerror}"
 
 
 class Message(NamedTuple):
@@ -193,7 +193,7 @@ class Netlink:
         """Return the bodies of all replies to a dump request.
 
         A dump that a concurrent change interrupts is restarted. If all attempts are interrupted, raise
-        FabricError or, with `best_effort`, return the last result.
+        NetworkError or, with `best_effort`, return the last result.
         """
         for _ in range(_DUMP_ATTEMPTS):
             bodies, consistent = self._dump_once(kind, body, ignore)
@@ -201,19 +201,28 @@ class Netlink:
                 return bodies
         if best_effort:
             return bodies
-        raise NetworkError("the kernel's network tables change faster than they can be read; try again")
+        raise NetworkError(
+            "cannot read the kernel's network tables: concurrent changes interrupted every netlink "
+            "dump; try again"
+        )
 
     def execute(
-        self, messages: Sequence[Message], operation: str = "a request", *, ignore: Collection[int] = ()
+        self,
+        messages: Sequence[Message],
+        operation: str = "complete a netlink request",
+        *,
+        ignore: Collection[int] = (),
     ) -> None:
-        """Send all messages, then raise the first error. `what` names the operation in the error message."""
+        """Send all messages, then raise the first error. Its message starts with "cannot `operation`"."""
         for error in self.bulk(
             [message._replace(flags=message.flags | ACK) for message in messages], operation
         ):
             if error.errno not in ignore:
                 raise error
 
-    def bulk(self, messages: Sequence[Message], operation: str = "a request") -> list[NetlinkError]:
+    def bulk(
+        self, messages: Sequence[Message], operation: str = "complete a netlink request"
+    ) -> list[NetlinkError]:
         """Send all messages in batches, and return the errors of those that the kernel rejected, in order."""
         errors: list[NetlinkError] = []
         for start in range(0, len(messages), _BATCH_SIZE):
@@ -270,4 +279,4 @@ class Netlink:
         try:
             return iter_messages(self._socket.recv(1 << 20))
         except OSError as error:  # ENOBUFS if a reply was dropped; a socket timeout has no errno
-            raise NetlinkError(error.errno or errno.ETIMEDOUT, "reading the kernel's answer") from None
+            raise NetlinkError(error.errno or errno.ETIMEDOUT, "read a netlink reply") from None

@@ -3,10 +3,10 @@
 setns(2) moves only the calling thread, so a thread that enters a namespace must return to its own or exit.
 The main thread runs the event loop and never enters one.
 
-- `inside`, `aside` and `apart` run one function in a namespace: one given by path, one given by file
-  descriptor, or a temporary one.
-- `Spaces` manages named namespaces, which are bind mounts in a directory, as with `ip netns`. `Worker` is the
-  thread on which its methods run.
+- `run_in_netns`, `run_in_netns_fd` and `run_in_new_netns` run one function in a namespace: one given by path,
+  one given by file descriptor, or a temporary one.
+- `NetnsManager` manages named namespaces, which are bind mounts in a directory, as with `ip netns`.
+  `NetnsWorker` is the thread on which its methods run.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ def _libc_call(name: str, *args: int | bytes | None) -> None:
 
 
 def _mount(source: str, target: str, kind: str, flags: int) -> None:
-    _libc_call("mount", source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), None)  # type: ignore[arg-type]  # ctypes takes its own integers too
+    _libc_call("mount", source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), None)  # type: ignore[arg-type]  # ctypes also accepts its own integer types
 
 
 # ---------------------------------------------------------------- running a function in a namespace
 
 
 def run_in_netns(path: str, func: Callable[..., T], *args: Any) -> T:
-    """What `work` returns (or raises) in that namespace. Raises FabricError where there is no such namespace.
+    """Call `func` in the namespace at `path`. Raises NetworkError if the namespace cannot be entered.
 
-    The thread goes there and comes back; the first one, of whose namespace /proc/self speaks and which runs
-    the loop, has another one go. No other work finds itself in a foreign namespace.
+    A worker thread enters the namespace and returns afterwards. The main thread delegates to a temporary
+    thread, because it runs the event loop and /proc/self refers to its namespace.
     """
     if threading.current_thread() is threading.main_thread():
         return _run_in_thread(lambda: _enter(path), func, args)
@@ -64,18 +64,18 @@ def run_in_netns(path: str, func: Callable[..., T], *args: Any) -> T:
             return func(*args)
         finally:
             if _libc.setns(host_ns, _CLONE_NEWNET):
-                os.abort()  # cannot be; but all that this thread did from now on would be done elsewhere
+                os.abort()  # should not happen; the thread would stay in the wrong namespace
     finally:
         os.close(host_ns)
 
 
 def run_in_netns_fd(host_ns: int, job: Callable[[], T]) -> T:
-    """Run `job` on a short-lived thread in the namespace with the file descriptor `home`."""
+    """Run `job` on a short-lived thread in the namespace with the file descriptor `host_ns`."""
     return _run_in_thread(lambda: _libc_call("setns", host_ns, _CLONE_NEWNET), job, ())
 
 
 def run_in_new_netns(func: Callable[..., T], *args: Any) -> T:
-    """What `work` returns in a new, empty namespace, which ends with it."""
+    """Call `func` in a new, empty namespace that is destroyed afterwards."""
     return _run_in_thread(_unshare, func, args)
 
 
@@ -102,12 +102,12 @@ def _enter(path: str) -> None:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:
-        raise NetworkError(f"the network namespace {path} cannot be opened: {error.strerror}") from None
+        raise NetworkError(f"cannot open network namespace {path}: {error.strerror}") from None
     try:
         _libc_call("setns", fd, _CLONE_NEWNET)
     except OSError as error:
         raise NetworkError(
-            f"the network namespace {path} cannot be entered: {error.strerror}; this needs root"
+            f"cannot enter network namespace {path}: {error.strerror}; root is required"
         ) from None
     finally:
         os.close(fd)
@@ -117,16 +117,15 @@ def _unshare() -> None:
     try:
         _libc_call("unshare", _CLONE_NEWNET)
     except OSError as error:
-        raise NetworkError(f"a network namespace cannot be made: {error.strerror}; this needs root") from None
+        raise NetworkError(f"cannot create a network namespace: {error.strerror}; root is required") from None
 
 
 # ---------------------------------------------------------------- named namespaces
 
 
 def mounts_are_slave(directory: str = NETNS_DIR) -> bool:
-    """Whether names that this process gives to namespaces end with it: its mounts follow those of the
-    machine, but are not those."""
-    with suppress(OSError):  # a machine in a container may have such mounts itself, and may not say
+    """Return whether `directory` is on a slave mount, where named namespaces would end with this process."""
+    with suppress(OSError):  # a containerized host may itself have slave mounts, and may deny this check
         if os.path.samefile("/proc/self/ns/mnt", "/proc/1/ns/mnt"):
             return False
     best, fields = "", ""
@@ -140,7 +139,10 @@ def mounts_are_slave(directory: str = NETNS_DIR) -> bool:
 
 
 class NetnsManager:
-    """The namespaces in one folder, seen from a home. For use in a Worker's thread only."""
+    """Named namespaces in one directory. `host_ns` is the namespace that the thread returns to.
+
+    Use only on a NetnsWorker's thread.
+    """
 
     def __init__(self, folder: str, host_ns: str, on_step: Callable[[str], None]) -> None:
         self.directory = Path(folder)
@@ -148,28 +150,28 @@ class NetnsManager:
         self._on_step = on_step
 
     def close(self) -> None:
-        """Let the home go."""
+        """Close the host namespace's descriptor."""
         os.close(self.host_fd)
 
     def path(self, name: str) -> str:
-        """Where the namespace is mounted."""
+        """Return the namespace's mount point."""
         return str(self.directory / name)
 
     def names(self, prefix: str) -> list[str]:
-        """All names with the prefix, also of files on which nothing is mounted."""
+        """Return all names that start with `prefix`, including files with no namespace mounted."""
         with suppress(FileNotFoundError):
             return sorted(name for name in os.listdir(self.directory) if name.startswith(prefix))
         return []
 
     def exists(self, name: str) -> bool:
-        """Whether a namespace has this name."""
+        """Return whether a namespace is mounted under `name`."""
         with suppress(FileNotFoundError):
             return os.stat(self.path(name)).st_dev == os.stat(PROCESS_NETNS).st_dev
         return False
 
     @contextmanager
     def opened(self, name: str) -> Generator[int, None, None]:
-        """A descriptor of the namespace."""
+        """Open the namespace and yield its file descriptor."""
         descriptor = os.open(self.path(name), os.O_RDONLY | os.O_CLOEXEC)
         try:
             yield descriptor
@@ -178,7 +180,7 @@ class NetnsManager:
 
     @contextmanager
     def entered(self, descriptor: int) -> Generator[None, None, None]:
-        """The calling thread is inside, and afterwards at home again."""
+        """Move the calling thread into the namespace, and back to the host namespace afterwards."""
         _libc_call("setns", descriptor, _CLONE_NEWNET)
         try:
             yield
@@ -187,7 +189,7 @@ class NetnsManager:
 
     @contextmanager
     def temporary(self) -> Generator[None, None, None]:
-        """The calling thread is inside a new namespace that has no name and ends when it leaves."""
+        """Move the calling thread into a new, anonymous namespace that is destroyed on exit."""
         _libc_call("unshare", _CLONE_NEWNET)
         try:
             yield
@@ -195,14 +197,16 @@ class NetnsManager:
             self.return_to_host()
 
     def return_to_host(self) -> None:
-        """Enter the home; free where the thread is there already."""
+        """Enter the host namespace, unless the thread is already in it."""
         current, host_ns = os.stat(_THREAD_NETNS), os.fstat(self.host_fd)
         if (current.st_ino, current.st_dev) != (host_ns.st_ino, host_ns.st_dev):
             _libc_call("setns", self.host_fd, _CLONE_NEWNET)
 
     def create(self, name: str, initialize: Callable[[], None]) -> None:
-        """Make a namespace. It gets its name once `furnish` (run inside) is through, so that what has a name
-        always has its identity too."""
+        """Create a namespace and run `initialize` in it before mounting it under `name`.
+
+        A named namespace is therefore always initialized.
+        """
         self._make_shared()
         path = self.path(name)
         with self.temporary():
@@ -217,7 +221,7 @@ class NetnsManager:
                 raise
 
     def _make_shared(self) -> None:
-        """Mounts in the folder are to be seen, and to end, in all mount namespaces: as `ip netns` does it."""
+        """Make the directory a shared mount, as `ip netns` does, so that mounts and unmounts propagate."""
         directory = str(self.directory)
         self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         try:
@@ -227,7 +231,7 @@ class NetnsManager:
             _mount("", directory, "none", _MS_SHARED | _MS_REC)
 
     def delete(self, name: str) -> None:
-        """Take the name away; the namespace ends with its last user. Missing is fine."""
+        """Unmount and remove `name`, if it exists. The namespace is destroyed when its last user exits."""
         path = self.path(name)
         while self.exists(name):
             _libc_call("umount2", path.encode(), _MNT_DETACH)
@@ -237,15 +241,17 @@ class NetnsManager:
 
 
 class NetnsWorker:
-    """One thread for everything that enters namespaces, one job after the other. A thread that could not come
-    home is replaced before anything else is done."""
+    """A single thread that runs namespace jobs in order.
+
+    If the thread cannot return to the host namespace, it is replaced before the next job.
+    """
 
     def __init__(self, namespaces: NetnsManager) -> None:
         self._namespaces = namespaces
         self._pool = _pool()
 
     async def run(self, job: Callable[[], T]) -> T:
-        """The job's result. A cancelled caller leaves the job to end by itself."""
+        """Run `job` and return its result. Cancelling the caller does not interrupt a running job."""
         return await asyncio.get_running_loop().run_in_executor(self._pool, self._run_from_host, job)
 
     def _run_from_host(self, job: Callable[[], T]) -> T:
@@ -261,7 +267,7 @@ class NetnsWorker:
                 raise
 
     def close(self) -> None:
-        """Wait for what is under way and end the thread."""
+        """Wait for pending jobs and stop the thread."""
         self._pool.shutdown()
 
 

@@ -1,10 +1,9 @@
-"""ports.Trials in the Linux kernel: packets of our own making out of a network's namespace.
+"""ports.PathProber: ICMP and DNS probes sent from an overlay network's namespace.
 
-A trial across a network is an echo request, put straight on the VXLAN device in the name of a container of
-this node: it takes the very way of that container's packets, is answered by the other container's kernel, and
-needs nobody's help. The answer is read as it comes out of the VXLAN device. Nothing is remembered by the
-bridge, and a container that gets an echo reply which it has not asked for ignores it.
-What does not belong here: who is asked (plan/network/diagnostics).
+An overlay probe is an echo request written directly to the VXLAN device with a local container's addresses.
+It follows the same path as that container's traffic, and the remote container's kernel answers it without
+help from a daemon. The reply is captured on the VXLAN device. The bridge learns nothing from the request, and
+the local container ignores the unsolicited reply.
 """
 
 from __future__ import annotations
@@ -27,36 +26,36 @@ from swarmpy.adapters.overlay.naming import VXLAN
 from swarmpy.ports import L2Endpoint, NetworkError
 
 _XTABLES_WAIT = "2"
-"""Seconds to wait while somebody else changes the rules."""
+"""Seconds to wait for the xtables lock."""
 _RETRY_INTERVAL = 0.3
-"""Seconds between two attempts."""
+"""Seconds between retransmissions."""
 _ETH_HLEN, _IPV4, _ICMP = 14, 0x0800, 1
 _IP_ICMP_HLEN = 28
 _ETH_P_ALL = 3
 _SO_ATTACH_FILTER = 26
-_ICMP_FILTER = (  # BPF: IPv4 that carries ICMP; a busy network must not drown who listens for four packets
+_ICMP_FILTER = (  # BPF: ICMP over IPv4 only, so that other traffic cannot flood the socket
     (0x28, 0, 0, 12), (0x15, 0, 3, _IPV4), (0x30, 0, 0, 23), (0x15, 0, 1, _ICMP), (0x06, 0, 0, 0xFFFF),
     (0x06, 0, 0, 0),
 )  # fmt: skip
 
 
 class KernelPathProber:
-    """ports.Trials."""
+    """Implements ports.PathProber."""
 
     async def probe_overlay(
         self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
     ) -> frozenset[L2Endpoint]:
-        """Who answers a packet of `size` bytes out of the namespace over its VXLAN device."""
+        """Return the targets that answer a ping of `size` bytes sent over the namespace's VXLAN device."""
         return await _run_probe(_ping, namespace, source, tuple(targets), size, timeout)
 
     async def probe_dns(
         self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
-        """Which of the name servers answer a question for the name."""
+        """Return the DNS servers among `addresses` that answer a query for `name`."""
         return await _run_probe(_query_dns, namespace, tuple(addresses), name, timeout)
 
     async def has_engine_rules(self) -> bool | None:
-        """Whether Docker's chain of translations is there, for iptables of either kind."""
+        """Return whether the DOCKER nat chain exists (legacy or nft iptables), or None if unknown."""
         program = shutil.which("iptables", path=os.defpath + ":/usr/sbin:/sbin")
         if program is None:
             return None
@@ -64,26 +63,28 @@ class KernelPathProber:
             process = await asyncio.create_subprocess_exec(
                 program, "-w", _XTABLES_WAIT, "-t", "nat", "-S", "DOCKER", stdout=DEVNULL, stderr=DEVNULL
             )
-        except OSError:  # no memory, no descriptors
+        except OSError:  # out of memory or file descriptors
             return None
-        return {0: True, 1: False}.get(await process.wait())  # 4: somebody holds the lock
+        return {0: True, 1: False}.get(await process.wait())  # 4: the xtables lock is held
 
     async def mesh_blockers(self) -> Sequence[str]:
-        """By reading the rule set; see adapters/nftables/conflicts.py."""
+        """Return the other firewall chains that block the routing mesh. See
+        adapters/nftables/conflicts.py.
+        """
         try:
             return await asyncio.to_thread(conflicts.find_blocking_chains)
         except (NetworkError, OSError):
             return ()
 
 
-async def _run_probe(func: Callable[..., frozenset], *args: object) -> frozenset:  # type: ignore[type-arg]  # whatever the work returns
+async def _run_probe(func: Callable[..., frozenset], *args: object) -> frozenset:  # type: ignore[type-arg]  # the element type depends on func
     try:
         return await asyncio.to_thread(func, *args)
     except OSError as error:
-        raise NetworkError(f"the network cannot be tried out: {error.strerror or error}") from None
+        raise NetworkError(f"cannot probe the network: {error.strerror or error}") from None
 
 
-# ---------------------------------------------------------------- across
+# ---------------------------------------------------------------- overlay probes
 
 
 def _ping(
@@ -101,7 +102,7 @@ def _ping(
                 next_send = now + _RETRY_INTERVAL
                 for one, frame in frames.items():
                     if one not in responded:
-                        with suppress(OSError):  # a full queue, a link that is down: not answered
+                        with suppress(OSError):  # queue full or link down: counts as no reply
                             tap.send(frame)
             if wait_readable(tap.fileno(), min(next_send, deadline) - time.monotonic()):
                 source = _echo_reply_source(tap.recv(65535), probe_id)
@@ -125,7 +126,7 @@ def _open_packet_socket() -> socket.socket:
 
 
 def build_echo_request(source: L2Endpoint, target: L2Endpoint, probe_id: int, size: int) -> bytes:
-    """The frame of an echo request whose IP packet has `size` bytes."""
+    """Build the Ethernet frame of an echo request whose IP packet is `size` bytes long."""
     ethernet = _mac_bytes(target.mac) + _mac_bytes(source.mac) + struct.pack("!H", _IPV4)
     addresses = socket.inet_aton(source.address) + socket.inet_aton(target.address)
     ip_header = struct.pack("!BBHHHBBH", 0x45, 0, size, 0, 0x4000, 64, _ICMP, 0) + addresses
@@ -135,7 +136,7 @@ def build_echo_request(source: L2Endpoint, target: L2Endpoint, probe_id: int, si
 
 
 def _echo_reply_source(frame: bytes, probe_id: int) -> bytes:
-    """Who answered, b"" for a packet that is no answer to us."""
+    """Return the source address of a reply to our probe, or b"" for any other packet."""
     offset = _ETH_HLEN + (frame[_ETH_HLEN] & 0xF) * 4
     kind, _, _, reply_id = struct.unpack_from("!BBHH", frame.ljust(offset + 6, b"\0"), offset)
     return frame[_ETH_HLEN + 12 : _ETH_HLEN + 16] if kind == 0 and reply_id == probe_id else b""
@@ -153,7 +154,7 @@ def _checksum(data: bytes) -> int:
     return ~total & 0xFFFF
 
 
-# ---------------------------------------------------------------- names
+# ---------------------------------------------------------------- DNS probes
 
 
 def _query_dns(namespace: str, addresses: tuple[str, ...], name: str, timeout: float) -> frozenset[str]:
@@ -174,5 +175,5 @@ def _query_dns(namespace: str, addresses: tuple[str, ...], name: str, timeout: f
                         responded.add(address)
                         break
                     continue
-                time.sleep(_RETRY_INTERVAL / 10)  # refused at once: not as fast as the processor can
+                time.sleep(_RETRY_INTERVAL / 10)  # the error may be immediate: avoid a busy loop
     return frozenset(responded)

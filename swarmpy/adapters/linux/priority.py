@@ -1,8 +1,4 @@
-"""This process's claim on the processor.
-
-What belongs here: asking the kernel for it. What does not: who deserves it (daemon.py); the share of a whole
-unit, which systemd gives (deploy/swarmpy.service).
-"""
+"""CPU scheduling priority of this process. The unit's CPU share is set in deploy/swarmpy.service."""
 
 from __future__ import annotations
 
@@ -14,14 +10,14 @@ AUTOGROUP = Path("/proc/self/autogroup")
 
 
 def set_niceness(niceness: int) -> None:
-    """Run with that niceness, as far as this process may.
+    """Set the niceness of this process, if permitted.
 
-    Most kernels compare processes by their niceness only within a session (sched(7), "The autogroup
-    feature"), and a daemon has one of its own: so that session gets the same one. Not where it belongs to
-    somebody else, whose shell would run before all others, too.
+    Most kernels compare niceness only within a session (sched(7), "The autogroup feature"), so a session
+    leader also sets its autogroup's niceness. An inherited session is left unchanged, because the user's
+    shell would get the same priority.
     """
-    with suppress(PermissionError):  # in a container without CAP_SYS_NICE it does without
+    with suppress(PermissionError):  # e.g. in a container without CAP_SYS_NICE
         os.setpriority(os.PRIO_PROCESS, 0, niceness)
     if os.getsid(0) == os.getpid():
-        with suppress(OSError):  # the kernel has none
+        with suppress(OSError):  # the kernel may have no autogroup support
             AUTOGROUP.write_text(str(niceness))

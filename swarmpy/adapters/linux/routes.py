@@ -1,10 +1,8 @@
-"""Addresses, routes and settings of the thread's namespace.
-
-What belongs here: reading and setting them. What does not: which ones are wanted (adapters/nftables/policy_routing.py, veth.py, adapters/nftables/mesh.py).
+"""Addresses, routes and sysctls of the calling thread's network namespace.
 
 The routing mesh's routes and rule are set with pyroute2. The dumps and `route_body` use raw netlink: they
-handle whole tables, and all but `sent_out` are on a container's start path. `sent_out` runs several times in
-each mesh update.
+handle whole tables, and all but `has_egress_rule` are on a container's start path. `has_egress_rule` runs
+several times in each mesh update.
 """
 
 from __future__ import annotations
@@ -32,16 +30,16 @@ NEW_ROUTE, DELETE_ROUTE, _GET_ROUTE = 24, 25, 26
 _GET_ADDRESS = 22
 _RTM_F_CLONED = 0x200
 _RTN_LOCAL = 2
-"""The kind of routes to this host itself."""
+"""Route type for local delivery."""
 MAIN_TABLE = 254
 _DEFAULT_METRIC6 = 1024
 _GET_RULE = 34
 _EGRESS_TABLE, _EGRESS_PRIORITY = 0x53000000, 20_000
-"""Table and priority of `set_way_out`; see adapters/nftables/policy_routing.py."""
+"""Routing table and rule priority used by `set_egress_route`. See adapters/nftables/policy_routing.py."""
 
 
 class Address(NamedTuple):
-    """An address of a link."""
+    """An IP address on the link with index `link`."""
 
     link: int
     address: str
@@ -49,7 +47,7 @@ class Address(NamedTuple):
 
 
 class Route(NamedTuple):
-    """A route: destination as CIDR ("" for the default one), link, gateway, table, metric, own address."""
+    """A route. `destination` is a CIDR, or "" for the default route; `source` is the preferred source."""
 
     destination: str
     link: int
@@ -60,7 +58,7 @@ class Route(NamedTuple):
 
 
 def addresses() -> list[Address]:
-    """All IPv4 and IPv6 addresses."""
+    """Return all IPv4 and IPv6 addresses."""
     with Netlink(netlink.ROUTE) as nl:
         found = []
         for reply in nl.dump(_GET_ADDRESS, bytes(8)):
@@ -73,7 +71,7 @@ def addresses() -> list[Address]:
 
 
 def link_with_address(address: str) -> str:
-    """Name of the link that has this address, "" for none."""
+    """Return the name of the link that has `address`, or "" if there is none."""
     for item in addresses():
         if item.address == address:
             with suppress(OSError):
@@ -82,7 +80,7 @@ def link_with_address(address: str) -> str:
 
 
 def interface_addresses(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
-    """Each interface's addresses, without those that mean something on one link only; () where it is not."""
+    """Return each interface's addresses, except IPv6 link-local ones. A missing interface maps to ()."""
     links: dict[str, int] = {}
     for name in names:
         with suppress(OSError):
@@ -96,12 +94,12 @@ def interface_addresses(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
 
 
 def families() -> tuple[int, ...]:
-    """IPv4, and IPv6 where the kernel has it."""
+    """Return AF_INET, and AF_INET6 if the kernel supports IPv6."""
     return (socket.AF_INET, socket.AF_INET6) if Path("/proc/sys/net/ipv6").exists() else (socket.AF_INET,)
 
 
 def routes(family: int = socket.AF_INET) -> list[Route]:
-    """All unicast routes of an IP version."""
+    """Return all unicast routes of an address family."""
     with Netlink(netlink.ROUTE) as nl:
         found = []
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", family)):
@@ -111,14 +109,21 @@ def routes(family: int = socket.AF_INET) -> list[Route]:
             attrs = attributes(reply[12:])
             target = attrs.get(1, bytes(4 if family == socket.AF_INET else 16))
             table_id = read_uint(attrs.get(15)) or table
-            found.append(Route(f"{_format_address(target)}/{length}" if length else "", read_uint(attrs.get(4)),
-                               _format_address(attrs.get(5)), table_id, read_uint(attrs.get(6)),
-                               _format_address(attrs.get(7))))  # fmt: skip
+            found.append(
+                Route(
+                    f"{_format_address(target)}/{length}" if length else "",
+                    read_uint(attrs.get(4)),
+                    _format_address(attrs.get(5)),
+                    table_id,
+                    read_uint(attrs.get(6)),
+                    _format_address(attrs.get(7)),
+                )
+            )
         return found
 
 
 def has_local_default(table: int, family: int) -> bool:
-    """Whether a table sends whatever is not known to this host itself."""
+    """Return whether `table` has a default route of type local."""
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", family)):
             route_family, length, _, _, short_table, _, _, kind, _ = struct.unpack_from("=8BI", reply)
@@ -129,26 +134,28 @@ def has_local_default(table: int, family: int) -> bool:
 
 
 def route_body(table: int, gateway: str, link: int, source: str = "") -> bytes:
-    """A default route, as the body of a message. `source` is the address to speak from, "" for any."""
+    """Encode the message body of a default route. `source` is the preferred source address, or "" for any."""
     hop = ipaddress.ip_address(gateway)
     family = socket.AF_INET if hop.version == 4 else socket.AF_INET6
-    # protocol 4 is static, scope 0 the universe, type 1 unicast
+    # protocol 4 is RTPROT_STATIC, scope 0 is RT_SCOPE_UNIVERSE, type 1 is RTN_UNICAST
     head = struct.pack("=8BI", family, 0, 0, 0, table if table < 256 else 0, 4, 0, 1, 0)
     body = head + u32(15, table) + u32(4, link) + attribute(5, hop.packed)
     return body + (attribute(7, ipaddress.ip_address(source).packed) if source else b"")
 
 
 def set_default_route(gateway: str, link: str) -> None:
-    """Make this the default route. Raises FabricError."""
-    _replace_default(MAIN_TABLE, gateway, link, "the default route")
+    """Set the main table's default route. Raises NetworkError."""
+    _replace_default(MAIN_TABLE, gateway, link, "set the default route")
 
 
 def set_egress_route(in_link: str, gateway: str, link: str) -> None:
-    """All that comes by one link, and is not for this host, leaves by another, whatever other routes say.
-    Raises FabricError."""
-    _replace_default(_EGRESS_TABLE, gateway, link, "the way out")
+    """Route all non-local traffic from `in_link` via `gateway` on `link`, overriding the main table.
+
+    Raises NetworkError.
+    """
+    _replace_default(_EGRESS_TABLE, gateway, link, "set the egress route")
     if not has_egress_rule(in_link):
-        with iproute("the rule of the way out") as ip:
+        with iproute("add the egress routing rule") as ip:
             ip.rule("add", iifname=in_link, priority=_EGRESS_PRIORITY, table=_EGRESS_TABLE)
 
 
@@ -167,7 +174,7 @@ def _replace_default(table: int, gateway: str, link: str, operation: str) -> Non
 
 
 def has_egress_rule(in_link: str) -> bool:
-    """Whether there is the rule of `set_way_out`."""
+    """Return whether the rule added by `set_egress_route` exists."""
     with Netlink(netlink.ROUTE) as nl:
         rules = (attributes(item[12:]) for item in nl.dump(_GET_RULE, struct.pack("=B11x", socket.AF_INET)))
         return any(
@@ -177,7 +184,7 @@ def has_egress_rule(in_link: str) -> bool:
 
 
 def read_sysctl(path: str) -> str:
-    """A setting below /proc/sys/net, "" where there is none."""
+    """Read a sysctl below /proc/sys/net. Return "" if it cannot be read."""
     try:
         return (Path("/proc/sys/net") / path).read_text().strip()
     except OSError:
@@ -185,13 +192,13 @@ def read_sysctl(path: str) -> str:
 
 
 def write_sysctl(path: str, value: str) -> None:
-    """Change a setting below /proc/sys/net. Raises FabricError."""
+    """Write a sysctl below /proc/sys/net. Raises NetworkError."""
     if read_sysctl(path) == value:
         return
     try:
         (Path("/proc/sys/net") / path).write_text(value)
     except OSError as error:
-        raise NetworkError(f"the setting net/{path} cannot be set to {value}: {error.strerror}") from None
+        raise NetworkError(f"cannot set sysctl net/{path} to {value}: {error.strerror}") from None
 
 
 def _format_address(payload: bytes | None) -> str:

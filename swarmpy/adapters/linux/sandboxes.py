@@ -1,8 +1,7 @@
-"""Waiting for a container's network namespace: ports.Sandboxes.
+"""ports.SandboxWatcher: wait until a container's network namespace is mounted.
 
-The Engine tells a container's namespace by a path at which it is mounted only later, by a hook between the
-making of the container and its process. The kernel says at once when any mount changes: whoever polls
-/proc/self/mountinfo is woken. What does not belong here: what is done in the namespace then.
+The Engine reports the namespace's path early. A hook mounts the namespace there later, after the container is
+created and before its process starts. Polling /proc/self/mountinfo wakes the watcher on every mount change.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ logger = logging.getLogger(__name__)
 
 MOUNTINFO = "/proc/self/mountinfo"
 RETRY_INTERVAL = 0.5
-"""Seconds between attempts to read them."""
+"""Seconds between attempts to open `MOUNTINFO`."""
 
 
 def is_mounted(path: str) -> bool:
-    """Whether a network namespace can be entered at the path."""
+    """Return whether a network namespace is mounted at `path`."""
     try:
         return os.stat(path).st_dev == os.stat(PROCESS_NETNS).st_dev
     except OSError:
@@ -34,7 +33,7 @@ def is_mounted(path: str) -> bool:
 
 
 class MountWatcher:
-    """One thread that waits for mounts while anybody waits for a namespace."""
+    """Watches mount changes on one thread, which runs only while there are waiters."""
 
     def __init__(self) -> None:
         self._waiters: dict[str, list[tuple[asyncio.AbstractEventLoop, asyncio.Future[None]]]] = {}
@@ -43,7 +42,7 @@ class MountWatcher:
         self._wake_fd = -1
 
     async def wait_for(self, path: str, *, timeout: float) -> bool:
-        """Return True once the namespace can be entered, False after `patience` seconds."""
+        """Return True once the namespace is mounted, or False after `timeout` seconds."""
         if is_mounted(path):
             return True
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -54,7 +53,7 @@ class MountWatcher:
         except TimeoutError:
             pass
         except OSError as error:
-            logger.warning("nobody waits for %s: %s", path, error)
+            logger.warning("cannot wait for network namespace: path=%s error=%s", path, error)
         finally:
             self._remove_waiter(path, future)
         return is_mounted(path)
@@ -65,7 +64,7 @@ class MountWatcher:
             if self._thread is None:
                 self._start_thread()
             else:
-                os.eventfd_write(self._wake_fd, 1)  # it may have looked before we were there
+                os.eventfd_write(self._wake_fd, 1)  # its last check may predate this waiter
 
     def _start_thread(self) -> None:
         self._wake_fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
@@ -74,7 +73,7 @@ class MountWatcher:
             thread.start()
         except RuntimeError as error:
             os.close(self._wake_fd)
-            raise OSError(errno.EAGAIN, "the machine has no thread left for it") from error
+            raise OSError(errno.EAGAIN, "cannot start a thread") from error
         self._thread = thread
 
     def _remove_waiter(self, path: str, future: asyncio.Future[None]) -> None:
@@ -85,14 +84,14 @@ class MountWatcher:
             else:
                 self._waiters.pop(path, None)
             if self._thread is not None and not self._waiters:
-                os.eventfd_write(self._wake_fd, 1)  # nobody waits: the thread ends
+                os.eventfd_write(self._wake_fd, 1)  # no waiters left: let the thread exit
 
     def _watch(self) -> None:
         while True:
             try:
                 return self._poll_mounts()
-            except OSError as error:  # no free descriptor, say: there will be one
-                logger.warning("mounts cannot be watched yet: %s", error)
+            except OSError as error:  # transient, e.g. out of file descriptors
+                logger.warning("cannot watch mounts, retrying: error=%s", error)
                 time.sleep(RETRY_INTERVAL)
 
     def _poll_mounts(self) -> None:
@@ -111,7 +110,7 @@ class MountWatcher:
                     }
                 for waiters in ready.values():
                     for loop, future in waiters:
-                        with suppress(RuntimeError):  # the loop ended: nobody waits there
+                        with suppress(RuntimeError):  # the waiter's loop is closed
                             loop.call_soon_threadsafe(_resolve, future)
                 with self._lock:
                     for path in ready:

@@ -1,10 +1,9 @@
-"""ports.Sockets by /proc: what listens in the network namespace of a process.
+"""ports.Sockets via /proc: the listening TCP ports in a process's network namespace.
 
-/proc/PID/net/tcp and tcp6 show the sockets of the process's namespace: a container's own, or the host's for a
-container on the host network. What listens comes first there (Documentation/networking/proc_net_tcp.rst), so
-reading ends before the connections, of which there may be very many. But for any read the kernel may walk
-through the whole machine's table of them, which takes 5 ms with 24 GiB: none is made without need.
-What does not belong here: when and how often is looked (agent/tasks/readiness).
+/proc/PID/net/tcp and tcp6 list the sockets of the container's namespace, or of the host's for a container on
+the host network. Listeners come first (Documentation/networking/proc_net_tcp.rst), so reading stops before
+the connections, which may be numerous. Any read may still walk the host-wide socket table, which takes 5 ms
+on a host with 24 GiB, so unnecessary reads are avoided.
 """
 
 from __future__ import annotations
@@ -20,20 +19,20 @@ from swarmpy.adapters.linux import routes
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
 _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-"""What this process or machine lacks, which says nothing of the process that is asked about."""
+"""Local resource shortages, which reveal nothing about the inspected process."""
 
 
 class ProcSockets:
-    """ports.Sockets."""
+    """Implements ports.Sockets."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
     ) -> Mapping[int, frozenset[int]]:
-        """Which of the ports have a listener, by process id."""
+        """Return the requested ports that have a listener, by PID."""
         return await asyncio.to_thread(_scan, dict(ports_by_pid))
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
-        """The addresses of this process's namespace."""
+        """Return the addresses of `interfaces` in this process's namespace."""
         return await asyncio.to_thread(routes.interface_addresses, interfaces)
 
 
@@ -44,22 +43,22 @@ def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int
             found[pid] = _listening_ports(pid, ports)
         except OSError as error:
             if error.errno in _RESOURCE_ERRNOS:
-                found[pid] = frozenset()  # else it ended, or we may not look
+                found[pid] = frozenset()  # otherwise the process has exited or access is denied
     return found
 
 
 def _listening_ports(pid: int, ports: frozenset[int]) -> frozenset[int]:
-    """Those of the TCP ports with a listener that others can reach. Raises OSError."""
+    """Return the TCP ports among `ports` that have a non-loopback listener. Raises OSError."""
     missing = set(ports)
     for table in TABLES:
         try:
             with open(f"/proc/{pid}/net/{table}", "rb") as lines:
                 if missing:
-                    next(lines, b"")  # the headings
+                    next(lines, b"")  # header line
                     missing.difference_update(_parse_listeners(lines))
         except FileNotFoundError:
             if table == TABLES[0]:
-                raise  # no process; else a kernel without IPv6
+                raise  # the process is gone; a missing tcp6 only means no IPv6
     return ports - missing
 
 
@@ -74,7 +73,7 @@ def _parse_listeners(lines: Iterator[bytes]) -> Iterator[int]:
 
 
 def _is_loopback(text: bytes) -> bool:
-    """Whether an address of the table, 32-bit words in the machine's own byte order, is the loopback's."""
+    """Return whether a /proc address (hex 32-bit words in host byte order) is a loopback address."""
     words = (int(text[at : at + 8], 16) for at in range(0, len(text), 8))
     address: IPv4Address | IPv6Address | None = ip_address(
         b"".join(struct.pack("=I", word) for word in words)

@@ -30,11 +30,11 @@ _DETACH = 2
 _libc = ctypes.CDLL(None, use_errno=True)
 
 ProtocolFactory = Callable[[str], asyncio.BaseProtocol]
-"""Returns the protocol for a new connection to a socket with that access."""
+"""Returns the protocol for a new connection, given the socket's access level."""
 
 
 class TmpfsMounts:
-    """The full API's socket gets the owner and mode of `engine_socket`, which it stands in for."""
+    """Implements ports.TaskMounts. A full-access API socket gets the owner and mode of `engine_socket`."""
 
     def __init__(self, node_id: str, accept: ProtocolFactory, engine_socket: str, root: Path = ROOT) -> None:
         self._root, self._directory = root, root / node_id
@@ -43,7 +43,7 @@ class TmpfsMounts:
         self._servers: dict[str, asyncio.AbstractServer] = {}
 
     async def restore(self) -> None:
-        """Cover each old socket with a new one."""
+        """Mount a new socket over each socket left by the previous daemon."""
         with suppress(FileNotFoundError):
             self._tasks = {entry.name for entry in self._directory.iterdir()}
         for task_id in sorted(self._tasks):
@@ -60,7 +60,9 @@ class TmpfsMounts:
                     logger.warning("cannot restore a task's API socket: task=%s error=%s", task_id, error)
 
     async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
-        """Make what is missing. Writes to a tmpfs do not block, so none of this needs a thread."""
+        """Create the task's missing files and socket. Writes to a tmpfs do not block, so no thread is
+        needed.
+        """
         directory = self._make_directory(task_id)
         paths = [directory / str(number) for number in range(len(mounts.files))]
         for path, file in zip(paths, mounts.files, strict=True):
@@ -77,7 +79,7 @@ class TmpfsMounts:
         return MountSources(tuple(map(str, paths)), str(base))
 
     async def retain(self, task_ids: Set[str]) -> None:
-        """Unmount and delete."""
+        """Unmount and delete the files of all tasks not in `task_ids`."""
         for task_id in sorted(self._tasks - task_ids):
             self._tasks.discard(task_id)
             try:
@@ -97,14 +99,14 @@ class TmpfsMounts:
         self._root.mkdir(mode=0o700, exist_ok=True)
         if not self._root.is_mount():
             _mount("tmpfs", self._root, "tmpfs", _NOSUID | _NODEV, "mode=700")
-            _mount("none", self._root, "none", _PRIVATE)  # or the sockets' mounts would be its peers
+            _mount("none", self._root, "none", _PRIVATE)  # keep the socket mounts out of its peer group
         self._tasks.add(task_id)
         directory = self._directory / task_id
         directory.mkdir(parents=True, exist_ok=True)
         return directory
 
     def _socket_paths(self, task_id: str, access: str) -> tuple[Path, Path]:
-        """The socket that the container binds, and the one that a later daemon mounts on it."""
+        """Return the path that the container binds, and the path of the socket later mounted over it."""
         return self._directory / task_id / f"{access}.sock", self._directory / task_id / f"{access}.next"
 
     async def _listen(self, task_id: str, access: str, path: Path) -> None:
@@ -128,8 +130,11 @@ class TmpfsMounts:
 
 
 def _bind(listener: socket.socket, path: Path, owner_stat: os.stat_result | None) -> None:
-    """Bind with the owner and mode of `like`, or for everyone. The socket gets another name first: an event
-    loop may unlink its server's path on close, and the next daemon can only mount on a file that is there."""
+    """Bind with the owner and mode of `owner_stat`, or world-writable if it is None.
+
+    The socket is bound under a temporary name and renamed: an event loop may unlink its server's path on
+    close, and the next daemon needs the file as a mount point.
+    """
     temporary = path.with_name("new")
     temporary.unlink(missing_ok=True)
     listener.bind(str(temporary))

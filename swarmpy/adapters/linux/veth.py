@@ -1,7 +1,6 @@
-"""The pair of links between the host and the ingress namespace.
+"""The veth pair between the host and the ingress namespace, and its exceptions in Docker's iptables rules.
 
-What belongs here: making, finding and removing it, and what Docker's own rules must let pass. What does not:
-our rules (adapters/nftables/mesh_rules.py). The host's end carries the network's id as its alias: by that it is found again.
+The host end is identified by its alias, which contains the network ID.
 
 Changes use pyroute2, except for creating the veth pair and setting its alias, which must be one batch. `link`
 uses raw netlink: it runs many times in each mesh update, which a started task waits for to receive traffic.
@@ -44,17 +43,18 @@ _UP, _NODAD = 1, 2
 _IFLA_ADDRESS = 1
 _ALIAS_PREFIX = "swarmpy mesh "
 _IFLA_GROUP, _RESTRICTED_GROUP = 27, 0x5377
-"""The attribute of a link's group, and the group that says what `shut` tells."""
+"""The link group attribute, and the group that `mark_forwarding_restricted` sets."""
 _CANDIDATE_SUBNETS = ("172.30.0.0/30", "172.31.255.252/30", "10.255.255.252/30", "192.168.255.252/30",
            "100.127.255.252/30", "198.19.255.252/30")  # fmt: skip
 _FORWARD, _DOCKER_USER = "FORWARD", "DOCKER-USER"
 _XTABLES_WAIT = "2"
-"""Seconds to wait while somebody else changes the rules: he may hang, and all of the node's network waits.
-What could not be seen or done then is looked for again soon."""
+"""Seconds to wait for the xtables lock. Short, because a hung holder would stall all of the node's network
+updates. A failed check or change is retried soon.
+"""
 
 
 class Link(NamedTuple):
-    """A link of the thread's namespace."""
+    """A link in the calling thread's namespace. `number` is its interface index."""
 
     number: int
     up: bool
@@ -64,7 +64,7 @@ class Link(NamedTuple):
 
 
 def link(name: str) -> Link | None:
-    """The link of this name, None where there is none."""
+    """Return the link called `name`, or None."""
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_LINK, bytes(16)):
             attrs = attributes(reply[16:])
@@ -77,29 +77,33 @@ def link(name: str) -> Link | None:
 
 
 def ingress_network_id() -> str:
-    """The network to which the host's end leads, "" for no pair of ours. In the host's namespace."""
+    """Return the network ID in the host end's alias, or "" if there is none. Call in the host namespace."""
     outer = link(OUTER)
     return outer.alias.removeprefix(_ALIAS_PREFIX) if outer and outer.alias.startswith(_ALIAS_PREFIX) else ""
 
 
 def is_forwarding_restricted() -> bool:
-    """Whether the host forwarded nothing over IPv6 before it had to for the mesh, as noted by `note_shut`."""
+    """Return whether IPv6 forwarding was off before the mesh enabled it. See `mark_forwarding_restricted`."""
     outer = link(OUTER)
     return bool(ingress_network_id()) and outer is not None and outer.group == _RESTRICTED_GROUP
 
 
 def mark_forwarding_restricted() -> None:
-    """Note that at the host's end of the pair, by its group: no flush of rules takes it away, and it ends
-    with the mesh. Raises FabricError."""
+    """Record in the host end's link group that IPv6 forwarding was off.
+
+    The group survives a ruleset flush and disappears with the mesh. Raises NetworkError.
+    """
     outer = link(OUTER)
     if outer is not None and outer.group != _RESTRICTED_GROUP:
-        with iproute(f"the group of {OUTER}") as ip:
+        with iproute(f"set the link group of {OUTER}") as ip:
             ip.link("set", index=outer.number, group=_RESTRICTED_GROUP)
 
 
 def ensure(network_id: str, netns_path: str, with_ipv6: bool) -> VethPair:
-    """Make the pair, or mend it; with IPv6 where `six`. In the host's namespace; `space` is the ingress
-    namespace. Raises FabricError."""
+    """Create or repair the veth pair to the ingress namespace at `netns_path`.
+
+    Call in the host namespace. Raises NetworkError.
+    """
     pair = _ensure(network_id, netns_path)
     if not with_ipv6:
         return pair
@@ -110,15 +114,18 @@ def ensure(network_id: str, netns_path: str, with_ipv6: bool) -> VethPair:
 
 
 def _ipv6_addresses(network_id: str) -> tuple[str, str]:
-    """Two addresses of a unique local prefix of the pair's own (RFC 4193), the same on all nodes."""
+    """Derive the pair's two addresses in a unique local prefix (RFC 4193). They are the same on all nodes."""
     digest = hashlib.sha1(f"pair {network_id}".encode(), usedforsecurity=False).digest()
     base = (0xFD << 120) | (int.from_bytes(digest[-5:]) << 80)
     return str(ipaddress.IPv6Address(base + 1)), str(ipaddress.IPv6Address(base + 2))
 
 
 def add_link_local(name: str) -> None:
-    """Give a link its link-local address (RFC 4291, of its MAC): who forwards over IPv6 asks by that one for
-    his neighbours, and links of networks have none of themselves. Raises FabricError."""
+    """Add the link-local address derived from the link's MAC (RFC 4291).
+
+    IPv6 forwarding needs it for neighbor discovery, and links in overlay namespaces do not get one
+    automatically. Raises NetworkError.
+    """
     device = link(name)
     if device is None:
         return
@@ -132,7 +139,7 @@ def add_link_local(name: str) -> None:
 def _ensure(network_id: str, netns_path: str) -> VethPair:
     existing = link(OUTER)
     if existing and not existing.alias.startswith(_ALIAS_PREFIX):
-        raise NetworkError(f"a link named {OUTER} is there already, and is not ours; rename or remove it")
+        raise NetworkError(f"link {OUTER} already exists and is not managed by swarmpy: rename or remove it")
     pair = _existing_pair(existing.number) if existing and ingress_network_id() == network_id else None
     if pair and run_in_netns(netns_path, _inner_has_address, pair.inner):
         run_in_netns(netns_path, _bring_up, INNER, pair.inner)
@@ -149,10 +156,10 @@ def _ensure(network_id: str, netns_path: str) -> VethPair:
         # udev replaces a MAC address that the kernel chose (MACAddressPolicy=persistent), which is drift.
         mac = attribute(_IFLA_ADDRESS, b"\x02" + os.urandom(5))
         alias = attribute(20, (_ALIAS_PREFIX + network_id).encode())
-        # Sent at once, as no death comes between the two then: a pair without its alias is nobody's for ever.
+        # One batch, so that a crash cannot leave a pair without its alias, which would never be cleaned up.
         messages = [Message(_NEW_LINK, CREATE | EXCL, body + mac + info), Message(_NEW_LINK, 0, body + alias)]
         with Netlink(netlink.ROUTE) as nl:
-            nl.execute(messages, "the links to the ingress network")
+            nl.execute(messages, "create the veth pair to the ingress network")
     finally:
         os.close(fd)
     run_in_netns(netns_path, _bring_up, INNER, inner)
@@ -174,7 +181,7 @@ def _inner_has_address(address: str) -> bool:
 
 
 def _used_subnets() -> list[ipaddress.IPv4Network]:
-    """What addresses and routes of the namespace cover already."""
+    """Return the IPv4 subnets covered by the namespace's addresses and routes."""
     covered = [ipaddress.IPv4Network((address.address, address.prefix), strict=False)
                for address in routes.addresses() if ":" not in address.address]  # fmt: skip
     return covered + [ipaddress.IPv4Network(route.destination, strict=False)
@@ -188,8 +195,8 @@ def _pick_subnet(inner: Iterable[ipaddress.IPv4Network]) -> ipaddress.IPv4Networ
         if not any(subnet.overlaps(other) for other in taken):
             return subnet
     raise NetworkError(
-        "this machine uses all of the small networks that could lead to the ingress network: "
-        f"{', '.join(_CANDIDATE_SUBNETS)}; free one of them"
+        f"no free subnet for the veth pair to the ingress network: {', '.join(_CANDIDATE_SUBNETS)} are "
+        "all in use on this host; free one of them"
     )
 
 
@@ -201,7 +208,7 @@ def _bring_up(name: str, address: str) -> None:
     current = link(name)
     if current and current.up and routes.Address(index, address, length) in routes.addresses():
         return  # the usual case in a mesh update, and cheaper to check than to set again
-    operation = f"the address {address} of {name}"
+    operation = f"configure {name} with address {address}"
     with iproute(operation, ignore=(errno.EEXIST,)) as ip:
         ip.addr("add", index=index, address=address, prefixlen=length, flags=flags)
     with iproute(operation) as ip:
@@ -209,25 +216,27 @@ def _bring_up(name: str, address: str) -> None:
 
 
 def remove() -> None:
-    """Remove the pair, if it is ours. In the host's namespace."""
+    """Remove the veth pair if swarmpy manages it. Call in the host namespace."""
     outer = link(OUTER)
     if outer is None or not outer.alias.startswith(_ALIAS_PREFIX):
         return
-    with iproute("removing links", ignore=(errno.ENODEV,)) as ip:
+    with iproute("remove the veth pair to the ingress network", ignore=(errno.ENODEV,)) as ip:
         ip.link("del", index=outer.number)
 
 
-# ---------------------------------------------------------------- Docker's filter
+# ---------------------------------------------------------------- Docker's iptables rules
 
 
 def missing_accept_commands(*, legacy_only: bool = False) -> list[list[str]]:
-    """Commands by which the filter lets the mesh pass, [] where it does or filters nothing.
+    """Return the iptables commands needed to let mesh traffic through the FORWARD chain, if any.
 
-    Docker drops what is forwarded between links that are not its own, and an accept in another table cannot
-    undo a drop. So our exceptions follow the jump to DOCKER-USER, as Docker's own do: what the administrator
-    refuses there is refused. Without that jump (the Engine uses nftables, or is rewriting the chain just now)
-    they come last, ahead of the policy only.
-    `untold`: look only at chains that are not nftables', of whose changes the kernel tells nobody."""
+    Docker drops traffic forwarded between links that it does not own, and an accept in another table cannot
+    undo a drop. Our exceptions follow the jump to DOCKER-USER, as Docker's do, so the administrator's rules
+    there still apply. Without that jump (the Engine uses nftables, or is rewriting the chain) they are
+    appended, ahead of only the policy.
+
+    With `legacy_only`, check only legacy iptables, whose changes produce no netlink notifications.
+    """
     commands: list[list[str]] = []
     for program in _iptables_binaries(legacy_only=legacy_only):
         rules = _list_rules(program, _FORWARD)
@@ -241,7 +250,7 @@ def missing_accept_commands(*, legacy_only: bool = False) -> list[list[str]]:
         missing = [rule for rule in _accept_rules() if rule not in rules[len(before) :]]
         if not missing:
             continue
-        # A former version had them at the top of the chain for users, past all rules of the administrator.
+        # Older versions put the rules at the top of DOCKER-USER, bypassing the administrator's rules.
         stale = [rule for rule in _accept_rules(_DOCKER_USER) if rule in _list_rules(program, _DOCKER_USER)]
         stale += [rule for rule in _accept_rules() if rule in before]
         position = len(before) + 2 - sum(rule in before for rule in _accept_rules())
@@ -254,15 +263,15 @@ def missing_accept_commands(*, legacy_only: bool = False) -> list[list[str]]:
 
 
 def add_accept_rules(*, legacy_only: bool) -> None:
-    """Add what the filter lacks; `untold` as in `docker_lacks`. Raises FabricError."""
+    """Run the commands from `missing_accept_commands`. Raises NetworkError."""
     for command in missing_accept_commands(legacy_only=legacy_only):
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         if result.returncode:
-            raise NetworkError(f"iptables refused the rule for the routing mesh: {result.stderr.strip()}")
+            raise NetworkError(f"iptables rejected the routing mesh rule: {result.stderr.strip()}")
 
 
 def remove_accept_rules() -> None:
-    """Take our rules out of the filter; missing is fine, and so is that the links went before."""
+    """Remove our iptables rules. The rules and the links may already be gone."""
     for program in _iptables_binaries(all_families=True):
         for rule in (*_accept_rules(), *_accept_rules(_DOCKER_USER)):
             subprocess.run(
@@ -271,7 +280,7 @@ def remove_accept_rules() -> None:
 
 
 def _list_rules(program: str, chain: str) -> list[str]:
-    """The rules of a chain in order, after its policy if that drops; [] where there is none."""
+    """Return a chain's rules in order, preceded by its policy if that is DROP; [] for a missing chain."""
     result = subprocess.run(
         [program, "-w", _XTABLES_WAIT, "-S", chain], capture_output=True, text=True, check=False
     )
@@ -279,7 +288,10 @@ def _list_rules(program: str, chain: str) -> list[str]:
 
 
 def _iptables_binaries(*, legacy_only: bool = False, all_families: bool = False) -> list[str]:
-    """Unless `every`, the one for IPv6 only where the mesh has that: it takes a while to ask."""
+    """Return the iptables programs to run.
+
+    Each run is slow, so ip6tables is included only if the mesh uses IPv6 or `all_families` is set.
+    """
     paths = [shutil.which(name, path=os.defpath + ":/usr/sbin:/sbin") for name in ("iptables", "ip6tables")]
     usable = [path for path in paths if path and not (legacy_only and "-nft-" in os.path.realpath(path))]
     if all_families or (paths[1] in usable and host_ipv6.is_mesh_enabled()):

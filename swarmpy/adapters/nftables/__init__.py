@@ -1,7 +1,6 @@
-"""Virtual addresses, the routing mesh and the guard of the VXLAN ports with nftables.
+"""VIP load balancing, the routing mesh and the VXLAN firewall, implemented with nftables.
 
-What belongs here: rule sets, and how they get into the kernel and are checked there. What does not: which
-services there are, and who serves them (plan, agent).
+This package renders rulesets, loads them into the kernel and detects drift.
 """
 
 from __future__ import annotations

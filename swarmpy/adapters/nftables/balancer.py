@@ -1,6 +1,6 @@
-"""ports.Balancer with nftables. See balancer_rules.py for the rules, fingerprint.py for how changes by others are noticed.
+"""ports.Balancer with nftables: full and incremental updates of a sandbox's ruleset.
 
-What belongs here: which part of a table is written, in which order. What does not: the text.
+See balancer_rules.py for the rules and fingerprint.py for drift detection.
 """
 
 from __future__ import annotations
@@ -52,8 +52,10 @@ logger = logging.getLogger(__name__)
 
 
 class NftBalancer:
-    """Virtual addresses by nftables, in the namespaces of those who use them. `run` carries out a transaction
-    of nft commands in the thread's namespace."""
+    """Client-side VIP load balancing with nftables, in each container's namespace.
+
+    `run` executes nft commands as one transaction in the calling thread's namespace.
+    """
 
     name = "nftables"
 
@@ -61,49 +63,57 @@ class NftBalancer:
         self._run = run
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
-        """Saves reading what nobody changed; the kernel is asked whether it still holds."""
+        """By sandbox. Avoids reading an unchanged ruleset; checked against the kernel before use."""
         self._cache = ObservationCache()
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it: every kind of rule is loaded, those of the routing mesh too, in a
-        namespace made for that. What is missing is said in the log."""
+        """Return whether the kernel supports every kind of rule needed, including the routing mesh's.
+
+        The rules are loaded in a temporary namespace. A failure is logged.
+        """
         try:
             await asyncio.to_thread(run_in_new_netns, self._load_probe_rules)
         except NetworkError as error:
-            logger.warning("connections to services cannot be balanced with nftables here: %s", error)
+            logger.warning("nftables load balancing unavailable: error=%s", error)
             return False
         return True
 
     def _load_probe_rules(self) -> None:
         pair = mesh_rules.VethPair("192.0.2.9", "192.0.2.10", "2001:db8::9", "2001:db8::a")
-        path = balancer_rules.ReturnPath("ingress", _PROBE_TABLE.ingress_address, "192.0.2.7", _PROBE_TABLE.ingress_address6,
-                         "2001:db8::7", "2001:db8::6")  # fmt: skip
+        path = balancer_rules.ReturnPath(
+            "ingress",
+            _PROBE_TABLE.ingress_address,
+            "192.0.2.7",
+            _PROBE_TABLE.ingress_address6,
+            "2001:db8::7",
+            "2001:db8::6",
+        )
         self._run(balancer_rules.render_full(_PROBE_TABLE, path, ""))
         self._run(mesh_rules.render_full(_PROBE_MESH, pair, "br0"))
         self._run(mesh_rules.render_host_full(_PROBE_MESH.hosts, pair, restricted=True))
 
     async def observe(self, sandbox: str) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the digest of the table applied to `sandbox`, or "" if there is none or it has drifted."""
         if cached := self._cache.lookup(sandbox):
             return cached
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
             return await worker_thread.run(
-                f"the balancer of {sandbox}", run_in_netns, sandbox, self._observe, sandbox
+                f"the load balancer in {sandbox}", run_in_netns, sandbox, self._observe, sandbox
             )
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        """Make the sandbox as the table says."""
+        """Reconcile `sandbox` with `table` and return the table's digest."""
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
-            operation = f"the balancer of {sandbox}"
+            operation = f"the load balancer in {sandbox}"
             return await worker_thread.run(
                 operation, run_in_netns, sandbox, self._apply, sandbox, table, before
             )
 
     async def clear(self, sandbox: str) -> None:
-        """Remove everything of ours from the sandbox."""
+        """Remove all managed rules and routes from `sandbox`."""
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
             if await asyncio.to_thread(os.path.exists, sandbox):
-                await worker_thread.run(f"the balancer of {sandbox}", run_in_netns, sandbox, self._clear)
+                await worker_thread.run(f"the load balancer in {sandbox}", run_in_netns, sandbox, self._clear)
             self._fingerprints.pop(sandbox, None)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
@@ -121,11 +131,14 @@ class NftBalancer:
             self._run(current.delete_commands(balancer_rules.TABLE) + text)
         _delete_stale_flows(table, known)
         if len(self._fingerprints) >= _MAX_CACHED:
-            self._fingerprints.clear()  # of sandboxes that ended without being cleared, mostly
+            self._fingerprints.clear()  # most entries are for sandboxes that ended without `clear`
         self._fingerprints[sandbox] = (
-            fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest) if known is None
-            else fingerprint.write_provisional(_TABLE, balancer_rules.chain_names(table, path), label, env_digest)
-        )  # fmt: skip
+            fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest)
+            if known is None
+            else fingerprint.write_provisional(
+                _TABLE, balancer_rules.chain_names(table, path), label, env_digest
+            )
+        )
         return label
 
     def _read_fingerprint(self, sandbox: str) -> fingerprint.Fingerprint:
@@ -157,7 +170,7 @@ class NftBalancer:
 def _known_backends(
     current: fingerprint.Fingerprint, before: SandboxTable | None
 ) -> Mapping[str, tuple[str, ...] | None] | None:
-    """Backends by virtual address as the kernel has them. None where its rule set was changed by others."""
+    """Return the installed backends by VIP (None if unknown), or None if the ruleset must be replaced."""
     if not current.label or balancer_rules.IPVS_MARK_CHAIN in current.chains:
         return None
     if before is not None and balancer_rules.digest(before) == current.label:
@@ -168,7 +181,10 @@ def _known_backends(
 def _return_rules_changed(
     current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None, env_digest: str
 ) -> bool:
-    """Whether the rules of returns are to be written anew (or away). `about`: what is true around them."""
+    """Return whether the return path rules must be rewritten or removed.
+
+    `env_digest` is the digest of the current policy routing state.
+    """
     if not table.returns and "back_zone" not in current.chains:
         return False
     if before is None or balancer_rules.digest(before) != current.label:
@@ -179,11 +195,16 @@ def _return_rules_changed(
 
 
 def _delete_stale_flows(table: SandboxTable, known: Mapping[str, tuple[str, ...] | None] | None) -> None:
-    """End flows that are not where the table says, of services that are new or have lost backends."""
+    """Delete flows that go to no current backend, for services that are new, removed or have lost
+    backends.
+    """
     desired: dict[str, tuple[str, ...]] = {service.vip: service.backends for service in table.services}
     current = known or {}
-    changed = {vip: backends for vip, backends in desired.items()
-               if current.get(vip) != backends and not set(current.get(vip) or ("",)) <= set(backends)}  # fmt: skip
+    changed = {
+        vip: backends
+        for vip, backends in desired.items()
+        if current.get(vip) != backends and not set(current.get(vip) or ("",)) <= set(backends)
+    }
     changed.update({vip: () for vip in known or () if vip not in desired})
     if changed:
         normalized = {
@@ -196,5 +217,5 @@ def _delete_stale_flows(table: SandboxTable, known: Mapping[str, tuple[str, ...]
 
 
 def _normalize(address: str) -> str:
-    """An address as flows have it: IPv6 has many ways to write one."""
+    """Return the canonical form of an address, as in `Flow`. An IPv6 address has many spellings."""
     return str(ipaddress.ip_address(address))

@@ -1,11 +1,8 @@
-"""The rule set of a container's namespace, as text of nft commands. Pure.
+"""Rendering of a container namespace's load balancing ruleset as nft commands. Pure.
 
-What belongs here: what is written for which table. What does not: running it (libnftables.py), the routing mesh's
-rule sets (mesh_rules.py).
-
-A service's chain keeps its name as long as the service exists: its rules are changed inside, so that whoever
-connects meets either the old ones or the new. Its name is made of the virtual address, so that what is in the
-kernel tells what there is to remove.
+A service's chain keeps its name for the life of the service. Its rules are replaced in place, so a new
+connection sees either the old rules or the new ones. The name encodes the VIP, so the kernel's chain list is
+enough to find what to remove.
 """
 
 from __future__ import annotations
@@ -22,12 +19,12 @@ from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 TABLE = "inet swarmpy"
 MAPS = ("vip4", "vip6")
 IPVS_MARK_CHAIN = "marking"
-"""The chain that tells a rule set for IPVS from one of ours: another table's rules in the same place."""
+"""Only the IPVS balancer's ruleset has this chain. Both balancers use the same table name."""
 MARK = 0x53000000
-"""Marks and routing tables of ours are this plus the number of a node."""
+"""Base of our packet marks and routing table IDs. The ingress node's number is added to it."""
 MARK_MASK = 0xFF000000
 MAX_ZONE = 0xFFFF
-"""A connection tracking zone has 16 bits."""
+"""Conntrack zones are 16 bits wide."""
 ADDRESS_RE = re.compile(r"[0-9.]+|[0-9a-f:]+(?:[0-9.]+)?")
 MAC_RE = re.compile(r"(?:[0-9a-f]{2}:){5}[0-9a-f]{2}")
 LINK_RE = re.compile(r"[A-Za-z0-9_.@-]{1,15}")
@@ -43,9 +40,12 @@ _RETURN_CHAINS = {
 
 @dataclass(frozen=True, slots=True)
 class ReturnPath:
-    """Links of a sandbox on the ingress network: the one to it, and the address of the one by which its
-    default route leaves ("" for none). The same by IPv6; `any6` is a node by which all is sent that has no
-    other way (see policy_routing.py)."""
+    """A sandbox's link and addresses for replies to routing mesh traffic.
+
+    `link` and `address` are on the ingress network. `egress_address` belongs to the link of the default
+    route, or is "". The fields ending in 6 are for IPv6. `fallback_gateway6` is the node that serves as the
+    route of last resort (see policy_routing.py).
+    """
 
     link: str
     address: str
@@ -55,32 +55,33 @@ class ReturnPath:
     fallback_gateway6: str = ""
 
 
-@lru_cache(maxsize=64)  # containers of one network hold the same, one after the other
+@lru_cache(maxsize=64)  # the containers of a network get the same table in succession
 def digest(table: Hashable) -> str:
-    """A short fingerprint of a table: what the kernel's copy is labelled with."""
+    """Return a short digest of `table`, used to label its ruleset in the kernel."""
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
 def validated(value: str, pattern: re.Pattern[str] = ADDRESS_RE) -> str:
-    """The text, if it is what it should be: nothing else gets into a rule set. Raises FabricError."""
+    """Return `value` if it matches `pattern`, to prevent injection into a ruleset. Raises NetworkError."""
     if not pattern.fullmatch(value):
-        raise NetworkError(f"{value!r} cannot stand in a rule set: an address, a MAC or a link's name must")
+        raise NetworkError(
+            f"invalid value {value!r} in a ruleset: expected an IP address, MAC address or link name"
+        )
     return value
 
 
 def chain_of(vip: str) -> str:
-    """Name of a service's chain."""
+    """Return the name of a VIP's chain."""
     return ("v6." if ":" in vip else "v4.") + vip.replace(":", "_")
 
 
 def vip_of(chain: str) -> str:
-    """The virtual address whose chain it is, "" for another chain."""
+    """Return the VIP encoded in a chain name, or "" for any other chain."""
     return chain[3:].replace("_", ":") if chain[:3] in ("v4.", "v6.") else ""
 
 
 def rotate_backends(backends: Sequence[str], seed: str) -> tuple[str, ...]:
-    """The backends, begun at another one in each place: else the first one would get the first connection of
-    every client in the cluster."""
+    """Rotate `backends` by a hash of `seed`, so that clients do not all start with the same backend."""
     if not backends:
         return ()
     start = int.from_bytes(hashlib.blake2b(seed.encode(), digest_size=4).digest()) % len(backends)
@@ -88,7 +89,7 @@ def rotate_backends(backends: Sequence[str], seed: str) -> tuple[str, ...]:
 
 
 def render_full(table: SandboxTable, path: ReturnPath | None, seed: str) -> str:
-    """Everything, instead of what is there."""
+    """Render commands that replace the whole ruleset."""
     lines = [f"table {TABLE}", f"delete table {TABLE}", *base_rules()]
     if path:
         lines += return_rules(table, path)
@@ -99,7 +100,7 @@ def render_full(table: SandboxTable, path: ReturnPath | None, seed: str) -> str:
 
 
 def chain_names(table: SandboxTable, path: ReturnPath | None) -> tuple[str, ...]:
-    """Names of all chains that the table has."""
+    """Return the names of all chains in the ruleset for `table`."""
     return (
         "out",
         "in",
@@ -109,8 +110,11 @@ def chain_names(table: SandboxTable, path: ReturnPath | None) -> tuple[str, ...]
 
 
 def base_rules() -> list[str]:
-    """What every sandbox has. The kernel tracks connections only as long as a rule asks for it: without
-    KEEP_TRACKING, open connections would break when the last service goes."""
+    """Return the rules common to all sandboxes.
+
+    The kernel tracks connections only while some rule requires it. Without KEEP_TRACKING, removing the last
+    service would break open connections.
+    """
     return [
         f"table {TABLE} {{",
         " map vip4 { type ipv4_addr : verdict; }",
@@ -129,8 +133,10 @@ def render_diff(
     *,
     rewrite_returns: bool,
 ) -> str:
-    """From what is known to be there (backends by virtual address; None: unknown) to the table. `back`: the
-    returns are to be written anew too."""
+    """Render an incremental update from `known` (backends by VIP, None if unknown) to `table`.
+
+    With `rewrite_returns`, the return path rules are also rewritten or removed.
+    """
     desired = {service.vip: service for service in table.services}
     removed = [vip for vip in known if vip not in desired]
     lines = _elements("delete", removed)
@@ -160,8 +166,11 @@ def _balance_rules(family: str, backends: Sequence[str]) -> list[str]:
 
 
 def round_robin_rules(family: str, backends: Sequence[str]) -> list[str]:
-    """Rules that send new connections to one target after the other. The last rule is for a connection that
-    meets the map in the instant in which it is replaced, when its entries may be void already."""
+    """Return DNAT rules that distribute new connections round-robin.
+
+    The last rule catches a connection that hits the map while it is being replaced, when its entries may
+    already be invalid.
+    """
     rules = [f"dnat {family} to {backends[0]}"]
     if len(backends) > 1:
         slots = ", ".join(f"{slot} : {backend}" for slot, backend in enumerate(backends))
@@ -178,12 +187,13 @@ def _elements(verb: str, vips: Iterable[str]) -> list[str]:
 
 
 def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
-    """Replies leave by the node by which the connection came in. It is known by the source MAC of its bridge.
+    """Return rules that send each reply back through the node where the connection entered the mesh.
 
-    Two clients' connections through two nodes may have equal addresses and ports: zones keep them apart, and
-    with the `in` chain the kernel gives one of them another source port. A UDP server answers from the
-    address of the default route's link, which tracking would not know: requests are sent to that address.
-    The way by some node is there to have one, for replies: who would begin something by it is refused.
+    That node is identified by the source MAC of its bridge. Connections through different nodes may have the
+    same addresses and ports: conntrack zones separate them, and the `in` chain lets the kernel remap one
+    source port. A UDP server replies from the address of the default route's link, which conntrack would not
+    match, so requests are translated to that address. The IPv6 fallback route is only for replies: new
+    connections over it are rejected.
     """
     link = f'iifname "{validated(path.link, LINK_RE)}"'
     zones = ", ".join(f"{validated(item.mac, MAC_RE)} : {item.number}" for item in table.returns)
@@ -201,7 +211,10 @@ def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
         dnat = f"ip6 daddr {validated(path.address6)} meta l4proto udp dnat ip6 to {path.egress_address6}"
         rules.append(("back_udp", f"{link} {dnat}"))
     if path.fallback_gateway6:
-        new_outbound = f'oifname "{path.link}" ct state new ip6 daddr != {validated(path.fallback_gateway6)} rt ip6 nexthop {path.fallback_gateway6}'
+        new_outbound = (
+            f'oifname "{path.link}" ct state new ip6 daddr != {validated(path.fallback_gateway6)} '
+            f"rt ip6 nexthop {path.fallback_gateway6}"
+        )
         rules.append(("back_only", f"{new_outbound} reject with icmpv6 no-route"))
     return [
         *(f"add chain {TABLE} {chain} {{ {hook} }}" for chain, hook in _RETURN_CHAINS.items()),
@@ -211,7 +224,7 @@ def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
 
 
 def remove_return_rules() -> list[str]:
-    """The rules of returns go."""
+    """Return commands that remove the return path chains."""
     lines = []
     for chain, hook in _RETURN_CHAINS.items():
         lines += [f"add chain {TABLE} {chain} {{ {hook} }}", f"flush chain {TABLE} {chain}",

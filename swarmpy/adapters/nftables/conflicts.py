@@ -1,4 +1,4 @@
-"""Finds others' firewall rules that block the routing mesh, for `net doctor`.
+"""Detection of third-party firewall rules that block the routing mesh, for `net doctor`.
 
 An accept in our table cannot undo a drop in another. This recognizes the usual case, a forward chain that
 drops or rejects by default and has no exception for the mesh's link. It does not evaluate rules.
@@ -20,18 +20,18 @@ _DROP_ALL = re.compile(r"^\s*(?:counter packets \d+ bytes \d+ )?(?:drop|reject\b
 
 
 def find_blocking_chains() -> list[str]:
-    """ "FAMILY TABLE CHAIN" of each such chain in the thread's namespace. Raises FabricError."""
+    """Return "FAMILY TABLE CHAIN" for each blocking chain in the thread's namespace. Raises NetworkError."""
     return parse_blocking_chains(libnftables.run("list ruleset\n")) if veth.ingress_network_id() else []
 
 
 def parse_blocking_chains(text: str) -> list[str]:
-    """The same, in the output of `nft list ruleset`."""
+    """Return the blocking chains in the output of `nft list ruleset`."""
     found = []
     for table in _TABLE.finditer(text):
         for name, head, rules in _FORWARD.findall(table[0]):
             drop = _DROP_ALL.search(rules)
             reachable = rules[: drop.start()] if drop else rules
-            # The mesh's connections are translated, and firewalld lets those pass.
+            # Mesh connections are DNATed, and firewalld accepts those.
             excepted = f'"{OUTER}"' in reachable or "ct status dnat accept" in reachable
             if (drop or "policy drop" in head) and not excepted:
                 found.append(f"{table[1]} {name}")

@@ -1,16 +1,14 @@
-"""The seal: what tells our rule set, as we left it, from one that others touched.
+"""Drift detection for nftables tables, with a fingerprint stored in a chain name.
 
-What belongs here: reading a table's shape out of the kernel, labelling it. What does not: the rules' text.
+After each transaction, an empty marker chain is added. Its name holds the digest of the applied input and the
+digest of the table's structure: chains, rules and map elements, with their handles. Handles are never reused,
+so any removal, addition or replacement changes the structure. Each transaction deletes the marker, so an
+update interrupted by a crash leaves none. Nothing is stored outside the kernel.
 
-After each transaction an empty chain is added, whose name holds the digest of what was applied and
-that of the table's shape: chains, rules and the entries of maps, with their handles. Handles are never given
-twice, so that whatever is removed, added or replaced changes the shape. A transaction takes the seal away, so
-that one that was cut short by a crash has none. Nothing is kept outside the kernel.
-
-Messages are hashed as they come: taking a thousand services apart would cost a hundred milliseconds. And as
-long as the kernel's generation of rules is the one that our seal made, there is nothing to read at all. So
-where many tables change at once they get a quick seal first, which names that generation instead of the
-shape: it costs a third, and breaks with any change in the namespace.
+Netlink replies are hashed unparsed, because parsing a thousand services would take 100 ms. While the ruleset
+generation is still the one that the marker created, the table is not read at all. When many tables change at
+once, each first gets a provisional marker that records the generation instead of the structure. It costs a
+third as much, but any ruleset change in the namespace invalidates it.
 
 Uses raw netlink because the replies are hashed as bytes, on a container's start path.
 """
@@ -39,34 +37,38 @@ _HEADER_SIZE = len(_INET)
 
 @dataclass(frozen=True, slots=True)
 class Fingerprint:
-    """What the kernel has. `chains`: names of all chains of the table but the seal, () for no table."""
+    """A table's state in the kernel. `chains` lists all chains except markers; () if there is no table."""
 
     chains: tuple[str, ...] = ()
     label: str = ""
-    """Digest of what was applied; "" where the rule set is not as it was left."""
+    """Digest of the applied input; "" if the ruleset has drifted."""
     env_digest: str = ""
-    """Digest of what was true around the rule set when it was sealed."""
+    """Digest of related state outside the ruleset, such as routes and sysctls, when the marker was
+    written.
+    """
     markers: tuple[str, ...] = ()
-    """Names of the chains that are seals, the last one made last."""
+    """Names of the marker chains, oldest first."""
     generation: int = 0
-    """Of the kernel's rules when they were sealed by us; 0 for unknown."""
+    """Ruleset generation right after the marker was written; 0 if unknown."""
     provisional: bool = False
-    """Whether a lasting seal is still to be made."""
+    """Whether the marker is provisional and still has to be followed by a full one."""
 
     def delete_commands(self, table: str) -> str:
-        """The commands that take the seals away."""
+        """Return commands that delete the marker chains."""
         return "".join(f"delete chain {table} {marker}\n" for marker in self.markers)
 
 
 def digest(value: object) -> str:
-    """Short digest of anything that prints the same when it is the same."""
+    """Return a short digest of `repr(value)`. Equal values must have equal reprs."""
     return hashlib.blake2b(repr(value).encode(), digest_size=8).hexdigest()
 
 
 def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> Fingerprint:
-    """The seal of a table (family inet) in the thread's namespace. `maps` are the table's maps, `left` is
-    what `write` or `quick` returned: it is believed if no rule of the namespace changed since, and it is that
-    one."""
+    """Read the fingerprint of an inet table in the calling thread's namespace.
+
+    `maps` names the table's maps and sets. `cached` is the last result of `write` or `write_provisional`. It
+    is reused if the ruleset generation is unchanged and its marker exists.
+    """
     with Netlink(netlink.NETFILTER) as nl:
         generation = _generation(nl)
         if cached and cached.generation == generation:
@@ -86,7 +88,10 @@ def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> 
 def write(
     table: str, maps: Sequence[str], label: str, env_digest: str, *, expected_generation: int = 0
 ) -> Fingerprint:
-    """Seal the table as it is now; not if it is another generation of rules than `since` (0: any)."""
+    """Add a marker for the table's current structure.
+
+    Do nothing if `expected_generation` is nonzero and differs from the current generation.
+    """
     with Netlink(netlink.NETFILTER) as nl:
         before = _generation(nl)
         chains, structure, markers = _read_structure(table, maps)
@@ -95,12 +100,12 @@ def write(
         chain = f"{_MARKER_PREFIX}{label}_{structure}_{env_digest}"
         libnftables.run(f"add chain inet {table} {chain}\n")
         after = _generation(nl)
-    # anything else means that others changed rules meanwhile
+    # Any other generation means a concurrent ruleset change.
     return Fingerprint(chains, label, env_digest, (*markers, chain), after if after == before + 1 else 0)
 
 
 def write_provisional(table: str, chains: tuple[str, ...], label: str, env_digest: str) -> Fingerprint:
-    """Seal the table, whose chains are these, until any rule of the namespace changes."""
+    """Add a provisional marker, valid until the namespace's next ruleset change."""
     with Netlink(netlink.NETFILTER) as nl:
         generation = _generation(nl) + 1
         chain = f"{_MARKER_PREFIX}{label}_{_PROVISIONAL_TAG}{generation}_{env_digest}"
@@ -115,7 +120,7 @@ def _generation(nl: Netlink) -> int:
 
 
 def _read_structure(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], str, tuple[str, ...]]:
-    """(names of chains, digest of the shape, names of seals)."""
+    """Return (chain names, structure digest, marker names)."""
     table_attr = string(1, table)
     structure = hashlib.blake2b(digest_size=8)
     names: list[str] = []
@@ -136,7 +141,7 @@ def _read_structure(table: str, maps: Sequence[str]) -> tuple[tuple[str, ...], s
             return (), "", ()
         for body in _dump(nl, _GET_TABLE):
             if body.startswith(table_attr):
-                # a table may be told to sleep; how many parts it has counts the seal too
+                # Hash only the flags (dormant): the use count includes the markers.
                 structure.update(attributes(body).get(2, b""))
         structure.update(b"".join(_dump(nl, _GET_RULE, table_attr)))
         for item in maps:

@@ -1,24 +1,22 @@
-"""ports.Guard with nftables: the firewall of the node's VXLAN ports.
+"""ports.Firewall with nftables: the firewall for the node's VXLAN ports.
 
-What belongs here: the rules, and how they get into the kernel. What does not: who the members are (plan).
+The rules are in a separate table, at an early priority. An `accept` elsewhere cannot override a drop here,
+and Docker's and the administrator's rules are neither read nor changed. See fingerprint.py for drift
+detection.
 
-The table is our own, and its chains come before everyone else's: an `accept` elsewhere cannot let pass what
-is dropped here, and nothing of Docker's or the administrator's is read or written. See fingerprint.py for how
-changes by others are noticed.
+- `reverse_path`: a packet with a member's source address must arrive on the link that routes back to that
+  member, which stops spoofing by containers. Kernels before 5.19 allow this lookup only in prerouting. The
+  chain runs after DNAT, so it sees the final port. If a datagram is not reassembled yet, it drops the first
+  fragment, which carries the port.
+- `arriving`: accepts only members' addresses. It uses the input hook, after reassembly and DNAT.
+- `leaving`: drops packets that have a socket owner. Packets from a VXLAN device have none, or one in another
+  namespace, which does not match. So no process, even a privileged one, can send VXLAN to members as this
+  node.
+- `crossing`: filters packets that containers or other hosts send to members through this node, possibly
+  masqueraded as it.
 
-- *Reverse path*: a packet with a member's source address must come by the link that leads back to that
-  member; a container that forges the address does not. Kernels before 5.19 allow this lookup in prerouting
-  only. The chain runs after DNAT, so it sees the port that the packet is going to reach. Of a datagram that
-  is not reassembled yet it drops the first fragment, which has the port.
-- *Arriving*: only members' addresses. Looked at where packets reach the machine itself, so that fragments
-  are whole again and destinations are what other rules made of them.
-- *Leaving*: what a process sends has an owner; what a VXLAN device sends has none, or one of another
-  namespace, which does not count. So a process, privileged or not, cannot speak VXLAN to members in this
-  node's name.
-- *Crossing*: what comes from containers or other machines and would be sent on to members, masqueraded as
-  this node perhaps.
-- *Sealed*: to the port of encrypted networks comes only what IPsec decrypted, and goes only what it will
-  encrypt: should anybody flush IPsec's policies, nothing leaves in the clear.
+The port for encrypted networks accepts only packets that IPsec decrypted, and sends only packets that it will
+encrypt. No cleartext leaves even if the IPsec policies are flushed.
 """
 
 from __future__ import annotations
@@ -40,35 +38,38 @@ NAME = "swarmpy_guard"
 TABLE = f"inet {NAME}"
 SETS = ("peers4", "peers6", "members4", "members6")
 _RAW_PRIORITY, _AFTER_DNAT_PRIORITY = -300, -90
-_DESCRIPTION = "the firewall of the VXLAN ports"
+_DESCRIPTION = "the VXLAN firewall"
 
 
 class NftFirewall:
-    """The firewall of this node's VXLAN ports. `host` is the path of the namespace of the node's underlay,
-    `run` carries out a transaction of nft commands in the thread's namespace."""
+    """This node's VXLAN firewall.
+
+    `host` is the path of the underlay network namespace. `run` executes nft commands as one transaction in
+    the calling thread's namespace.
+    """
 
     def __init__(self, host: str = PROCESS_NETNS, run: Callable[[str], object] = libnftables.run) -> None:
         self._host = host
         self._run = run
         self._lock = asyncio.Lock()
         self._fingerprint: fingerprint.Fingerprint | None = None
-        """Saves reading what nobody changed; the kernel is asked whether it still holds."""
+        """Avoids reading an unchanged ruleset; checked against the kernel before use."""
         self._cache = ObservationCache()
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the digest of the applied table, or "" if there is none or it has drifted."""
         if cached := self._cache.lookup(self._host):
             return cached
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._observe)
 
     async def apply(self, table: FirewallTable) -> str:
-        """Make the firewall as the table says."""
+        """Reconcile the firewall with `table` and return the table's digest."""
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._apply, table)
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the firewall's nftables table."""
         async with self._lock:
             await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._clear)
 
@@ -95,7 +96,7 @@ class NftFirewall:
 
 
 def render_rules(table: FirewallTable) -> str:
-    """All rules, instead of what is there; packets meet the old ones or the new. Raises FabricError."""
+    """Render commands that atomically replace the whole ruleset. Raises NetworkError."""
     ports = sorted({_validate_port(item) for item in (table.port, table.sealed) if item})
     vxlan = f"udp dport {{ {', '.join(map(str, ports))} }}"
     drop_spoofed = "fib saddr . iif oif missing drop"
@@ -111,10 +112,10 @@ def render_rules(table: FirewallTable) -> str:
             ("members6", "ipv6_addr", [member for member in members if ":" in member]))),
         f" chain reverse_path {{ type filter hook prerouting priority {_AFTER_DNAT_PRIORITY};"
         f" {vxlan} ip saddr @peers4 {drop_spoofed}; {vxlan} ip6 saddr @peers6 {drop_spoofed}; }}",
-        # In prerouting, the lookup succeeds for everything that comes by the loopback.
+        # In prerouting, the reverse path lookup succeeds for all loopback traffic.
         ' chain peers { iifname "lo" drop; ip saddr @peers4 accept; ip6 saddr @peers6 accept; drop; }',
-        f" chain arriving {{ type filter hook input priority {_RAW_PRIORITY};{cleartext.format('meta secpath')}"
-        f" {vxlan} goto peers; }}",
+        f" chain arriving {{ type filter hook input priority {_RAW_PRIORITY};"
+        f"{cleartext.format('meta secpath')} {vxlan} goto peers; }}",
         f" chain leaving {{ type filter hook output priority {_RAW_PRIORITY};{cleartext.format('rt ipsec')}"
         f" {vxlan} meta skuid >= 0 ip daddr @members4 drop;"
         f" {vxlan} meta skuid >= 0 ip6 daddr @members6 drop; }}",
@@ -125,13 +126,14 @@ def render_rules(table: FirewallTable) -> str:
 
 
 def _valid_peers(peers: Iterable[str]) -> Iterator[str]:
-    """Those that can stand in a rule set. One that cannot is shut out alone: else no node could let in a new
-    one any more."""
+    """Yield the peers with valid addresses. Invalid ones are skipped, so that they cannot block updates."""
     for peer in peers:
         try:
             ip_address(validated(peer))
         except (NetworkError, ValueError) as error:
-            logger.warning("a node with the address %r is shut out of all networks: %s", peer, error)
+            logger.warning(
+                "peer with invalid address blocked from all networks: address=%r error=%s", peer, error
+            )
         else:
             yield peer
 
@@ -143,5 +145,5 @@ def _elements(addresses: Iterable[str]) -> str:
 
 def _validate_port(port: int) -> int:
     if not 0 < port < 1 << 16:
-        raise NetworkError(f"{port} is not a port")
+        raise NetworkError(f"invalid port {port}")
     return port

@@ -1,13 +1,12 @@
-"""What a host needs beside rules to publish ports over IPv6: forwarding, and a way back to ::1.
+"""Host settings for publishing ports over IPv6: forwarding, and a return route to ::1.
 
-What belongs here: settings and routes of the host's namespace. What does not: rules (mesh_rules.py), the pair
-of links (adapters/linux/veth.py). Both are undone by whom the mesh is taken away from: forwarding by `close`, the rest goes
-with the links.
+When the mesh is removed, `disable_forwarding` reverts forwarding. The route disappears with the veth pair.
 
-- *Forwarding* has one switch for all links. A host on which it is on ignores router advertisements, and loses
-  what it learned from them: links that listened before, and may have something from there, go on listening.
-- *::1*: the kernel takes a packet for ::1 only from the link that ::1 is on, so answers from the ingress
-  namespace need it on their link too. (Its check of what comes by the wire is earlier, and stays.)
+- Forwarding is one switch for all links. With it on, the host ignores router advertisements and loses what it
+  learned from them. Links that accepted advertisements and may depend on them get accept_ra=2.
+- The kernel accepts a packet for ::1 only on a link with a local route to ::1, so replies from the ingress
+  namespace need that route on the veth. The kernel's check on packets from the wire runs earlier and still
+  applies.
 
 The route dumps use raw netlink: they read all of the host's routes on each mesh update. The rest uses
 pyroute2.
@@ -30,27 +29,27 @@ _FORWARDING = "ipv6/conf/all/forwarding"
 _LOCAL_TABLE, _LOCAL_ROUTE, _RTPROT_RA = 255, 2, 9
 _LOOPBACK = ipaddress.IPv6Address("::1").packed
 _METRIC = 2048
-"""Worse than that of the kernel's own route, which everything else takes."""
+"""Higher than the metric of the kernel's route to ::1, so other traffic keeps using that one."""
 _GET_ROUTE = 26
 
 
 def is_reachable() -> bool:
-    """Whether clients may come to this host over IPv6: it has an address that others can use."""
+    """Return whether the host has a routable IPv6 address on a link other than the mesh's veth."""
     return bool(_global_links() - {_outer_index()})
 
 
 def is_mesh_enabled() -> bool:
-    """Whether the pair of links carries IPv6."""
+    """Return whether the mesh's veth pair carries IPv6."""
     return _outer_index() in _global_links()
 
 
 def is_forwarding() -> bool:
-    """Whether the host forwards over IPv6."""
+    """Return whether IPv6 forwarding is enabled."""
     return routes.read_sysctl(_FORWARDING) == "1"
 
 
 def enable_forwarding() -> None:
-    """Make the host ready. Raises FabricError."""
+    """Enable IPv6 forwarding and add the return route to ::1. Raises NetworkError."""
     for name in _link_names((_global_links() | _ra_links()) - {_outer_index()}):
         if [routes.read_sysctl(f"ipv6/conf/{name}/{item}") for item in ("accept_ra", "forwarding")] == [
             "1",
@@ -61,20 +60,22 @@ def enable_forwarding() -> None:
     routes.write_sysctl(_FORWARDING, "1")
     outer = _outer_index()
     if outer not in _loopback_route_links():
-        with iproute("the route back to ::1", ignore=(errno.EEXIST,)) as ip:
+        with iproute("add the return route to ::1", ignore=(errno.EEXIST,)) as ip:
             # "add" would fail if another link had a route to ::1 with this metric.
             ip.route("append", dst="::1/128", type="local", table=_LOCAL_TABLE, oif=outer, priority=_METRIC)
 
 
 def disable_forwarding() -> None:
-    """Forward no more over IPv6, unless others need it: a bridge with an IPv6 address is the way out for
-    what is behind it. Raises FabricError."""
+    """Disable IPv6 forwarding, unless a bridge has a routable IPv6 address and so may be a gateway.
+
+    Raises NetworkError.
+    """
     if not any(map(_is_bridge, _global_links())):
         routes.write_sysctl(_FORWARDING, "0")
 
 
 def environment() -> tuple[object, ...]:
-    """What is true of all that now."""
+    """Return the current IPv6 settings, for drift detection."""
     outer = _outer_index()
     return (
         is_reachable(),
@@ -83,7 +84,7 @@ def environment() -> tuple[object, ...]:
 
 
 def _global_links() -> set[int]:
-    """The links with IPv6 addresses that others can use."""
+    """Return the indexes of links with an IPv6 address that is neither link-local nor loopback."""
     found = ((address.link, ipaddress.ip_address(address.address)) for address in routes.addresses())
     return {link for link, one in found
             if one.version == 6 and not one.is_link_local and not one.is_loopback}  # fmt: skip
@@ -91,7 +92,7 @@ def _global_links() -> set[int]:
 
 def _is_bridge(index: int) -> bool:
     kind: str | None = None
-    with iproute("reading a link's type", ignore=(errno.ENODEV,)) as ip:
+    with iproute("read a link's type", ignore=(errno.ENODEV,)) as ip:
         [link] = ip.link("get", index=index)
         kind = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND")
     return kind == "bridge"
@@ -112,7 +113,7 @@ def _outer_index() -> int:
 
 
 def _ra_links() -> set[int]:
-    """The links by which the kernel learned default routes from advertisements."""
+    """Return the indexes of links with a default route learned from router advertisements."""
     found = set()
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
@@ -124,7 +125,7 @@ def _ra_links() -> set[int]:
 
 
 def _loopback_route_links() -> set[int]:
-    """The links that ::1 is on."""
+    """Return the indexes of links with a local route to ::1."""
     found = set()
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):

@@ -1,7 +1,6 @@
-"""libnftables, by ctypes: a transaction of nft commands takes a fifth of a millisecond, where starting the
-nft program takes a hundred times as long.
+"""ctypes binding for libnftables.
 
-What belongs here: running commands in the calling thread's namespace. What does not: their text (balancer_rules.py).
+A transaction takes 0.2 ms. Starting the nft program takes a hundred times as long.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from swarmpy.ports import NetworkError
 SONAME = "libnftables.so.1"
 _MAX_ERROR_LENGTH = 300
 _lock = threading.Lock()
-"""The library keeps tables of its own that it does not lock."""
+"""libnftables has global state and is not thread-safe."""
 
 
 @cache
@@ -25,8 +24,8 @@ def _load_library() -> ctypes.CDLL:
         library = ctypes.CDLL(SONAME)
     except OSError:
         raise NetworkError(
-            f"{SONAME} was not found, which balances connections between a service's tasks; "
-            "install it: apt-get install libnftables1 (Debian, Ubuntu), dnf install nftables (Fedora)"
+            f"{SONAME} not found; load balancing requires it. Install it: apt-get install libnftables1 "
+            "(Debian, Ubuntu), dnf install nftables (Fedora)"
         ) from None
     library.nft_ctx_new.restype = ctypes.c_void_p
     library.nft_ctx_new.argtypes = [ctypes.c_uint32]
@@ -41,17 +40,17 @@ def _load_library() -> ctypes.CDLL:
 
 
 def run(commands: str) -> str:
-    """Carry out the commands as one transaction (all or none), in the namespace in which the thread is; what
-    they print. When it returns, no packet is on its way by rules that were removed. Raises FabricError.
+    """Run `commands` as one atomic transaction in the calling thread's namespace and return the output.
 
-    A context is made each time: one that is kept would keep a namespace alive.
+    On return, no packet is still traversing a removed rule. Each call creates a new context, because a cached
+    one would keep its namespace alive. Raises NetworkError.
     """
     library = _load_library()
     with _lock:
         _check_socket()
         context = library.nft_ctx_new(0)
         if not context:
-            raise NetworkError("nftables cannot be reached; this needs root and a kernel with nf_tables")
+            raise NetworkError("cannot access nftables: root and a kernel with nf_tables are required")
         library.nft_ctx_buffer_output(context)
         library.nft_ctx_buffer_error(context)
         status = library.nft_run_cmd_from_buffer(context, commands.encode())
@@ -60,26 +59,30 @@ def run(commands: str) -> str:
     try:
         _wait_for_release()
     except OSError as error:
-        raise NetworkError(f"the kernel does not say when rules are gone: {error}") from None
+        raise NetworkError(f"cannot wait for the kernel to release removed nftables rules: {error}") from None
     finally:
         with _lock:
             library.nft_ctx_free(context)
     if status:
-        raise NetworkError(f"nftables refused: {stderr.decode(errors='replace').strip()[:_MAX_ERROR_LENGTH]}")
+        raise NetworkError(
+            f"nftables command failed: {stderr.decode(errors='replace').strip()[:_MAX_ERROR_LENGTH]}"
+        )
     return str(stdout.decode(errors="replace"))
 
 
 def _check_socket() -> None:
-    """The library ends the whole process where it gets no socket of this kind. Raises FabricError."""
+    """Raise NetworkError if no netfilter socket can be opened. libnftables would exit the process."""
     try:
         netlink.open_socket(netlink.NETFILTER).close()
     except OSError as error:
-        raise NetworkError(f"nftables cannot be reached: {error.strerror}") from None
+        raise NetworkError(f"cannot access nftables: {error.strerror}") from None
 
 
 def _wait_for_release() -> None:
-    """Wait until the kernel has let go of what was removed in the namespace: 5 to 30 ms, where anything was.
-    It does so whenever a socket like this one is closed. The context has one too: closed first, it would have
-    everybody else wait for the library."""
-    with netlink.open_socket(netlink.NETFILTER) as one:
-        one.bind((0, 0))
+    """Wait until the kernel has released the namespace's removed rules: 5 to 30 ms, if there are any.
+
+    Closing a netfilter socket blocks until then. Freeing the context first would do the same, but while
+    holding `_lock`.
+    """
+    with netlink.open_socket(netlink.NETFILTER) as sock:
+        sock.bind((0, 0))

@@ -1,7 +1,7 @@
-"""ports.Mesh with nftables. See mesh_rules.py for the rules, fingerprint.py for how changes by others are noticed.
+"""ports.RoutingMesh with nftables.
 
-What belongs here: the order in which host and ingress namespace are made. What does not: the rules' text.
-The ingress namespace goes first: the host sends nothing to where nobody would send it on.
+The ingress namespace is configured before the host, so that the host never forwards traffic that the
+namespace cannot handle. See mesh_rules.py for the rules and fingerprint.py for drift detection.
 """
 
 from __future__ import annotations
@@ -39,9 +39,12 @@ _DESCRIPTION = "the routing mesh"
 
 
 class NftMesh:
-    """The routing mesh of this node. `namespace` is the path of a network's namespace, `host` of the host's
-    own, `run` carries out a transaction of nft commands in the thread's namespace, and `engine_started`
-    says whether the Docker Engine has answered yet."""
+    """This node's routing mesh.
+
+    `namespace` maps a network ID to its namespace path, and `host` is the host namespace's path. `run`
+    executes nft commands as one transaction in the calling thread's namespace. `engine_started` returns
+    whether the Docker Engine has responded yet.
+    """
 
     def __init__(
         self,
@@ -56,25 +59,25 @@ class NftMesh:
         self._run = run
         self._lock = asyncio.Lock()
         self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
-        """By namespace; see NftBalancer."""
+        """By namespace path. See NftBalancer."""
         self._restricted = False
-        """Whether the host forwarded nothing over IPv6 before us: it is to forward for the mesh only."""
+        """Whether IPv6 forwarding was off before the mesh enabled it. If so, forwarding is restricted."""
         self._cache = ObservationCache()
         self._interfaces: tuple[str, ...] = ()
-        """Those on which ports are published: the rules hold the addresses that they had."""
+        """Interfaces on which ports are published. The rules hold their addresses as of the last update."""
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has."""
+        """Return the digest of the applied table, or "" if there is none or it has drifted."""
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, self._observe)
 
     async def apply(self, table: MeshTable, before: MeshTable | None) -> str:
-        """Make host and ingress namespace as the table says."""
+        """Reconcile the host and the ingress namespace with `table` and return the table's digest."""
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, self._apply, table, before)
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the mesh's rules and veth pair."""
         async with self._lock:
             await worker_thread.run(_DESCRIPTION, self._clear)
 
@@ -100,17 +103,17 @@ class NftMesh:
     def _apply(self, table: MeshTable, before: MeshTable | None) -> str:
         netns_path, label = self._namespace(table.network_id), balancer_rules.digest(table)
         if not os.path.exists(netns_path):
-            raise NetworkError(f"the ingress network's namespace {netns_path} is not there (yet)")
-        # At boot the daemon starts first. The Engine sets the FORWARD policy to DROP only if it is the one
-        # that turns forwarding on: were the mesh earlier, the host would forward for anybody.
+            raise NetworkError(f"ingress network namespace {netns_path} does not exist yet")
+        # At boot the daemon starts before the Engine, which sets the FORWARD policy to DROP only if it
+        # enables forwarding itself. If the mesh enabled it first, the host would forward all traffic.
         if not self._engine_started() and not run_in_netns(self._host, veth.ingress_network_id):
-            raise NetworkError("the routing mesh is set up once the Docker Engine has started")
+            raise NetworkError("cannot set up the routing mesh until the Docker Engine has started")
         has_ipv6 = any(":" in address for address in table.addresses)
         use_ipv6 = has_ipv6 and run_in_netns(self._host, ipv6.is_reachable)
         unchanged = bool(self._cache.lookup(self._host))
         pair = run_in_netns(self._host, veth.ensure, table.network_id, netns_path, use_ipv6)
         run_in_netns(netns_path, self._apply_ingress, netns_path, table, before, pair, label)
-        # Docker's rules are known where nothing has changed: asking takes longer than all the rest.
+        # Skip iptables-nft if nothing has changed: listing its rules takes longer than everything else.
         run_in_netns(self._host, lambda: veth.add_accept_rules(legacy_only=unchanged))
         run_in_netns(self._host, self._apply_host, table, before, pair, label)
         return label
@@ -121,14 +124,12 @@ class NftMesh:
         address_v4 = next((address for address in table.addresses if ":" not in address), "")
         bridge = routes.link_with_address(address_v4) if address_v4 else ""
         if not bridge:
-            raise NetworkError(
-                f"no link of the ingress network has the address {address_v4 or '(none)'} (yet)"
-            )
+            raise NetworkError(f"no link in the ingress network has the address {address_v4 or '(none)'} yet")
         for name in ("all", bridge, INNER):
             routes.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
         routes.write_sysctl("ipv4/ip_forward", "1")
         routes.set_default_route(pair.outer, INNER)
-        # What containers answer is for clients, also for those whose addresses this network has, too.
+        # Replies from containers go to the host, even if the client's address is in the ingress subnet.
         routes.set_egress_route(bridge, pair.outer, INNER)
         if pair.inner6:
             routes.write_sysctl("ipv6/conf/all/forwarding", "1")
@@ -164,8 +165,9 @@ class NftMesh:
         addresses = routes.interface_addresses(self._interfaces)
         hosts = mesh_rules.expand_interfaces(table.hosts, addresses)
         current = fingerprint.read(NAME, HOST_MAPS, self._fingerprints.get(self._host))
-        # Forwarding is switched on behind rules that let pass nothing but the mesh. That it was off is noted
-        # before, at the link: who flushes all rules while no agent runs would have made a router of the host.
+        # Forwarding is enabled only after the restricting rules are in place. That it was off is first
+        # recorded on the link. Otherwise a ruleset flush while the agent is down would make the host a router
+        # permanently.
         self._restricted |= (
             RESTRICT_CHAIN in current.chains
             or veth.is_forwarding_restricted()
@@ -218,7 +220,7 @@ class NftMesh:
 def _observe_host(
     cached: fingerprint.Fingerprint | None, interfaces: tuple[str, ...]
 ) -> tuple[str, str, bool]:
-    """(network, label of the host's rules, whether Docker's chain lacks ours)."""
+    """Return (ingress network ID, label of the host ruleset, whether our iptables rules are missing)."""
     network_id, current = veth.ingress_network_id(), fingerprint.read(NAME, HOST_MAPS, cached)
     env_digest = _host_environment(routes.interface_addresses(interfaces))
     label = current.label if current.label and current.env_digest == fingerprint.digest(env_digest) else ""
@@ -226,7 +228,7 @@ def _observe_host(
 
 
 def _unmonitored_intact() -> bool:
-    """Whether that is as it should be of whose changes the kernel does not tell."""
+    """Check the state that has no change notifications: route_localnet and legacy iptables rules."""
     return routes.read_sysctl(
         f"ipv4/conf/{OUTER}/route_localnet"
     ) == "1" and not veth.missing_accept_commands(legacy_only=True)
@@ -248,8 +250,11 @@ def _host_environment(addresses: Mapping[str, tuple[str, ...]]) -> tuple[object,
 
 
 def _ingress_environment() -> tuple[object, ...]:
-    """Of links that speak for the mesh only: the bridge's ports come and go with containers. The pair's end
-    has a link-local address of the kernel's, which comes some time after the link is up; others' are ours."""
+    """Return the ingress namespace's routing state, for drift detection.
+
+    Bridge ports are excluded because they change with containers. So is the veth's link-local address, which
+    the kernel adds some time after the link is up. swarmpy sets the other links' link-local addresses.
+    """
     defaults = [
         route for family in routes.families() for route in routes.routes(family) if not route.destination
     ]
@@ -268,7 +273,7 @@ def _ingress_environment() -> tuple[object, ...]:
 
 
 def _link_state(name: str) -> tuple[object, ...]:
-    """A link and its addresses, () where there is none."""
+    """Return a link and its addresses, or () if it does not exist."""
     link = veth.link(name)
     if link is None:
         return ()
@@ -283,7 +288,7 @@ def _link_state(name: str) -> tuple[object, ...]:
 
 
 def _delete_ingress_flows(table: MeshTable, pair: VethPair) -> None:
-    """End flows that do not go where the table says."""
+    """Delete ingress flows that do not go to a current backend of their port."""
     desired = {
         (_PROTOCOL_NUMBERS.get(port.protocol, 0), port.published): port.backend_ports()
         for port in table.ports
@@ -298,7 +303,7 @@ def _delete_ingress_flows(table: MeshTable, pair: VethPair) -> None:
 
 
 def _delete_host_flows(hosts: Iterable[HostPort], pair: VethPair) -> None:
-    """End flows into the mesh by ports that are not published, and past it by ports that are."""
+    """Delete flows that enter the mesh on an unpublished port, or bypass it on a published one."""
     published = {(_PROTOCOL_NUMBERS.get(protocol, 0), port, address) for protocol, port, address in hosts}
     local_addresses = {address.address for address in routes.addresses()}
 

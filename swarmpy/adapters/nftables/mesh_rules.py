@@ -1,10 +1,8 @@
-"""The rule sets of the routing mesh, as text of nft commands. Pure.
+"""Rendering of the routing mesh's rulesets, for the host and the ingress namespace, as nft commands. Pure.
 
-What belongs here: the host's rules and those of the ingress namespace. What does not: containers (balancer_rules.py).
-
-The host sends what comes for a published port over a pair of links into the ingress namespace; from there it
-goes on to a backend, with the client's address. Only a connection of the host itself gets another one: the
-host's end of the pair has the same address on all nodes, so it leaves as the node's own ingress address.
+The host DNATs traffic for a published port over a veth pair into the ingress namespace, which forwards it to
+a backend and preserves the client's address. Connections from the host itself are SNATed to the node's
+ingress address, because the host end of the pair has the same address on all nodes.
 """
 
 from __future__ import annotations
@@ -19,24 +17,24 @@ from swarmpy.ports import MeshPort, MeshTable, NetworkError
 NAME = "swarmpy_mesh"
 TABLE = f"inet {NAME}"
 HOST_RULES_VERSION = 5
-"""Another number where the host's rules for the same ports changed: those of a former version go."""
+"""Increment this when the host rules for the same ports change, so that older rulesets are replaced."""
 HOST_MAPS = ("pub", "pubat", "pubat6")
 MAPS = ("pub",)
 OUTER, INNER = "gwi", "gw0"
-"""The pair of links: the host's end, and the ingress namespace's."""
+"""Names of the veth pair's ends, in the host and in the ingress namespace."""
 _SNAT_MARK = MARK
-"""Mark of connections that are made to come from the node (numbers of nodes begin at 1)."""
+"""Conntrack mark of connections to SNAT to the node's address. Unused otherwise: node numbers start at 1."""
 PROTOCOLS = ("tcp", "udp", "sctp")
 HostPort = tuple[str, int, str]
 RESTRICT_CHAIN = "shut"
-"""The chain by which a host whose IPv6 forwarding we switched on is known."""
+"""Restricts IPv6 forwarding. Its presence shows that swarmpy enabled forwarding on this host."""
 _ENGINE_BRIDGES = ("docker0", *(f"br-{digit:x}*" for digit in range(16)))
-"""Their default names. What may be forwarded into them is for the Engine's rules to say."""
+"""Default names of the Engine's bridges. The Engine's rules control forwarding into them."""
 _RESTRICT_RULES = (
     f" chain {RESTRICT_CHAIN} {{ type filter hook forward priority 0; meta nfproto != ipv6 accept;"
     f' iifname "{OUTER}" accept; oifname "{OUTER}" accept;'
-    # Frames that a bridge passes on were never the host's to forward, but may come by here; and containers of
-    # the Engine's own networks have their way out, for which it would have switched forwarding on itself.
+    # Bridged frames may pass this hook, although the host does not route them. Containers on the Engine's
+    # networks also keep their outbound access, for which the Engine would have enabled forwarding.
     ' meta iifkind "bridge" accept;'
     + "".join(f' oifname "{name}" accept;' for name in _ENGINE_BRIDGES)
     + " ct state established,related accept; ct status dnat accept; drop; }"
@@ -45,7 +43,7 @@ _RESTRICT_RULES = (
 
 @dataclass(frozen=True, slots=True)
 class VethPair:
-    """Addresses of the pair of links; those of IPv6 are "" where nothing is published over it."""
+    """Addresses of the veth pair. The IPv6 addresses are "" if the mesh does not use IPv6."""
 
     outer: str
     inner: str
@@ -57,23 +55,24 @@ class VethPair:
 
 
 def interfaces(hosts: Iterable[HostPort]) -> tuple[str, ...]:
-    """Names of the interfaces on which ports are published."""
+    """Return the names of the interfaces on which ports are published."""
     return tuple(sorted({bind for _, _, bind in hosts if addressing.is_interface(bind)}))
 
 
 def expand_interfaces(
     hosts: Iterable[HostPort], addresses: Mapping[str, Iterable[str]]
 ) -> tuple[HostPort, ...]:
-    """The ports, those on an interface at each address that it has: `places` are the interfaces'."""
+    """Replace each port bound to an interface with one port for each of that interface's `addresses`."""
     return tuple((protocol, port, address) for protocol, port, bind in hosts
                  for address in addresses.get(bind, (bind,)))  # fmt: skip
 
 
 def render_host_full(hosts: Iterable[HostPort], pair: VethPair, *, restricted: bool = False) -> str:
-    """All of the host's rules, instead of what is there. `shut`: the host forwarded nothing over IPv6 before
-    it had to for the mesh, and forwards nothing else now.
+    """Render commands that replace the host's whole ruleset.
 
-    Link-local addresses mean something on one link only: nothing that comes to or from them could go on."""
+    `restricted` means that IPv6 forwarding was off before the mesh enabled it, so unrelated traffic must not
+    be forwarded. Link-local traffic is excluded from the mesh because it cannot be routed.
+    """
     local = "meta nfproto ipv4 fib daddr type local goto pick"
     if pair.inner6:
         local += "; ip6 saddr != fe80::/10 ip6 daddr != fe80::/10 fib daddr type local goto pick"
@@ -87,16 +86,16 @@ def render_host_full(hosts: Iterable[HostPort], pair: VethPair, *, restricted: b
         " chain pick { meta l4proto . th dport vmap @pub;"
         " ip daddr . meta l4proto . th dport vmap @pubat;"
         " ip6 daddr . meta l4proto . th dport vmap @pubat6; }",
-        # The kernel refuses what comes from elsewhere for the loopback, but only after this. The node's own
-        # connections to it are in the next chain.
+        # The kernel drops external packets for loopback addresses only after this hook. Local connections to
+        # them use the next chain.
         f" chain pre {{ type nat hook prerouting priority -110; ip daddr 127.0.0.0/8 accept; {local}; }}",
-        # Of the loopback's addresses only 127.0.0.1 is published, and 127.0.1.1, which the machine's own name
-        # stands for on Debian and Ubuntu: at others are the node's own name servers.
+        # Of 127.0.0.0/8, publish only on 127.0.0.1 and on 127.0.1.1, the hostname's address on Debian and
+        # Ubuntu. Local DNS resolvers listen on other addresses.
         " chain out { type nat hook output priority -110;"
         f" ip daddr {{ 127.0.0.2-127.0.1.0, 127.0.1.2-127.255.255.255 }} accept; {local}; }}",
         " chain post { type nat hook postrouting priority 90;"
         f' oifname "{OUTER}" fib saddr type local masquerade; {KEEP_TRACKING}; }}',
-        # A port that is published at one address only would be open to whoever names the pair's own.
+        # Otherwise a port published on one address would be reachable through the veth's address.
         " chain only { type filter hook forward priority 0;"
         f' oifname "{OUTER}" ct state new ct status and dnat != dnat drop; }}',
         *([_RESTRICT_RULES] if restricted else []),
@@ -105,7 +104,7 @@ def render_host_full(hosts: Iterable[HostPort], pair: VethPair, *, restricted: b
 
 
 def render_host_diff(hosts: Iterable[HostPort], known: Iterable[HostPort] | None) -> str:
-    """From the ports that are known to be there (None: unknown ones) to these."""
+    """Render an incremental update from the `known` ports (None if unknown) to `hosts`."""
     desired = set(hosts)
     if known is None:
         lines = [*(f"flush map {TABLE} {item}" for item in HOST_MAPS), *_host_elements("add", desired)]
@@ -131,23 +130,23 @@ def _host_elements(verb: str, hosts: Iterable[HostPort]) -> list[str]:
 
 
 def chain_of(port: MeshPort) -> str:
-    """Name of a port's chain. Raises FabricError."""
+    """Return the name of a port's chain. Raises NetworkError."""
     return f"{_validate_protocol(port.protocol)}_{port.published:d}"
 
 
 def _validate_protocol(name: str) -> str:
     if name not in PROTOCOLS:
-        raise NetworkError(f"the protocol {name!r} cannot be published: only {', '.join(PROTOCOLS)} can")
+        raise NetworkError(f"cannot publish protocol {name!r}: use one of {', '.join(PROTOCOLS)}")
     return name
 
 
 def is_port_chain(chain: str) -> bool:
-    """Whether the chain is one of a port."""
+    """Return whether `chain` belongs to a published port."""
     return chain.partition("_")[0] in PROTOCOLS
 
 
 def render_full(table: MeshTable, pair: VethPair, bridge: str) -> str:
-    """All rules of the ingress namespace, instead of what is there."""
+    """Render commands that replace the ingress namespace's whole ruleset."""
     lines = [
         f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{",
         " map pub { type inet_proto . inet_service : verdict; }",
@@ -171,8 +170,10 @@ def render_diff(
     *,
     rewrite_static: bool,
 ) -> str:
-    """From the ports that are known to be there, by chain (None: unknown what they are), to the table's.
-    `fixed`: the rules that belong to no port are written anew too."""
+    """Render an incremental update from `known` (ports by chain, None if unknown) to `table`.
+
+    With `rewrite_static`, the rules that belong to no port are also rewritten.
+    """
     desired = {chain_of(port): port for port in table.ports}
     removed = [chain for chain in known if chain not in desired]
     lines = _elements("delete", removed)
@@ -190,8 +191,11 @@ def render_diff(
 
 
 def _static_rules(table: MeshTable, pair: VethPair, bridge: str) -> list[str]:
-    """Containers of the ingress network may answer through this node, but not use it as their way out. A
-    node's links may carry larger packets than the ingress network: connections are told when they begin."""
+    """Return the rules that belong to no port.
+
+    Containers on the ingress network may reply through this node, but may not use it as a gateway. The TCP
+    MSS is clamped because the node's links may have a larger MTU than the ingress network.
+    """
     rules = [
         f'forth iifname != "{INNER}" ct state new drop',
         "forth tcp flags syn / syn,rst tcp option maxseg size set rt mtu",
@@ -210,7 +214,7 @@ def _static_rules(table: MeshTable, pair: VethPair, bridge: str) -> list[str]:
 
 
 def _port_rules(port: MeshPort, table: MeshTable, *, flush: bool = False) -> list[str]:
-    """A port without backends has no rule: the namespace itself refuses, as nobody listens there."""
+    """Return a port's chain. Without backends it is empty, and the namespace itself refuses connections."""
     chain = chain_of(port)
     rules: list[str] = []
     for family in ("ip", "ip6"):
@@ -227,7 +231,7 @@ def _port_rules(port: MeshPort, table: MeshTable, *, flush: bool = False) -> lis
 
 
 def _round_robin_rules(port: MeshPort, family: str, backends: Sequence[str]) -> list[str]:
-    """As render.in_turn, with the port."""
+    """Like `balancer_rules.round_robin_rules`, but also translate the destination port."""
     if not backends:
         return []
     protocol, target_ports = f"meta l4proto {port.protocol}", port.backend_ports()

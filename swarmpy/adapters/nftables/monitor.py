@@ -1,17 +1,13 @@
-"""What the kernel tells of changes, so that nobody has to look for them again and again.
+"""Change detection for network namespaces with netlink notifications, to avoid repeated polling.
 
-What belongs here: whether anything changed in a network namespace since some moment. What does not: what is
-there.
+A socket keeps its namespace alive, so none is opened in a container's namespace. NETLINK_LISTEN_ALL_NSID
+delivers notifications from every namespace that has an ID in ours. They queue in the sockets until the next
+query and wake no thread. If a self-test shows that the kernel does not deliver them, callers must poll.
 
-A socket keeps the namespace alive in which it was opened, so none is opened in containers' ones: the kernel
-also tells of namespaces that have a number in the listener's own. What was told waits in the sockets until
-somebody asks; nobody is woken by it. Where the kernel does not tell (that is tried out), all has to be looked
-at.
+Notifications cover nftables rules, links, addresses, routes, routing rules and a few sysctls. These include
+forwarding and rp_filter, but not route_localnet.
 
-Told are changes of rules, links, addresses, routes, routing rules, and of a few settings: forwarding
-and rp_filter are among them, route_localnet is not.
-
-Notifications and namespace ids use raw netlink: only the head of each notification is read, and an id is
+Notifications and namespace IDs use raw netlink: only the head of each notification is read, and an ID is
 looked up for every container.
 """
 
@@ -40,21 +36,24 @@ logger = logging.getLogger(__name__)
 _ADD_MEMBERSHIP, _LISTEN_ALL_NSID = 1, 8
 _NFTABLES_GROUPS = (7,)
 _ROUTE_GROUPS = (1, 5, 7, 8, 9, 11, 19, 24, 25, 28)
-"""Groups of rtnetlink: links; addresses, routes, rules and settings of both IP versions; numbers."""
+"""rtnetlink groups: links; IPv4 and IPv6 addresses, routes, rules and netconf; namespace IDs."""
 _NEW_NSID, _DEL_NSID, _GET_NSID = 88, 89, 90
 _NETNSA_NSID, _NETNSA_FD = 1, 3
 _NO_NSID = -1
 _READ_SIZE = 64
-"""Bytes that are read of each message: what changed does not matter, but for a number that is lost."""
+"""Bytes read per notification. The payload matters only when it reports a namespace ID change."""
 _LOOPBACK_INDEX = 1
 _MAX_CACHED = 4096
 _TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
-"""What is short may be there again later."""
+"""Resource shortages that are worth retrying."""
 
 
 class Checkpoint(NamedTuple):
-    """A moment in a namespace: `place` tells it from a later one at the same path, `numbers` are its own.
-    `heard`: how much was told of it by then; `missed`: how often there was no room for what was told."""
+    """A namespace's change counters at one point in time.
+
+    `inode` distinguishes it from a later namespace at the same path. `events` counts the notifications for
+    `nsids`, and `overruns` counts the times that notifications may have been lost.
+    """
 
     path: str
     inode: tuple[int, int]
@@ -64,7 +63,7 @@ class Checkpoint(NamedTuple):
 
 
 class ChangeMonitor:
-    """See the file's charter. Any thread may ask."""
+    """Counts netlink notifications per namespace. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -73,7 +72,7 @@ class ChangeMonitor:
         self._sockets: tuple[socket.socket, ...] | None = None
 
     def checkpoint(self, path: str) -> Checkpoint | None:
-        """This moment in the namespace; None where nothing is told of it."""
+        """Return a checkpoint for the namespace at `path`, or None if it cannot be monitored."""
         with self._lock:
             if self._sockets is None:
                 self._sockets = _open_sockets()
@@ -88,7 +87,7 @@ class ChangeMonitor:
             return Checkpoint(path, inode, nsids, events, overruns) if self._sockets else None
 
     def is_unchanged(self, checkpoint: Checkpoint) -> bool:
-        """Whether surely nothing has changed there since then."""
+        """Return True only if the namespace is certain not to have changed since `checkpoint`."""
         with self._lock:
             if self._count_events(checkpoint.nsids) != (checkpoint.events, checkpoint.overruns):
                 return False
@@ -98,7 +97,7 @@ class ChangeMonitor:
             return False
 
     def close(self) -> None:
-        """Hear nothing any more: nothing is quiet then."""
+        """Close the sockets, which invalidates all checkpoints."""
         with self._lock:
             self._replace_sockets(())
 
@@ -115,30 +114,30 @@ class ChangeMonitor:
                 self._events.update(changed)
                 self._overruns += not complete
         except OSError as error:
-            logger.warning("what the kernel tells of changes cannot be read, so all is looked at: %s", error)
-            self._replace_sockets(None)  # the next who asks tries new ones
+            logger.warning("cannot read netlink notifications, falling back to polling: error=%s", error)
+            self._replace_sockets(None)  # the next `checkpoint` call reopens them
         return sum(self._events[nsid] for nsid in nsids), self._overruns
 
 
 class ObservationCache:
-    """What was found at places, for as long as nothing changes there: it need not be looked at again."""
+    """Caches each observation until one of the namespaces that it depends on changes."""
 
     def __init__(self) -> None:
         self._monitor = shared_monitor()
         self._entries: dict[str, tuple[tuple[Checkpoint | None, ...], str]] = {}
 
     def checkpoints(self, *paths: str) -> tuple[Checkpoint | None, ...]:
-        """To be taken before these namespaces are looked at."""
+        """Return checkpoints for `paths`. Take them before inspecting the namespaces."""
         return tuple(map(self._monitor.checkpoint, paths))
 
     def store(self, key: str, checkpoints: tuple[Checkpoint | None, ...], value: str) -> None:
-        """This was found there; "" for nothing that could be told again."""
+        """Cache `value` under `key`. An empty value is treated as a miss."""
         if len(self._entries) >= _MAX_CACHED:
-            self._entries.clear()  # of namespaces that ended, mostly
+            self._entries.clear()  # most entries are for namespaces that no longer exist
         self._entries[key] = checkpoints, value
 
     def lookup(self, key: str) -> str:
-        """What is still there, "" where that has to be looked at."""
+        """Return the cached value, or "" if it is missing or may be stale."""
         checkpoints, value = self._entries.get(key, ((), ""))
         if value and all(
             checkpoint is not None and self._monitor.is_unchanged(checkpoint) for checkpoint in checkpoints
@@ -150,7 +149,7 @@ class ObservationCache:
 
 @cache
 def shared_monitor() -> ChangeMonitor:
-    """The one of this process."""
+    """Return the process-wide monitor."""
     monitor = ChangeMonitor()
     atexit.register(monitor.close)
     return monitor
@@ -161,7 +160,7 @@ def _inode(stat: os.stat_result) -> tuple[int, int]:
 
 
 def _drain(sock: socket.socket) -> tuple[list[int], bool]:
-    """Numbers of the namespaces that something was told of, and whether that was all. Raises OSError."""
+    """Return the namespace ID of each queued notification, and whether none was lost. Raises OSError."""
     nsids: list[int] = []
     complete = True
     while True:
@@ -172,20 +171,30 @@ def _drain(sock: socket.socket) -> tuple[list[int], bool]:
         except OSError as error:
             if error.errno != errno.ENOBUFS:
                 raise
-            complete = False  # there was no room for some: what follows can be read
+            complete = False  # some were dropped; later ones can still be read
         else:
             event, _, _, body = next(netlink.iter_messages(head))
             if event in (_NEW_NSID, _DEL_NSID):
-                nsids.append(_parse_nsid(body[4:]))  # it is another namespace's from now on
+                nsids.append(_parse_nsid(body[4:]))  # the ID may now refer to a different namespace
             else:
-                nsids.append(next((struct.unpack("=i", value)[0] for level, kind, value in ancillary
-                                     if (level, kind) == (SOL_NETLINK, _LISTEN_ALL_NSID)), _NO_NSID))  # fmt: skip
+                nsids.append(
+                    next(
+                        (
+                            struct.unpack("=i", value)[0]
+                            for level, kind, value in ancillary
+                            if (level, kind) == (SOL_NETLINK, _LISTEN_ALL_NSID)
+                        ),
+                        _NO_NSID,
+                    )
+                )
 
 
 def _identify(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
-    """The namespace's place, and the numbers under which it is told of: that which it has in our own, or now
-    gets there. Of our own the kernel speaks without a number, or by one that others gave it. Raises OSError,
-    FabricError."""
+    """Return the namespace's inode and the IDs that its notifications carry, allocating an ID if needed.
+
+    Notifications from our own namespace carry no ID, or one that another program assigned. Raises OSError or
+    NetworkError.
+    """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         inode = _inode(os.fstat(fd))
@@ -197,7 +206,7 @@ def _identify(path: str) -> tuple[tuple[int, int], tuple[int, ...]]:
     if is_own:
         return inode, (_NO_NSID, nsid) if nsid != _NO_NSID else (_NO_NSID,)
     if nsid == _NO_NSID:
-        raise NetworkError(f"the kernel gives no number to {path}")
+        raise NetworkError(f"the kernel assigned no namespace ID to {path}")
     return inode, (nsid,)
 
 
@@ -207,7 +216,9 @@ def _get_nsid(request: bytes, allocate: bool) -> int:
         if nsid != _NO_NSID or not allocate:
             return nsid
         any_nsid = attribute(_NETNSA_NSID, struct.pack("=i", _NO_NSID))
-        nl.execute([Message(_NEW_NSID, 0, request + any_nsid)], "a number", ignore=(errno.EEXIST,))
+        nl.execute(
+            [Message(_NEW_NSID, 0, request + any_nsid)], "assign a namespace ID", ignore=(errno.EEXIST,)
+        )
         return _parse_nsid((nl.get(_GET_NSID, request) or b"")[4:])
 
 
@@ -216,7 +227,7 @@ def _parse_nsid(data: bytes) -> int:
 
 
 def _open_sockets() -> tuple[socket.socket, ...] | None:
-    """Sockets that hear of changes in all namespaces; () where nothing is told, None where it may yet."""
+    """Subscribe to changes in all namespaces. Return () if unsupported, or None after a transient error."""
     sockets: list[socket.socket] = []
     transient = False
     try:
@@ -225,7 +236,7 @@ def _open_sockets() -> tuple[socket.socket, ...] | None:
         nsid = run_in_new_netns(_trigger_test_events)
         if all(nsid in _drain(subscription)[0] for subscription in sockets):
             return tuple(sockets)
-        reason = "changes in other namespaces are not told"
+        reason = "no notifications from other namespaces"
     except (OSError, NetworkError) as error:
         reason = str(error)
         transient = isinstance(error, OSError) and error.errno in _TRANSIENT_ERRNOS
@@ -233,7 +244,7 @@ def _open_sockets() -> tuple[socket.socket, ...] | None:
         sock.close()
     if transient:
         return None
-    logger.info("the kernel does not tell of changes, so they are looked for all the time: %s", reason)
+    logger.info("netlink notifications unavailable, polling for changes: reason=%s", reason)
     return ()
 
 
@@ -251,9 +262,9 @@ def _subscribe(family: int, groups: tuple[int, ...]) -> socket.socket:
 
 
 def _trigger_test_events() -> int:
-    """Change something of each kind in the thread's namespace; its number."""
+    """Trigger one nftables and one rtnetlink event in the thread's namespace, and return its ID."""
     _, [nsid] = _identify("/proc/thread-self/ns/net")
     libnftables.run("add table inet swarmpy_news\n")
-    with iproute("a link's state") as ip:
+    with iproute("bring up the loopback link") as ip:
         ip.link("set", index=_LOOPBACK_INDEX, state="up")
     return nsid

@@ -1,14 +1,13 @@
-"""How replies of a container find the node by which they must leave: rules and routes of its namespace.
+"""Policy routing that sends a container's replies back through the node where the connection entered.
 
-What belongs here: which ones a table asks for, comparing, setting them by netlink. What does not: how replies
-are told from other packets (balancer_rules.py). Rules and tables of ours are told by their numbers, which begin at
-render.MARK.
+balancer_rules.py marks the replies. Our rules and routes are identified by their table IDs, which start at
+`balancer_rules.MARK`.
 
-A packet is sent by the route of its mark, but before it has one it needs any route at all. By IPv4 a
-container always has a way out; by IPv6 most have none. So behind all other rules there is a way by some node
-of the mesh (table MARK itself) for what speaks from the address in the ingress network, as answers to
-connections do, and for UDP, whose answers do not speak from anywhere yet. balancer_rules.py refuses what would really
-leave by it.
+A packet is routed by its mark, but needs some route before it is marked. A container always has an IPv4
+default route, but most have none for IPv6. So two last-resort rules route via one mesh node (table MARK). One
+matches the container's ingress address as the source, as in replies on a connection. The other matches UDP,
+whose replies have no source address yet. balancer_rules.py rejects traffic that would actually leave by this
+route.
 
 Uses raw netlink because each container gets a rule and a route per ingress node, on its start path.
 """
@@ -39,14 +38,15 @@ from swarmpy.ports import NetworkError, Return, SandboxTable
 
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
 _PRIORITY, _FALLBACK_PRIORITY = 20_000, 32_800
-"""Of our rules: before and behind the kernel's own for the main table."""
+"""Priorities of our rules: before and after the kernel's rule for the main table."""
 _GONE = (errno.ENOENT, errno.ESRCH)
 _UDP = 17
 
 
 class _Rule(NamedTuple):
-    """What has the mark (0: any), comes from the source ("": any) and is of the protocol (0: any) is sent by
-    the table."""
+    """A routing rule that selects `table`. A zero or empty `mark`, `source` or `protocol` matches
+    anything.
+    """
 
     priority: int
     mark: int
@@ -65,15 +65,18 @@ class _Hop(NamedTuple):
 
 
 def find_return_path(table: SandboxTable) -> ReturnPath | None:
-    """The links that returns need, None where there are no returns. Raises FabricError where the link to the
-    ingress network is not there (yet). A container in which IPv6 was switched off does without."""
+    """Return the sandbox's return path, or None if `table` has no returns.
+
+    IPv6 is omitted if it is disabled in the container. Raises NetworkError if the link to the ingress network
+    does not exist yet.
+    """
     if not table.returns or not table.ingress_address:
         return None
     link = routes.link_with_address(table.ingress_address)
     if not link:
         raise NetworkError(
-            f"no link has the ingress address {table.ingress_address} (yet); "
-            "where it was taken from a running container, restart that"
+            f"no link has the ingress address {table.ingress_address} yet; if it was removed from a "
+            "running container, restart the container"
         )
     index = socket.if_nametoindex(link)
     address6 = table.ingress_address6 if table.ingress_address6 in _addresses6(index) else ""
@@ -95,7 +98,7 @@ def _addresses6(index: int) -> list[str]:
 
 
 def _egress_address(ingress: int, family: int) -> str:
-    """The address of the link by which the default route leaves."""
+    """Return the address of the default route's link, ignoring routes over the `ingress` link."""
     defaults = sorted(
         (route for route in routes.routes(family)
          if route.table == routes.MAIN_TABLE and not route.destination and route.link != ingress),
@@ -111,7 +114,10 @@ def _egress_address(ingress: int, family: int) -> str:
 
 
 def apply_return_routes(table: SandboxTable, path: ReturnPath | None) -> tuple[object, ...]:
-    """Make rules and routes of returns as the table says; what is true of them then. Raises FabricError."""
+    """Reconcile the return rules and routes, and return the resulting `environment()`.
+
+    Raises NetworkError.
+    """
     current = {family: _read_routing(family) for family in routes.families()}
     unchanged = True
     for family, (rules, hops) in current.items():
@@ -130,15 +136,21 @@ def _apply_diff(
 ) -> None:
     with Netlink(netlink.ROUTE) as nl:
         nl.execute(
-            _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, desired_hops - hops), "routes of replies"
+            _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, desired_hops - hops), "add return routes"
         )
-        nl.execute(_rule_messages(_NEW_RULE, CREATE, family, desired_rules - rules), "rules of replies",
-                    ignore=(errno.EEXIST,))  # fmt: skip
-        nl.execute(_rule_messages(_DELETE_RULE, 0, family, rules - desired_rules), "removing rules",
-                    ignore=_GONE)  # fmt: skip
+        nl.execute(
+            _rule_messages(_NEW_RULE, CREATE, family, desired_rules - rules),
+            "add return routing rules",
+            ignore=(errno.EEXIST,),
+        )
+        nl.execute(
+            _rule_messages(_DELETE_RULE, 0, family, rules - desired_rules),
+            "remove return routing rules",
+            ignore=_GONE,
+        )
         replaced = {hop.table for hop in desired_hops}
         stale = {item for item in hops - desired_hops if item.table not in replaced}
-        nl.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "removing routes", ignore=_GONE)
+        nl.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "remove return routes", ignore=_GONE)
 
 
 def _desired_routing(
@@ -161,7 +173,7 @@ def _desired_routing(
 
 
 def environment() -> tuple[object, ...]:
-    """What is true of the returns now: told again when it changed."""
+    """Return the current return routing state, for drift detection."""
     return _environment([_read_routing(family) for family in routes.families()])
 
 
@@ -174,10 +186,20 @@ def _environment(routing: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[objec
         name = ""
         with suppress(OSError):
             name = socket.if_indextoname(link)
-        link_states.append((name, _egress_address(link, socket.AF_INET), _addresses6(link), _egress_address(link, socket.AF_INET6),
-                     routes.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else ""))  # fmt: skip
-    return ([(sorted(rules), sorted(hops)) for rules, hops in routing], link_states,
-            routes.read_sysctl("ipv4/conf/all/rp_filter"))  # fmt: skip
+        link_states.append(
+            (
+                name,
+                _egress_address(link, socket.AF_INET),
+                _addresses6(link),
+                _egress_address(link, socket.AF_INET6),
+                routes.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else "",
+            )
+        )
+    return (
+        [(sorted(rules), sorted(hops)) for rules, hops in routing],
+        link_states,
+        routes.read_sysctl("ipv4/conf/all/rp_filter"),
+    )
 
 
 def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
@@ -219,7 +241,7 @@ def _format_address(payload: bytes | None) -> str:
 
 
 def validate_returns(returns: Iterable[Return], max_zone: int) -> None:
-    """Raises FabricError for a number that is none of a zone."""
+    """Raise NetworkError if a node number is not a valid conntrack zone."""
     for item in returns:
         if not 0 < item.number <= max_zone:
-            raise NetworkError(f"the number {item.number} of an ingress node is not between 1 and {max_zone}")
+            raise NetworkError(f"ingress node number {item.number} is not between 1 and {max_zone}")

@@ -1,7 +1,4 @@
-"""Work on the kernel in a thread, for the ports of this package.
-
-What belongs here: that it does not hold up the loop, and how it fails. What does not: the work.
-"""
+"""Runs blocking kernel operations off the event loop, and converts OSError to NetworkError."""
 
 from __future__ import annotations
 
@@ -15,11 +12,14 @@ T = TypeVar("T")
 
 
 async def run(description: str, func: Callable[..., T], *args: object) -> T:
-    """What `work` returns. `what` it is about is said where the kernel fails: a link may go while it is
-    looked at, or files be short, and who asked goes on with the rest. Raises FabricError."""
+    """Call `func` on a worker thread. `description` names the affected object in the error message.
+
+    An OSError, such as a link that disappears or a lack of file descriptors, is raised as NetworkError so
+    that the caller can continue with other work.
+    """
     try:
         return await asyncio.to_thread(func, *args)
     except NetworkError:  # a NetlinkError is also an OSError, and already names the failed operation
         raise
     except OSError as error:
-        raise NetworkError(f"{description} cannot be looked at or changed: {error}") from None
+        raise NetworkError(f"cannot inspect or update {description}: {error}") from None

@@ -1,8 +1,7 @@
-"""Networks' links in the Linux kernel: ports.Overlay.
+"""ports.Overlay on Linux: a namespace with a bridge and a VXLAN device for each overlay network.
 
-What belongs here: netlink messages (links, fdb), how things carry their identity (identity),
-what is right and how it is made so (rooms, mending), and the port itself (overlay). What does not: which
-networks, neighbours and plugs there are to be (the agent), balancers and names.
+`links` and `fdb` encode netlink messages, `naming` defines names and aliases, `namespace_state` reads a
+namespace, `reconcile` repairs it, and `overlay` implements the port.
 
 All netlink here is raw. Forwarding entries are programmed in bulk, and networks and veth pairs are created on
 a container's start path. The few other queries reuse the same messages.

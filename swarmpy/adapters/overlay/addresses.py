@@ -6,34 +6,34 @@ import socket
 
 
 def pack_ip(address: str) -> tuple[int, bytes]:
-    """Family and bytes of an IP address."""
+    """Return the address family and packed form of an IP address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     return family, socket.inet_pton(family, address)
 
 
 def unpack_ip(raw: bytes) -> str:
-    """The text of an IP address."""
+    """Format a packed IP address."""
     return socket.inet_ntop(socket.AF_INET6 if len(raw) == 16 else socket.AF_INET, raw)
 
 
 def normalize(text: str) -> str:
-    """The address, with or without a prefix length, as the kernel's would be written."""
+    """Return the canonical form of an address, keeping its prefix length if it has one."""
     address, slash, length = text.partition("/")
     return unpack_ip(pack_ip(address)[1]) + slash + length
 
 
 def sort_key(text: str) -> tuple[int, bytes, int]:
-    """Sorts addresses, with or without a prefix length: IPv4 first, then by value."""
+    """Return a sort key for an address or CIDR: IPv4 first, then by value."""
     address, _, length = text.partition("/")
     family, raw = pack_ip(address)
     return family, raw, int(length or 0)
 
 
 def mac_bytes(mac: str) -> bytes:
-    """The six bytes."""
+    """Pack a MAC address into six bytes."""
     return bytes.fromhex(mac.replace(":", ""))
 
 
 def mac_text(raw: bytes) -> str:
-    """The usual text."""
+    """Format a MAC address as colon-separated hex."""
     return raw.hex(":")

@@ -1,4 +1,4 @@
-"""What went wrong, in a sentence that a user reads: what failed, on which network, why, what would help."""
+"""User-facing overlay errors: the operation, the network, the cause and a suggested fix."""
 
 from __future__ import annotations
 
@@ -10,18 +10,20 @@ from swarmpy.adapters.overlay import naming
 from swarmpy.ports import Link, NetworkError
 
 PRIVILEGES_HINT = "run the daemon as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
-DEFAULT_HINTS = {errno.EPERM: PRIVILEGES_HINT, errno.EACCES: PRIVILEGES_HINT,
-        errno.EMFILE: "raise the daemon's limit of open files (LimitNOFILE)",
-        errno.ENOSPC: "raise the limit of mounts or namespaces (sysctl fs.mount-max, "
-                      "user.max_net_namespaces)",
-        errno.EROFS: "the daemon needs a writable /proc/sys and /run"}  # fmt: skip
+DEFAULT_HINTS = {
+    errno.EPERM: PRIVILEGES_HINT,
+    errno.EACCES: PRIVILEGES_HINT,
+    errno.EMFILE: "raise the daemon's open file limit (LimitNOFILE)",
+    errno.ENOSPC: "raise the mount or namespace limit (sysctl fs.mount-max, user.max_net_namespaces)",
+    errno.EROFS: "the daemon needs a writable /proc/sys and /run",
+}
 
 
 @contextmanager
 def wrap_errors(
     operation: str, network_id: str, hints: Mapping[int, str] | None = None
 ) -> Generator[None, None, None]:
-    """Makes one sentence of whatever the kernel refuses. `help_`: what would help, by errno."""
+    """Convert an OSError to a NetworkError. `hints` maps errno values to suggested fixes."""
     try:
         yield
     except OSError as error:
@@ -31,7 +33,7 @@ def wrap_errors(
 def network_error(
     operation: str, network_id: str, error: OSError, hints: Mapping[int, str] | None = None
 ) -> NetworkError:
-    """The error to raise."""
+    """Build the NetworkError for a failed `operation`."""
     code = error.errno or 0
     where = f" of network {network_id}" if network_id else ""
     hint = (hints or {}).get(code) or DEFAULT_HINTS.get(code, "")
@@ -41,34 +43,43 @@ def network_error(
 
 
 def missing_error(operation: str, network_id: str, missing: str) -> NetworkError:
-    """The error where something that `ensure` makes is missing."""
-    return NetworkError(f"cannot {operation} of network {network_id}: its {missing} is not there on this node; it "
-                       f"is made again when the network's links are mended")  # fmt: skip
+    """Build the error for a missing namespace or device that `ensure` should have created."""
+    return NetworkError(
+        f"cannot {operation} of network {network_id}: its {missing} does not exist on this node; the "
+        "next reconciliation recreates it"
+    )
 
 
 def check_owner(alias: str, network_id: str, path: str) -> None:
-    """Raises FabricError where the namespace with this alias of its loopback is not this network's."""
+    """Raise NetworkError unless the loopback `alias` shows that the namespace belongs to `network_id`."""
     owner = naming.parse_network_alias(alias)
-    owner_id = owner.network_id if owner else "nobody we know"
+    owner_id = owner.network_id if owner else "an unknown owner"
     if owner_id != network_id:
-        raise NetworkError(f"cannot use the namespace {path} for network {network_id}: it belongs to {owner_id}; "
-                          f"renaming or removing it (`ip netns delete`) would help")  # fmt: skip
+        raise NetworkError(
+            f"cannot use the namespace {path} for network {network_id}: it belongs to {owner_id}; "
+            "rename or remove it (`ip netns delete`)"
+        )
 
 
 def vxlan_hints(link: Link) -> dict[int, str]:
-    """What would help where a VXLAN device is refused."""
+    """Return suggested fixes, by errno, for a failure to create a VXLAN device."""
     return {
-        errno.EOPNOTSUPP: "the kernel lacks VXLAN: load its module (modprobe vxlan)",
-        errno.EEXIST: f"another VXLAN device of this node has VNI {link.vni} on port {link.port}: remove it "
-                  f"(`ip -d link show type vxlan`), or give the network another VNI",
-        errno.EADDRINUSE: f"UDP port {link.port} is taken by another program, or by a VXLAN device with "
-                      f"other settings: free it, or use another data path port for the cluster",
-        errno.EAFNOSUPPORT: "the kernel lacks the address family of this node's data path address",
-    }  # fmt: skip
+        errno.EOPNOTSUPP: "the kernel has no VXLAN support: load the module (modprobe vxlan)",
+        errno.EEXIST: f"another VXLAN device on this node uses VNI {link.vni} on port {link.port}: remove it "
+        "(`ip -d link show type vxlan`), or give the network a different VNI",
+        errno.EADDRINUSE: f"UDP port {link.port} is in use by another program or by a VXLAN device with "
+        "different settings: free it, or use a different data path port for the cluster",
+        errno.EAFNOSUPPORT: "the kernel does not support the address family of this node's data path address",
+    }
 
 
-BRIDGE_HINTS = {errno.EOPNOTSUPP: "the kernel lacks bridges: load the module (modprobe bridge)"}
-VETH_HINTS = {errno.EOPNOTSUPP: "the kernel lacks pairs of links: load the module (modprobe veth)"}
-NO_IPV6_HINT = "IPv6 is off on this node: switch it on, or create the network without it"
-ADDRESS_HINTS = {errno.EACCES: NO_IPV6_HINT, errno.EOPNOTSUPP: NO_IPV6_HINT, errno.EAFNOSUPPORT: NO_IPV6_HINT,
-           errno.EINVAL: "IPv6 needs an MTU of 1280 bytes or more", errno.ENODEV: NO_IPV6_HINT}  # fmt: skip
+BRIDGE_HINTS = {errno.EOPNOTSUPP: "the kernel has no bridge support: load the module (modprobe bridge)"}
+VETH_HINTS = {errno.EOPNOTSUPP: "the kernel has no veth support: load the module (modprobe veth)"}
+NO_IPV6_HINT = "IPv6 is disabled on this node: enable it, or create the network without IPv6"
+ADDRESS_HINTS = {
+    errno.EACCES: NO_IPV6_HINT,
+    errno.EOPNOTSUPP: NO_IPV6_HINT,
+    errno.EAFNOSUPPORT: NO_IPV6_HINT,
+    errno.EINVAL: "IPv6 requires an MTU of at least 1280 bytes",
+    errno.ENODEV: NO_IPV6_HINT,
+}

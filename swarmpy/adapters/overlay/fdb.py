@@ -20,7 +20,7 @@ _DST, _LLADDR = 1, 2
 
 
 def _parse_entry(body: bytes) -> tuple[bytes, bytes]:
-    """Destination and MAC of an entry, empty where it has none. Entries come by the thousand."""
+    """Return an entry's (destination, MAC), each empty if absent. Parsed inline for speed."""
     destination = mac = b""
     offset, end = _NDMSG.size, len(body)
     while offset + 4 <= end:
@@ -36,20 +36,20 @@ def _parse_entry(body: bytes) -> tuple[bytes, bytes]:
 
 
 def set_fdb_entry(index: int, mac: str, vtep: str) -> Message:
-    """Frames for `mac` go to `vtep` alone."""
+    """Build a request that forwards frames for `mac` to `vtep` only."""
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _PERMANENT, _SELF, 0)
     body = head + attribute(_LLADDR, mac_bytes(mac)) + attribute(_DST, pack_ip(vtep)[1])
     return Message(NEWNEIGH, CREATE | REPLACE, body)
 
 
 def delete_fdb_entry(index: int, mac: str) -> Message:
-    """Frames for `mac` go nowhere: naming no VTEP removes them all."""
+    """Build a request that deletes the entry for `mac`. Omitting the VTEP removes all its destinations."""
     head = _NDMSG.pack(_BRIDGE, 0, 0, index, _PERMANENT, _SELF, 0)
     return Message(DELNEIGH, 0, head + attribute(_LLADDR, mac_bytes(mac)))
 
 
 def set_neighbour(index: int, address: str, mac: str) -> Message:
-    """The device answers for `address` with `mac`."""
+    """Build a request that makes the device answer ARP or NDP for `address` with `mac`."""
     family, raw = pack_ip(address)
     head = _NDMSG.pack(family, 0, 0, index, _PERMANENT, 0, 0)
     return Message(
@@ -58,13 +58,13 @@ def set_neighbour(index: int, address: str, mac: str) -> Message:
 
 
 def delete_neighbour(index: int, address: str) -> Message:
-    """The device does not answer for `address`."""
+    """Build a request that deletes the neighbour entry for `address`."""
     family, raw = pack_ip(address)
     return Message(DELNEIGH, 0, _NDMSG.pack(family, 0, 0, index, 0, 0, 0) + attribute(_DST, raw))
 
 
 def list_fdb_entries(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
-    """(MAC, VTEP) of every forwarding entry of the device."""
+    """Yield (MAC, VTEP) for each FDB entry of the device."""
     for body in netlink.dump(GETNEIGH, _NDMSG.pack(_BRIDGE, 0, 0, 0, 0, 0, 0), best_effort=True):
         _, _, _, device, _, flags, _ = _NDMSG.unpack_from(body)
         if device == index and flags & _SELF:
@@ -74,7 +74,7 @@ def list_fdb_entries(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
 
 
 def list_neighbours(netlink: Netlink, index: int) -> Iterator[tuple[str, str]]:
-    """(address, MAC) of every permanent neighbour entry of the device."""
+    """Yield (address, MAC) for each permanent neighbour entry of the device."""
     for body in netlink.dump(GETNEIGH, _NDMSG.pack(0, 0, 0, 0, 0, 0, 0), best_effort=True):
         _, _, _, device, state, _, _ = _NDMSG.unpack_from(body)
         if device == index and state & _PERMANENT:

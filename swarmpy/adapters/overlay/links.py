@@ -1,8 +1,4 @@
-"""Links and their addresses as the kernel speaks of them: messages, and what it answers.
-
-What belongs here: rtnetlink's words for bridges, VXLAN devices, pairs and addresses. What does not: which of
-them are wanted (rooms, mending).
-"""
+"""rtnetlink messages and parsers for bridges, VXLAN devices, veth pairs and addresses."""
 
 from __future__ import annotations
 
@@ -45,12 +41,12 @@ _NODAD = 0x2
 
 
 MANAGED_GROUP = u32(_GROUP, 0x5357)
-"""The group of all links that we make: they can be removed at once; one by one costs 20 ms each."""
+"""Link group of all links that swarmpy creates, for deleting them at once. A single deletion takes 20 ms."""
 
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """A link in the kernel. The last five are of VXLAN devices."""
+    """A network link. The last five fields apply only to VXLAN devices."""
 
     index: int
     name: str
@@ -68,7 +64,7 @@ class Device:
 
 
 def devices(netlink: Netlink) -> dict[str, Device]:
-    """All links of the namespace, by name."""
+    """Return all links in the namespace, by name."""
     found = (
         _parse_device(body) for body in netlink.dump(_GETLINK, _LINK.pack(0, 0, 0, 0, 0), best_effort=True)
     )
@@ -76,7 +72,7 @@ def devices(netlink: Netlink) -> dict[str, Device]:
 
 
 def device(netlink: Netlink, name: str) -> Device | None:
-    """The link of that name."""
+    """Return the link called `name`, or None."""
     request = _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name)
     body = netlink.get(_GETLINK, request, ignore=(errno.ENODEV,))
     return None if body is None else _parse_device(body)
@@ -110,10 +106,10 @@ def _parse_device(body: bytes) -> Device:
 
 
 def add_bridge(name: str, *, mac: str, mtu: int) -> tuple[Message, Message]:
-    """A bridge, up. Without snooping: who asked for what needs no guessing where nothing is flooded.
+    """Build requests that create a bridge and bring it up. Snooping is off because nothing is flooded.
 
-    A bridge follows the smallest MTU among its ports until its own was once changed (being made with one does
-    not count), so it is made with another and then changed.
+    A bridge follows the smallest MTU of its ports until its own MTU is changed explicitly, and setting it at
+    creation does not count. So it is created with a different MTU, which the second request corrects.
     """
     initial_mtu = mtu - 1
     data = nested(_DATA, attribute(_SNOOPING, b"\0"))
@@ -126,8 +122,11 @@ def add_bridge(name: str, *, mac: str, mtu: int) -> tuple[Message, Message]:
 def add_vxlan(
     name: str, namespace: int, master: int, *, vni: int, local: str, port: int, mtu: int
 ) -> Message:
-    """A VXLAN device in another namespace, up and in its bridge at once. Its own socket lives in the
-    namespace of the netlink socket that this is sent on: no moving, no half-made device at home."""
+    """Build a request that creates a VXLAN device in `namespace`, up and attached to the bridge `master`.
+
+    Its UDP socket lives in the namespace of the netlink socket that sends the request. The device is never
+    moved, so a half-configured one cannot be left on the host.
+    """
     family, raw = pack_ip(local)
     data = nested(
         _DATA,
@@ -144,7 +143,7 @@ def add_vxlan(
 
 
 def add_veth(name: str, master: int, peer: str, namespace: int, *, mac: str, mtu: int) -> Message:
-    """A pair: one end here, up and in its bridge; the other, `peer`, in another namespace."""
+    """Build a request that creates a veth pair: `name` up on the bridge `master`, `peer` in `namespace`."""
     peer_info = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, peer)
                       + u32(_MTU, mtu) + attribute(_MAC, mac_bytes(mac))
                       + u32(_NETNS, namespace))  # fmt: skip
@@ -164,7 +163,7 @@ def set_link(
     mac: str = "",
     alias: str = "",
 ) -> Message:
-    """Set what is given on the link of that name (or index)."""
+    """Build a request that sets the given attributes on a link, selected by `index` or else by `name`."""
     body = _LINK.pack(0, 0, index, UP if up else 0, UP if up else 0)
     if not index:
         body += string(_NAME, name)
@@ -180,12 +179,12 @@ def set_link(
 
 
 def delete(name: str) -> Message:
-    """Remove the link of that name."""
+    """Build a request that deletes the link called `name`."""
     return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, name))
 
 
 def delete_managed() -> Message:
-    """Remove all links that we made in the namespace."""
+    """Build a request that deletes all links in MANAGED_GROUP."""
     return Message(_DELLINK, 0, _LINK.pack(0, 0, 0, 0, 0) + MANAGED_GROUP)
 
 
@@ -193,7 +192,7 @@ def delete_managed() -> Message:
 
 
 def addresses(netlink: Netlink) -> list[tuple[int, str]]:
-    """(link's index, CIDR) of all addresses but IPv6's link-local ones."""
+    """Return (link index, CIDR) for all addresses except IPv6 link-local ones."""
     found: list[tuple[int, str]] = []
     for body in netlink.dump(_GETADDR, _ADDRESS.pack(0, 0, 0, 0, 0), best_effort=True):
         _, length, _, _, index = _ADDRESS.unpack_from(body)
@@ -205,12 +204,12 @@ def addresses(netlink: Netlink) -> list[tuple[int, str]]:
 
 
 def add_address(index: int, cidr: str) -> Message:
-    """Give the link an address; no search for duplicates, which there are by design: one on every node."""
+    """Build a request that adds an address. DAD is off, because every node has the same address."""
     return Message(_NEWADDR, CREATE | REPLACE, _address_body(index, cidr))
 
 
 def delete_address(index: int, cidr: str) -> Message:
-    """Take the address away."""
+    """Build a request that deletes an address."""
     return Message(_DELADDR, 0, _address_body(index, cidr))
 
 

@@ -1,7 +1,4 @@
-"""A network's namespace, opened: what is in it, and whether that is as it should be.
-
-What belongs here: reading. What does not: changing anything (mending).
-"""
+"""Read-only inspection of an overlay network's namespace, with drift detection."""
 
 from __future__ import annotations
 
@@ -18,8 +15,8 @@ from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, NamespaceId
 from swarmpy.ports import Link, Neighbor, ObservedLink, VethPort
 
 SYSCTLS = (
-    # Bridged packets are no business of the namespace's packet filter. It is switched on in every namespace
-    # when the module is loaded, so also later than we were here.
+    # Keep bridged packets away from netfilter. Loading br_netfilter enables these in every namespace,
+    # possibly after this one was set up.
     ("bridge/bridge-nf-call-iptables", "0"),
     ("bridge/bridge-nf-call-ip6tables", "0"),
     ("bridge/bridge-nf-call-arptables", "0"),
@@ -27,21 +24,21 @@ SYSCTLS = (
     ("ipv4/conf/default/rp_filter", "0"),
     ("ipv4/conf/all/send_redirects", "0"),
     ("ipv4/conf/default/send_redirects", "0"),
-    # Else the first address of a subnet takes the others with it when it is removed.
+    # Otherwise removing a subnet's primary address also removes its secondaries.
     ("ipv4/conf/all/promote_secondaries", "1"),
     ("ipv6/conf/all/disable_ipv6", "0"),
     ("ipv6/conf/default/disable_ipv6", "0"),
     ("ipv6/conf/all/accept_ra", "0"),
     ("ipv6/conf/default/accept_ra", "0"),
-    # No link-local addresses: nothing here speaks for itself.
+    # No automatic link-local addresses: the links send no traffic of their own.
     ("ipv6/conf/default/addr_gen_mode", "1"),
 )
-"""What the namespace's knobs are set to, where the kernel has them."""
+"""Desired sysctls of the namespace. Those that the kernel lacks are skipped."""
 _SYSCTL_ROOT = Path("/proc/sys/net")
 
 
 def drifted_sysctls() -> list[tuple[Path, str]]:
-    """Knobs of the calling thread's namespace that are not as they should be."""
+    """Return (path, desired value) for each drifted sysctl in the calling thread's namespace."""
     found: list[tuple[Path, str]] = []
     for name, value in SYSCTLS:
         with suppress(FileNotFoundError):
@@ -52,23 +49,23 @@ def drifted_sysctls() -> list[tuple[Path, str]]:
 
 @dataclass(frozen=True, slots=True)
 class NamespaceState:
-    """The namespace as it was read. Its `inside` is a netlink socket that stands in it."""
+    """A snapshot of an open namespace. `netlink` is a socket inside it."""
 
     descriptor: int
     netlink: Netlink
     identity: NamespaceIdentity | None
     devices: Mapping[str, Device]
     addresses: tuple[str, ...] = ()
-    """Of the bridge."""
+    """The bridge's addresses, as CIDRs."""
     sysctls_ok: bool = True
-    """Whether they are as they should be."""
+    """Whether all SYSCTLS have their desired values."""
     ports: Mapping[str, VethPort | None] = field(default_factory=dict)
-    """By the name of the link, None for one that does not say whose it is."""
+    """Bridge ports by link name; None for a port without a valid alias."""
 
 
 @contextmanager
 def open_namespace(namespaces: NetnsManager, name: str) -> Generator[NamespaceState, None, None]:
-    """The namespace of that name. Raises FileNotFoundError."""
+    """Open the named namespace and yield its state. Raises FileNotFoundError."""
     with namespaces.opened(name) as descriptor:
         with namespaces.entered(descriptor):
             netlink = Netlink()
@@ -78,7 +75,7 @@ def open_namespace(namespaces: NetnsManager, name: str) -> Generator[NamespaceSt
 
 
 def read(descriptor: int, netlink: Netlink, *, sysctls_ok: bool) -> NamespaceState:
-    """What the kernel has there now."""
+    """Read the namespace's current links and addresses."""
     devices = links.devices(netlink)
     bridge = devices.get(BRIDGE)
     found = links.addresses(netlink) if bridge else []
@@ -95,7 +92,7 @@ def read(descriptor: int, netlink: Netlink, *, sysctls_ok: bool) -> NamespaceSta
 
 
 def to_observed(ns: NamespaceState) -> ObservedLink | None:
-    """The room in the port's words; None for one that is not ours."""
+    """Convert `ns` to an ObservedLink. Return None if swarmpy does not manage the namespace."""
     if ns.identity is None:
         return None
     bridge, vxlan = ns.devices.get(BRIDGE), ns.devices.get(VXLAN)
@@ -107,7 +104,7 @@ def to_observed(ns: NamespaceState) -> ObservedLink | None:
 
 
 def intact_link(ns: NamespaceState) -> Link | None:
-    """The links, where nothing is missing, down, half-made or out of tune."""
+    """Return the Link that `ns` implements, or None if anything is missing, down or misconfigured."""
     bridge, vxlan, loopback = (ns.devices.get(name) for name in (BRIDGE, VXLAN, LOOPBACK))
     if ns.identity is None or not ns.sysctls_ok or bridge is None or vxlan is None or loopback is None:
         return None
@@ -132,13 +129,16 @@ def intact_link(ns: NamespaceState) -> Link | None:
 
 
 def port_matches(port: Device, plug: VethPort, bridge: int) -> bool:
-    """Whether the port is as its plug was made."""
+    """Return whether `port` is up, attached to `bridge` and has the MTU of `plug`."""
     return port.up and port.master == bridge and port.mtu == plug.mtu
 
 
 def read_neighbours(netlink: Netlink, vxlan: Device) -> dict[str, Neighbor]:
-    """By MAC: where frames go, and for which addresses the device answers. One side may be missing, and a
-    MAC that goes to several VTEPs (which is nobody's wish) names them all: it equals no wanted one."""
+    """Return the device's FDB and neighbour entries, merged by MAC.
+
+    Either part may be missing. A MAC with several VTEPs, which is never intended, lists them all and so
+    matches no desired entry.
+    """
     vteps: dict[str, list[str]] = {}
     addresses: dict[str, list[str]] = {}
     for mac, vtep in fdb.list_fdb_entries(netlink, vxlan.index):

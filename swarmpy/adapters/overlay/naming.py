@@ -1,8 +1,7 @@
-"""Names and aliases: how links say in the kernel whose they are.
+"""Names and link aliases that record ownership in the kernel.
 
-What belongs here: the texts, both ways. What does not: putting them there. A network's namespace is named
-after its id and carries the whole of it in the alias of its loopback, which nobody can delete; a plug's port
-carries endpoint and task.
+A network's namespace is named after its short ID. The full ID is in the alias of the loopback, which cannot
+be deleted. A bridge port's alias holds the endpoint and task IDs.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ _NETWORK_TAG, _ENDPOINT_TAG = "swarmpy-network", "swarmpy-plug"
 
 
 def namespace_name(network_id: str) -> str:
-    """Name of the network's namespace."""
+    """Return the name of the network's namespace."""
     return NAMESPACE_PREFIX + network_id[:SHORT_ID_LENGTH]
 
 
 def port_name(endpoint_id: str) -> str:
-    """Name of the end in the bridge; 15 characters are allowed."""
+    """Return the name of the veth end on the bridge. Link names are limited to 15 characters."""
     return PORT_PREFIX + _digest(endpoint_id)
 
 
 def free_name(endpoint_id: str) -> str:
-    """Name of the end that goes into the sandbox."""
+    """Return the name of the veth end that is moved into the sandbox."""
     return "sf" + _digest(endpoint_id)
 
 
@@ -42,21 +41,30 @@ def _digest(text: str) -> str:
 
 
 def sort_addresses(addresses: Iterable[str]) -> list[str]:
-    """Addresses, with or without a prefix length: IPv4 first, by value."""
+    """Sort addresses or CIDRs: IPv4 first, then by value."""
     return sorted(addresses, key=sort_key)
 
 
 def normalize_link(link: Link) -> Link:
-    """The link with its addresses written as they will be observed. Else one that somebody wrote in another
-    way would be drift for ever, and made anew each time. Raises OSError for what is no address."""
-    return replace(link, local=normalize(link.local), gateways=tuple(normalize(gateway) for gateway in link.gateways),
-                   bridge_mac=link.bridge_mac.lower())  # fmt: skip
+    """Return `link` with its addresses in canonical form. Raises OSError for an invalid address.
+
+    A different spelling would look like drift and be recreated on every reconciliation.
+    """
+    return replace(
+        link,
+        local=normalize(link.local),
+        gateways=tuple(normalize(gateway) for gateway in link.gateways),
+        bridge_mac=link.bridge_mac.lower(),
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class NamespaceIdentity:
-    """What a network's namespace says of itself: besides the id, what its links alone do not tell, namely
-    whether the bridge's MAC was asked for and in which order the gateways were."""
+    """The data in a namespace's loopback alias.
+
+    Besides the network ID, it records what the links cannot show: whether the bridge's MAC was set
+    explicitly, and the order of the gateways.
+    """
 
     network_id: str
     explicit_mac: bool = False
@@ -64,18 +72,18 @@ class NamespaceIdentity:
 
     @classmethod
     def of(cls, network_id: str, bridge_mac: str, gateways: Sequence[str]) -> NamespaceIdentity:
-        """That of a link."""
+        """Build the identity from a Link's fields."""
         positions = {text: position for position, text in enumerate(sort_addresses(gateways))}
         return cls(network_id, bool(bridge_mac), tuple(positions[text] for text in gateways))
 
     @property
     def alias(self) -> str:
-        """The text in the kernel."""
+        """The encoded loopback alias."""
         return _format_alias(_NETWORK_TAG, id=self.network_id, mac="own" if self.explicit_mac else "any",
                       order=".".join(map(str, self.order)))  # fmt: skip
 
     def gateways(self, found: Iterable[str]) -> tuple[str, ...]:
-        """The addresses that were found, in the order in which they were asked for."""
+        """Return the addresses in `found` in their originally requested order."""
         ordered = sort_addresses(found)
         if sorted(self.order) != list(range(len(ordered))):
             return tuple(ordered)
@@ -83,7 +91,7 @@ class NamespaceIdentity:
 
 
 def parse_network_alias(alias: str) -> NamespaceIdentity | None:
-    """Whose namespace it is; None for one that is not ours."""
+    """Parse a loopback alias. Return None if it is not a swarmpy network's."""
     fields = _parse_alias(_NETWORK_TAG, alias)
     if not fields or not fields.get("id"):
         return None
@@ -93,25 +101,30 @@ def parse_network_alias(alias: str) -> NamespaceIdentity | None:
 
 
 def format_endpoint_alias(plug: VethPort) -> str:
-    """The alias of a plug's ends."""
+    """Return the alias for both ends of an endpoint's veth pair."""
     return _format_alias(_ENDPOINT_TAG, endpoint=plug.endpoint_id, network=plug.network_id, task=plug.task_id,
                   mac=plug.mac, mtu=str(plug.mtu))  # fmt: skip
 
 
 def parse_endpoint_alias(alias: str) -> VethPort | None:
-    """Whose port it is; None for one that does not say so."""
+    """Parse a veth alias. Return None if it is not a valid endpoint alias."""
     fields = _parse_alias(_ENDPOINT_TAG, alias)
     if not fields or not fields.get("endpoint") or not fields.get("mtu", "").isdigit():
         return None
-    return VethPort(endpoint_id=fields["endpoint"], network_id=fields.get("network", ""), mac=fields.get("mac", ""),
-                mtu=int(fields["mtu"]), task_id=fields.get("task", ""))  # fmt: skip
+    return VethPort(
+        endpoint_id=fields["endpoint"],
+        network_id=fields.get("network", ""),
+        mac=fields.get("mac", ""),
+        mtu=int(fields["mtu"]),
+        task_id=fields.get("task", ""),
+    )
 
 
 def _format_alias(kind: str, **fields: str) -> str:
     text = " ".join([kind, *(f"{key}={value}" for key, value in fields.items())])
     if len(text.encode()) > ALIAS_LIMIT or len(text.split()) != len(fields) + 1:
-        raise NetworkError(f"cannot write down whose link it is: {text!r} has spaces or is longer than "
-                          f"{ALIAS_LIMIT} bytes; shorter ids would help")  # fmt: skip
+        raise NetworkError(f"cannot set link alias {text!r}: a value contains spaces or the alias exceeds "
+        f"{ALIAS_LIMIT} bytes; use shorter IDs")  # fmt: skip
     return text
 
 

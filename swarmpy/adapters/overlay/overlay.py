@@ -1,8 +1,4 @@
-"""ports.Overlay in the Linux kernel.
-
-What belongs here: the port's calls, each a job for the one thread that enters namespaces. What does not: the
-order of steps (mending), what is right (rooms).
-"""
+"""ports.Overlay on Linux. Each operation runs as a job on the single thread that enters namespaces."""
 
 from __future__ import annotations
 
@@ -24,12 +20,15 @@ T = TypeVar("T")
 
 
 def _ignore_step(name: str) -> None:
-    """Nobody watches the steps."""
+    """Default `on_step` callback: do nothing."""
 
 
 class KernelOverlay:
-    """ports.Overlay. `folder` is where namespaces get their names, `home` the namespace of the node's
-    underlay; `step` is told of each change before it is made."""
+    """Implements ports.Overlay.
+
+    `folder` holds the named namespaces, and `host_ns` is the node's underlay namespace. `on_step` is called
+    before each change.
+    """
 
     def __init__(
         self,
@@ -43,18 +42,18 @@ class KernelOverlay:
         self._stale_names_removed = False
 
     def close(self) -> None:
-        """Stop the thread. The kernel keeps everything."""
+        """Stop the worker thread. Kernel state is left in place."""
         self._worker.close()
         self._namespaces.close()
 
-    # ------------------------------------------------------------ the port
+    # ------------------------------------------------------------ ports.Overlay
 
     async def probe(self) -> frozenset[str]:
-        """What the kernel can do, of: overlay, ipv6: it is tried in a namespace without a name."""
+        """Return the supported features ("overlay", "ipv6"), tested in a temporary namespace."""
         return await self._run(self._probe)
 
     def underlay_mtu(self, address: str) -> int:
-        """MTU of the interface that has this address; 0 where none has."""
+        """Return the MTU of the interface that has `address`, or 0 if there is none."""
 
         def find_mtu() -> int:
             with Netlink() as netlink:
@@ -70,19 +69,19 @@ class KernelOverlay:
                         )
             return 0
 
-        with wrap_errors(f"find the interface that has {address}", ""):
+        with wrap_errors(f"find the interface with address {address}", ""):
             return netns.run_in_netns_fd(self._namespaces.host_fd, find_mtu)
 
     async def observe(self) -> Mapping[str, ObservedLink]:
-        """All networks of ours in the kernel, by network id."""
+        """Return all managed networks in the kernel, by network ID."""
         return await self._run(self._observe)
 
     async def ensure(self, link: Link) -> None:
-        """Make the network's links, or mend them; plugs and neighbours stay."""
+        """Create or repair the network's links, keeping its endpoints and neighbour entries."""
         await self._run(lambda: LinkReconciler(self._namespaces, link, self._on_step).reconcile())
 
     async def remove(self, network_id: str) -> None:
-        """Remove the network's links with all plugs; missing is fine."""
+        """Remove the network's links and endpoints, if they exist."""
         await self._run(lambda: self._remove(network_id))
 
     async def update_neighbors(
@@ -92,22 +91,22 @@ class KernelOverlay:
         await self._run(lambda: self._forward(network_id, tuple(add), tuple(remove)))
 
     async def add_veth(self, veth: VethPort) -> str:
-        """Make the pair of links; returns the name of the free end, at home."""
+        """Create an endpoint's veth pair. Return the name of the container end, in the host namespace."""
         return await self._run(lambda: self._plug(veth))
 
     async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
-        """Remove the pair of links, wherever its free end is; missing is fine."""
+        """Remove an endpoint's veth pair, if it exists, whichever namespace the container end is in."""
         await self._run(lambda: self._unplug(network_id, endpoint_id))
 
     def namespace(self, network_id: str) -> str:
-        """Path of the network's namespace."""
+        """Return the path of the network's namespace."""
         return self._namespaces.path(naming.namespace_name(network_id))
 
     async def clear(self) -> None:
-        """Remove everything of ours from the kernel: all that can be, whatever else is refused."""
+        """Remove all managed networks. Continue after a failure, and raise the first error at the end."""
         await self._run(self._clear)
 
-    # ------------------------------------------------------------ the jobs
+    # ------------------------------------------------------------ worker jobs
 
     async def _run(self, job: Callable[[], T]) -> T:
         def run_job() -> T:
@@ -119,16 +118,16 @@ class KernelOverlay:
         return await self._worker.run(run_job)
 
     def _remove_stale_names(self) -> None:
-        """Names without a namespace: a process died before it mounted one, or after it unmounted it."""
+        """Remove namespace files with nothing mounted, left by a crash before mount or after unmount."""
         for name in self._namespaces.names(naming.NAMESPACE_PREFIX):
             if not self._namespaces.exists(name):
-                with wrap_errors("sweep the name of a namespace that is gone", name):
+                with wrap_errors("remove the stale namespace file", name):
                     self._namespaces.delete(name)
 
     def _probe(self) -> frozenset[str]:
         found: set[str] = set()
         with (
-            wrap_errors("try what the kernel can do", ""),
+            wrap_errors("probe the kernel's overlay support", ""),
             self._namespaces.temporary(),
             Netlink() as netlink,
         ):
@@ -151,8 +150,8 @@ class KernelOverlay:
     def _observe(self) -> dict[str, ObservedLink]:
         found: dict[str, ObservedLink] = {}
         for name in self._namespaces.names(naming.NAMESPACE_PREFIX):
-            # One that ends while we look is gone, which is as it should be seen.
-            with wrap_errors("look at the links", name), suppress(FileNotFoundError):
+            # A namespace that is deleted concurrently is reported as absent.
+            with wrap_errors("inspect the links", name), suppress(FileNotFoundError):
                 if self._namespaces.exists(name):
                     with namespace_state.open_namespace(self._namespaces, name) as ns:
                         observed = namespace_state.to_observed(ns)
@@ -182,7 +181,7 @@ class KernelOverlay:
     def _plug(self, plug: VethPort) -> str:
         port, peer = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
         alias = naming.format_endpoint_alias(plug)
-        operation = f"plug in endpoint {plug.endpoint_id}"
+        operation = f"attach endpoint {plug.endpoint_id}"
         with self._open_namespace(operation, plug.network_id, errors.VETH_HINTS) as (_, netlink):
             bridge = links.device(netlink, BRIDGE)
             if bridge is None:
@@ -191,15 +190,15 @@ class KernelOverlay:
             _delete_link(netlink, port)
             with Netlink() as host:
                 existing = links.device(host, peer)
-                if existing is not None:  # of a plug in another network: one endpoint has one
+                if existing is not None:  # left over from this endpoint on another network
                     found = naming.parse_endpoint_alias(existing.alias)
                     if found is None or found.endpoint_id != plug.endpoint_id:
                         raise NetworkError(
-                            f"cannot {operation} of network {plug.network_id}: a link {peer} that is not ours is "
-                            f"there already; removing it would help"
+                            f"cannot {operation} of network {plug.network_id}: link {peer} already "
+                            "exists and is not managed by swarmpy; remove it"
                         )
                     _delete_link(host, peer)
-                # Both at once: there is no moment at which a process could die and leave a nameless port.
+                # One batch, so that a crash cannot leave a port without its alias.
                 self._on_step("plug")
                 netlink.execute(
                     [
@@ -215,7 +214,7 @@ class KernelOverlay:
 
     def _unplug(self, network_id: str, endpoint_id: str) -> None:
         if self._namespaces.exists(naming.namespace_name(network_id)):
-            with self._open_namespace(f"unplug endpoint {endpoint_id}", network_id) as (_, netlink):
+            with self._open_namespace(f"detach endpoint {endpoint_id}", network_id) as (_, netlink):
                 self._on_step("unplug")
                 _delete_link(netlink, port_name(endpoint_id))
 
@@ -229,7 +228,7 @@ class KernelOverlay:
                             if ns.identity is None:
                                 continue
                     reconcile.destroy_namespace(self._namespaces, name, self._on_step)
-            except NetworkError as error:  # no reason to leave the others
+            except NetworkError as error:  # continue with the other networks
                 failures.append(error)
         if failures:
             raise failures[0]
@@ -238,7 +237,10 @@ class KernelOverlay:
     def _open_namespace(
         self, operation: str, network_id: str, hints: Mapping[int, str] | None = None
     ) -> Generator[tuple[int, Netlink], None, None]:
-        """The network's namespace and a socket in it. Raises FabricError where it is missing."""
+        """Yield the network namespace's descriptor and a netlink socket in it.
+
+        Raises NetworkError if the namespace is missing or has another owner.
+        """
         name = naming.namespace_name(network_id)
         if not self._namespaces.exists(name):
             raise errors.missing_error(operation, network_id, "namespace")

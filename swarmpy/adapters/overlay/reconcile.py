@@ -1,7 +1,7 @@
-"""A network's links made as they should be, whatever is there; and taken away.
+"""Reconciliation and removal of one overlay network's links.
 
-What belongs here: the order of steps. Each may be the last one of a process that is killed: what it leaves is
-recognised and mended, or swept, by the next call. What does not belong here: which links are wanted.
+The process may be killed after any step. The next call recognizes the partial state, and repairs or removes
+it.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ GONE_ERRNOS = (errno.ENODEV, errno.ENOENT, errno.EADDRNOTAVAIL)
 
 
 class LinkReconciler:
-    """Makes one network's links right. For use in a Worker's thread only."""
+    """Reconciles one network's links. Use only on a NetnsWorker's thread."""
 
     def __init__(self, namespaces: NetnsManager, link: Link, on_step: Callable[[str], None]) -> None:
         self._namespaces = namespaces
         self._on_step = on_step
         self._name = naming.namespace_name(link.network_id)
-        with wrap_errors("read the addresses", link.network_id):
+        with wrap_errors("parse the addresses", link.network_id):
             self._link = link = naming.normalize_link(link)
         self._identity = NamespaceIdentity.of(link.network_id, link.bridge_mac, link.gateways)
 
     def reconcile(self) -> None:
-        """Make the namespace where it is missing, then everything in it."""
+        """Create the namespace if it is missing, then reconcile everything in it."""
         network = self._link.network_id
         if not self._namespaces.exists(self._name):
-            with wrap_errors("make the namespace", network):
+            with wrap_errors("create the namespace", network):
                 self._namespaces.create(self._name, self._init_namespace)
         with (
             wrap_errors("open the namespace", network),
@@ -69,13 +69,13 @@ class LinkReconciler:
 
     def _ensure_bridge(self, ns: NamespaceState) -> NamespaceState:
         link, bridge = self._link, ns.devices.get(BRIDGE)
-        with wrap_errors("make the bridge", link.network_id, errors.BRIDGE_HINTS):
+        with wrap_errors("create the bridge", link.network_id, errors.BRIDGE_HINTS):
             if bridge is not None and bridge.kind != "bridge":
                 self._on_step("bridge-wrong")
                 ns.netlink.execute([links.delete(BRIDGE)])
                 bridge = None
             if bridge is None:
-                # A bridge without a MAC of its own takes on those of its ports, and changes with them.
+                # Without an explicit MAC, a bridge takes that of a port and changes it as ports change.
                 mac = link.bridge_mac or derive_mac("bridge", link.network_id, link.local)
                 self._on_step("bridge")
                 ns.netlink.execute(links.add_bridge(BRIDGE, mac=mac, mtu=link.mtu))
@@ -87,7 +87,7 @@ class LinkReconciler:
         index = ns.devices[BRIDGE].index
         surplus = set(ns.addresses) - set(self._link.gateways)
         missing = [cidr for cidr in self._link.gateways if cidr not in ns.addresses]
-        with wrap_errors("set the bridge's addresses", self._link.network_id, errors.ADDRESS_HINTS):
+        with wrap_errors("set the bridge addresses", self._link.network_id, errors.ADDRESS_HINTS):
             for cidr in naming.sort_addresses(surplus):
                 self._on_step("address-surplus")
                 _execute_delete(ns.netlink, links.delete_address(index, cidr))
@@ -99,10 +99,10 @@ class LinkReconciler:
         link, vxlan = self._link, ns.devices.get(VXLAN)
         bridge = ns.devices[BRIDGE].index
         entries: Sequence[Neighbor] = ()
-        with wrap_errors(f"make the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
+        with wrap_errors(f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
                    errors.vxlan_hints(link)):  # fmt: skip
             if vxlan is not None:
-                # What cannot be changed while it lives is made anew, and keeps its entries.
+                # These attributes are immutable: recreate the device and restore its entries.
                 actual = (vxlan.kind, vxlan.vni, vxlan.local, vxlan.port, vxlan.learning, vxlan.proxy)
                 if actual != ("vxlan", link.vni, link.local, link.port, False, True):
                     if vxlan.kind == "vxlan":
@@ -135,7 +135,7 @@ class LinkReconciler:
 
     def _ensure_ports(self, ns: NamespaceState) -> None:
         bridge = ns.devices[BRIDGE].index
-        with wrap_errors("mend the ports", self._link.network_id):
+        with wrap_errors("repair the bridge ports", self._link.network_id):
             for name, plug in sorted(ns.ports.items()):
                 if plug is None:
                     self._on_step("port-nameless")
@@ -144,29 +144,29 @@ class LinkReconciler:
                 self._ensure_attributes(ns, ns.devices[name], plug.mtu, master=bridge)
 
     def _ensure_attributes(
-        self, ns: NamespaceState, one: Device, mtu: int, *, master: int = 0, mac: str = ""
+        self, ns: NamespaceState, device: Device, mtu: int, *, master: int = 0, mac: str = ""
     ) -> None:
-        drifted = (one.mtu != mtu or not one.up or (master and one.master != master)
-                 or (mac and one.mac != mac))  # fmt: skip
+        drifted = (device.mtu != mtu or not device.up or (master and device.master != master)
+                 or (mac and device.mac != mac))  # fmt: skip
         if drifted:
-            self._on_step(f"tune-{one.name}")
-            ns.netlink.execute([links.set_link(one.name, up=True, mtu=mtu, master=master, mac=mac)])
+            self._on_step(f"tune-{device.name}")
+            ns.netlink.execute([links.set_link(device.name, up=True, mtu=mtu, master=master, mac=mac)])
 
 
 def valid_entries(known: Iterable[Neighbor]) -> list[Neighbor]:
-    """Those whose frames go to one VTEP: what is in disorder is not worth keeping."""
+    """Return the entries that have exactly one VTEP."""
     return [item for item in known if item.vtep and "," not in item.vtep]
 
 
 def _execute_delete(netlink: Netlink, message: Message) -> None:
-    """Removing what went meanwhile is fine."""
+    """Send a delete request, ignoring an object that is already gone."""
     netlink.execute([message], ignore=GONE_ERRNOS)
 
 
 def program_fdb(
     netlink: Netlink, index: int, add: Sequence[Neighbor], remove: Sequence[Neighbor]
 ) -> tuple[int, OSError | None]:
-    """Removals, then additions, in bulk. Returns how many messages were refused, and the first refusal."""
+    """Apply removals, then additions, in bulk. Return the number of rejected messages and the first error."""
     removals: list[Message] = []
     additions: list[Message] = []
     for item in remove:
@@ -181,8 +181,10 @@ def program_fdb(
 
 
 def destroy_namespace(namespaces: NetnsManager, name: str, on_step: Callable[[str], None]) -> None:
-    """Remove the links, then the namespace's name. A namespace that merely ends is cleared by the kernel
-    later, and holds its VNI until then."""
+    """Delete the links, then the namespace.
+
+    The kernel tears a namespace down asynchronously, and would hold the VNI until then.
+    """
     if namespaces.exists(name):
         with namespace_state.open_namespace(namespaces, name) as ns:
             on_step("remove-links")

@@ -1,5 +1,7 @@
-"""The parts of IPVS's balancer that need no IPVS: what is done in which order, and the marks by nftables on the
-real kernel. All of it together, on a kernel with IPVS: tests/uml."""
+"""IPVS balancer tests that need no IPVS: command ordering, and nftables marking on the real kernel.
+
+tests/uml covers the whole balancer on a kernel with IPVS.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ vips = st.dictionaries(st.sampled_from(VIPS), st.sets(st.integers(1, 4)), max_si
 
 
 class Kernel:
-    """IPVS as it takes commands: errors where the real one refuses."""
+    """A model of IPVS that rejects the same commands as the kernel."""
 
     def __init__(self) -> None:
         self.services: dict[int, dict[str, RealServer]] = {}
@@ -63,7 +65,7 @@ class Kernel:
 
 
 @given(st.lists(vips, min_size=1, max_size=4), st.integers(0, 1))
-def test_from_any_tables_to_any_other(tables: list[dict[str, tuple[str, ...]]], busy: int) -> None:
+def test_any_table_sequence_converges(tables: list[dict[str, tuple[str, ...]]], busy: int) -> None:
     state, numbers = Kernel(), dict[str, int]()
     for wanted in tables:
         numbers = diff.assign_numbers(wanted, numbers, state.seen())
@@ -94,7 +96,7 @@ def test_from_any_tables_to_any_other(tables: list[dict[str, tuple[str, ...]]], 
             assert all(item.weight for held in state.services.values() for item in held.values())
 
 
-def test_what_has_connections_drains_and_datagrams_move_at_once() -> None:
+def test_connections_drain_and_udp_moves_immediately() -> None:
     connections, datagrams = diff.marks_of(VIPS[0], 1)
     busy = {mark: Service({"10.50.0.11": RealServer(1, 3)}) for mark in (connections, datagrams)}
     assert list(diff.plan_commands(busy, {VIPS[0]: ()}, {VIPS[0]: 1}, "")) == [
@@ -109,16 +111,16 @@ def test_what_has_connections_drains_and_datagrams_move_at_once() -> None:
 
 
 @pytest.mark.parametrize("bad", ["10.0.0.1; x", "", "web", "fd50::1"])
-def test_only_addresses_of_one_version(bad: str) -> None:
-    with pytest.raises(NetworkError, match=r"no address that can be balanced|other IP version"):
+def test_invalid_or_mixed_family_backends_are_rejected(bad: str) -> None:
+    with pytest.raises(NetworkError, match=r"not a valid IP address|other IP version"):
         diff.backends_of(SandboxTable(services=(VirtualService("10.50.0.2", (bad,)),)))
 
 
-# ---------------------------------------------------------------- the way of packets
+# ---------------------------------------------------------------- routing
 
 
-def test_packets_find_their_way_where_version_6_is_switched_off() -> None:
-    """As the Engine does it in containers whose networks have none. The kernel then refuses its routes."""
+def test_routing_with_ipv6_disabled() -> None:
+    """The Engine disables IPv6 in containers without an IPv6 network. The kernel then rejects IPv6 routes."""
 
     def switch(value: str) -> None:
         routes.write_sysctl("ipv6/conf/all/disable_ipv6", value)
@@ -143,7 +145,7 @@ def test_packets_find_their_way_where_version_6_is_switched_off() -> None:
     run_in_new_netns(work)
 
 
-# ---------------------------------------------------------------- marks by nftables
+# ---------------------------------------------------------------- nftables marking
 
 
 @pytest.fixture
@@ -186,7 +188,7 @@ COUNTING = """table inet count {
 """
 
 
-def test_packets_to_a_virtual_address_get_its_mark_and_no_others(lab: Lab) -> None:
+def test_only_packets_to_a_vip_are_marked(lab: Lab) -> None:
     wanted = SandboxTable(services=(*table("10.50.0.11").services, *table("fd50::11", vip=VIPS[2]).services))
     print_of = write(lab.client, wanted, {VIPS[0]: 1, VIPS[2]: 2})
     assert print_of == NftMarker().label(wanted)
@@ -204,7 +206,7 @@ def test_packets_to_a_virtual_address_get_its_mark_and_no_others(lab: Lab) -> No
     assert call(lab.client, "10.50.0.11", 80)[0] == "other"
 
 
-def test_what_nobody_serves_is_refused_at_once_and_pings_are_answered(lab: Lab) -> None:
+def test_vip_without_backends_refuses_connections_and_answers_ping(lab: Lab) -> None:
     wanted = SandboxTable(services=(*table().services, *table(vip=VIPS[2]).services))
     write(lab.client, wanted, {VIPS[0]: 1 | NO_BACKENDS, VIPS[2]: 2 | NO_BACKENDS})
     for vip in (VIPS[0], VIPS[2]):
@@ -221,7 +223,7 @@ def test_what_nobody_serves_is_refused_at_once_and_pings_are_answered(lab: Lab) 
     assert "1 packets received" in done.stdout
 
 
-def test_addresses_come_and_go_and_damage_is_seen(lab: Lab) -> None:
+def test_vip_updates_and_drift_detection(lab: Lab) -> None:
     first = write(lab.client, table("10.50.0.11"), {VIPS[0]: 1})
     both = SandboxTable(services=(*table("10.50.0.11").services, *table("fd50::11", vip=VIPS[2]).services))
     assert write(lab.client, both, {VIPS[0]: 1, VIPS[2]: 2}) != first
@@ -235,7 +237,7 @@ def test_addresses_come_and_go_and_damage_is_seen(lab: Lab) -> None:
     assert run_in_netns(lab.client, libnftables.run, "list ruleset\n") == ""
 
 
-def test_returns_stand_beside_the_marks(lab: Lab) -> None:
+def test_return_path_coexists_with_marks(lab: Lab) -> None:
     wanted = SandboxTable(
         table("10.50.0.11").services, "10.50.0.21", (Return(1, "02:00:00:00:00:01", "10.50.0.6"),)
     )
@@ -248,7 +250,7 @@ def test_returns_stand_beside_the_marks(lab: Lab) -> None:
 
 
 async def test_one_balancer_takes_over_from_the_other(lab: Lab) -> None:
-    """Another choice at the daemon's next start. Open connections stay."""
+    """The daemon restarts with a different balancer. Open connections survive."""
     balancer, wanted = NftBalancer(), table("10.50.0.11", vip="10.50.0.3")
     print_of = await balancer.apply(lab.client, wanted, None)
     assert call(lab.client, "10.50.0.3", 80)[0] == "other"
@@ -262,7 +264,7 @@ async def test_one_balancer_takes_over_from_the_other(lab: Lab) -> None:
         assert call(lab.client, "10.50.0.3", 80)[0] == "other"
 
 
-# ---------------------------------------------------------------- the choice
+# ---------------------------------------------------------------- balancer selection
 
 
 class Candidate(NftBalancer):
@@ -275,7 +277,7 @@ class Candidate(NftBalancer):
         return self.answers.pop(0)
 
 
-async def test_the_first_that_works_is_chosen_and_stays(lab: Lab) -> None:
+async def test_first_working_balancer_is_kept(lab: Lab) -> None:
     chosen = FallbackBalancer(Candidate("nftables", False), Candidate("ipvs", True))
     assert all(await asyncio.gather(chosen.probe(), chosen.probe()))
     assert chosen.name == "ipvs"
@@ -285,17 +287,17 @@ async def test_the_first_that_works_is_chosen_and_stays(lab: Lab) -> None:
     assert await chosen.observe(lab.client) == ""
 
 
-async def test_none_that_works_is_said_and_tried_again(caplog: pytest.LogCaptureFixture) -> None:
+async def test_no_working_balancer_is_reported_and_retried(caplog: pytest.LogCaptureFixture) -> None:
     chosen = FallbackBalancer(Candidate("nftables", False, False, True), Candidate("ipvs", False, False))
     assert not await chosen.probe()
-    assert "neither nftables nor ipvs works; why is in this node's log" in caplog.text
-    with pytest.raises(NetworkError, match="cannot be balanced here"):
+    assert "(tried nftables, ipvs); see the node's log" in caplog.text
+    with pytest.raises(NetworkError, match="no load balancer works"):
         await chosen.observe("/run/netns/x")
     assert await chosen.probe()
     assert chosen.name == "nftables"
 
 
-def test_the_daemons_option() -> None:
+def test_balancer_option() -> None:
     assert parser().parse_args([]).balancer == "auto"
     assert [BALANCERS[name]().name for name in ("auto", "nftables", "ipvs")] == [
         "nftables",
@@ -304,13 +306,13 @@ def test_the_daemons_option() -> None:
     ]
 
 
-async def test_who_takes_over_looks_until_nothing_is_left_and_again_after_an_error(
+async def test_migration_retries_until_drained_and_after_errors(
     lab: Lab, caplog: pytest.LogCaptureFixture
 ) -> None:
-    found: list[bool | str] = ["no answer", True, True, False]
+    found: list[bool | str] = ["timed out", True, True, False]
     looks: list[tuple[str, ...]] = []
 
-    def swept(vips=(), *, patient: bool = True) -> bool:
+    def swept(vips=(), *, graceful: bool = True) -> bool:
         looks.append(tuple(vips))
         said = found.pop(0)
         if isinstance(said, str):
@@ -320,7 +322,7 @@ async def test_who_takes_over_looks_until_nothing_is_left_and_again_after_an_err
     made = MigratingBalancer(NftBalancer(), swept)
     wanted = table("10.50.0.11")
     print_of = await made.apply(lab.client, wanted, None)
-    assert "keeps what another balancer left there: no answer" in caplog.text
+    assert f"previous load balancer: sandbox={lab.client} error=timed out" in caplog.text
     for _ in range(4):
         assert await made.observe(lab.client) == print_of
     assert await made.apply(lab.client, wanted, wanted) == print_of
@@ -329,13 +331,13 @@ async def test_who_takes_over_looks_until_nothing_is_left_and_again_after_an_err
     assert await made.observe(lab.client) == ""
 
 
-def test_nobody_loads_ipvs_to_find_that_it_left_nothing(lab: Lab) -> None:
+def test_cleanup_does_not_load_ipvs(lab: Lab) -> None:
     had = Path("/proc/net/ip_vs").exists()
     assert not run_in_netns(lab.client, drain_ipvs)
     assert Path("/proc/net/ip_vs").exists() == had
 
 
-async def test_a_kernel_without_ipvs_is_named(
+async def test_missing_ipvs_is_reported(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
     monkeypatch.setattr(kernel, "_PROC_IP_VS", tmp_path / "none")
@@ -344,7 +346,7 @@ async def test_a_kernel_without_ipvs_is_named(
     assert "--balancer nftables" in caplog.text
 
 
-def test_the_marks_are_not_those_of_returns() -> None:
+def test_ipvs_marks_differ_from_return_marks() -> None:
     from swarmpy.adapters.nftables import balancer_rules
 
     assert balancer_rules.MARK & balancer_rules.MARK_MASK != MARK & diff.MASK

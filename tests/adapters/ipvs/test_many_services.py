@@ -1,5 +1,4 @@
-"""Many services in IPVS, without an IPVS: what they cost, and a kernel that leaves some out as it lists them. On a
-kernel that has it: tests/uml."""
+"""Many services on a fake IPVS: cost, and dumps that omit services. tests/uml uses the real IPVS."""
 
 from __future__ import annotations
 
@@ -19,8 +18,8 @@ from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 VIPS = ("10.50.0.2", "10.50.0.3")
 
 
-def test_large_tables_cost_no_more_than_they_are_long() -> None:
-    """Each service was compared with all others, and each server with all of its service."""
+def test_diff_cost_is_linear() -> None:
+    """Services and servers must not be compared pairwise."""
     compared = 0
 
     class Number(int):
@@ -52,25 +51,25 @@ def test_large_tables_cost_no_more_than_they_are_long() -> None:
 
 
 def listed(mark: int) -> bytes:
-    """A service in the words of the kernel."""
+    """Encode a service as the kernel reports it."""
     about = netlink.attribute(5, struct.pack("=I", mark)) + netlink.string(6, "rr")
     return bytes(4) + netlink.nested(1, about + netlink.attribute(7, bytes(8)))
 
 
 class Forgetful:
-    """IPVS whose list of services leaves some out: what the kernel does while other namespaces change theirs."""
+    """A fake IPVS whose dump omits services, as the kernel's does while other namespaces change theirs."""
 
     held: ClassVar[dict[int, bool]] = {}
-    """By mark; False for those that the list leaves out."""
+    """Services by mark; False for those omitted from the dump."""
 
     def __init__(self, _family: int) -> None:
-        """There is one for all."""
+        """All instances share their state."""
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Nothing is held."""
+        """Do nothing."""
 
     def dump(self, _kind: int, body: bytes) -> list[bytes]:
         return [listed(mark) for mark, told in self.held.items() if told] if body[0] == 4 else []
@@ -88,14 +87,14 @@ class Forgetful:
             [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(message.body[4:])[1])[5])
             if message.body[0] == CommandType.ADD_SERVICE:
                 if mark in self.held:
-                    raise NetworkError(f"the kernel refused {operation}: File exists")
+                    raise NetworkError(f"cannot {operation}: File exists")
                 self.held[mark] = True
             elif message.body[0] == CommandType.REMOVE_SERVICE:
                 del self.held[mark]
 
 
 class Marked:
-    """Marks that are there, for the balancer to find."""
+    """A fake PacketMarker with preset VIP numbers."""
 
     def __init__(self, numbers: dict[str, int]) -> None:
         self.numbers = numbers
@@ -113,10 +112,10 @@ class Marked:
         self.numbers = {}
 
 
-def test_services_that_the_kernels_list_leaves_out_are_not_thought_gone(
+def test_services_omitted_from_dump_are_not_added_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They were added again, which the kernel refuses: no change came through while other containers changed."""
+    """The kernel rejects a duplicate service, which would block updates while other containers change."""
     balancer, marks = IpvsBalancer(), Marked({VIPS[0]: 1, VIPS[1]: 2})
     draining = diff.marks_of(VIPS[0], 3)[0]
     known = [mark for vip, number in marks.numbers.items() for mark in diff.marks_of(vip, number)]
@@ -130,7 +129,7 @@ def test_services_that_the_kernels_list_leaves_out_are_not_thought_gone(
     monkeypatch.setattr(conntrack, "delete_flows", lambda _choose: None)
     table = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in VIPS))
     assert balancer._apply("", table) == balancer._observe("") != ""
-    Forgetful.held[draining] = False  # what nobody is sent to any more, but has open connections
+    Forgetful.held[draining] = False  # no longer marked, but has open connections
     more = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in (*VIPS, "10.50.0.4")))
     assert balancer._apply("", more) == balancer._observe("")
     assert diff.without_flags(marks.numbers)["10.50.0.4"] == 4, "a number that is in use is not given away"

@@ -1,4 +1,4 @@
-"""A daemon that is begun from a shell may have as many descriptors as one of the unit file."""
+"""A daemon started from a shell gets the same descriptor limit as under systemd."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import sys
 
 PROGRAM = """
 import os, resource
-from swarmpy.adapters.linux.descriptors import allow_many
+from swarmpy.adapters.linux.descriptors import raise_nofile_limit
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 2000))
-allow_many()
+raise_nofile_limit()
 held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1500)]
 print(*resource.getrlimit(resource.RLIMIT_NOFILE))
 """
 
 
-def test_the_limit_is_raised_up_to_the_administrators() -> None:
+def test_soft_limit_is_raised_up_to_hard_limit() -> None:
     assert subprocess.check_output([sys.executable, "-c", PROGRAM], text=True) == "2000 2000\n"

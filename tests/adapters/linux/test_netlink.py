@@ -51,16 +51,16 @@ def test_raw_and_pyroute2_requests_fail_alike() -> None:
     def raw(ignore: tuple[int, ...]) -> None:
         with Netlink() as kernel:
             assert kernel.get(RTM_GETLINK, request, ignore=(errno.ENODEV,)) is None
-            kernel.execute([Message(RTM_NEWLINK, 0, request)], "a change", ignore=ignore)
+            kernel.execute([Message(RTM_NEWLINK, 0, request)], "change a link", ignore=ignore)
 
     def wrapped(ignore: tuple[int, ...]) -> None:
-        with iproute("a change", ignore=ignore) as ip:
+        with iproute("change a link", ignore=ignore) as ip:
             ip.link("set", index=MISSING_INDEX, state="up")
 
     descriptors = len(os.listdir("/proc/self/fd"))
     for change in (raw, wrapped):
         run_in_new_netns(change, (errno.ENODEV,))
-        with pytest.raises(NetlinkError, match="the kernel refused a change: No such device") as raised:
+        with pytest.raises(NetlinkError, match="cannot change a link: No such device") as raised:
             run_in_new_netns(change, (errno.EEXIST,))
         assert isinstance(raised.value, NetworkError)
         assert raised.value.errno == errno.ENODEV

@@ -1,4 +1,4 @@
-"""The daemon's claim on the processor counts beside other sessions, too."""
+"""The daemon's niceness also applies relative to other sessions."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ pytestmark = pytest.mark.root
 
 TAKE = """
 import os
-from swarmpy.adapters import priority
-priority.take(-10)
+from swarmpy.adapters.linux import priority
+priority.set_niceness(-10)
 print(os.getpriority(os.PRIO_PROCESS, 0))
 """
 SHOW = """
@@ -23,13 +23,13 @@ if AUTOGROUP.exists():
 
 
 @pytest.mark.parametrize("own", [True, False])
-def test_a_session_of_its_own_gets_the_priority_and_no_other(own: bool) -> None:
+def test_autogroup_is_set_only_for_session_leader(own: bool) -> None:
     def said(code: str) -> list[str]:
         done = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, check=True, start_new_session=own
         )
         return done.stdout.split()
 
-    # Nothing in a kernel without sessions' priorities, and in what was started with the machine.
+    # Empty on a kernel without autogroups, and for processes in the initial session.
     before = said(SHOW)
     assert said(TAKE + SHOW) == ["-10", *(["-10"] if own and before else before)]
