@@ -1,1 +1,1 @@
-"""Judgement: pure functions from (now, world) to a Plan; one concern a file."""
+"""Planners: pure functions from the time and cluster state to a Plan."""

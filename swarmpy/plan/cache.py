@@ -1,12 +1,14 @@
-"""Memory: rosters of all services, and what of the world is to be looked at.
+"""Planner cache: slot indexes for all services, and dirty tracking.
 
-What no planner would change stays so until something that it depends on does: a slot until one of its tasks,
-the node of one, or the cluster changes; a service until its object or a slot of it does; a node until its
-object does, or a task of one that is not ready; each also until the instant that a planner named. So a plan
-costs what has changed since the last one, and what a step did not come to waits for that step alone. The
-drafts of a plan are changes, too: what one step did the next ones look at, and the next plan again, whatever
-became of it.
-What does not belong here: any decision; forgetting everything must never change a plan, only its cost.
+An object that needs no changes is skipped until a dependency changes or one of its timers expires:
+
+- a slot depends on its tasks, their nodes and the cluster object;
+- a service depends on its object and its slots;
+- a node depends on its object and, unless it is ready, on its tasks.
+
+The cost of a plan is thus proportional to what changed. Work that a step does not finish stays queued for
+that step only. Draft changes also mark objects dirty, for later steps and for the next plan, whether or not
+they are committed. Discarding the cache must never change a plan, only its cost.
 """
 
 from __future__ import annotations
@@ -33,12 +35,11 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
 
 TASK_BATCH_SIZE, YIELD_EVERY = 1000, 50
-"""Tasks, and nodes or services, that are taken in at once."""
+"""Tasks, and nodes or services, processed between yields."""
 
 
 class ServiceCache:
-    """A service, or (None) what is left of one that was removed. What steps choose services by is read from
-    its spec once."""
+    """A service (None if removed), its slot index, and the spec properties that steps select services by."""
 
     __slots__ = ("constrained", "mode", "needs_vips", "per_node", "service", "slot_index")
 
@@ -47,7 +48,7 @@ class ServiceCache:
         self.set_service(service)
 
     def set_service(self, service: Service | None) -> None:
-        """The service is another one now."""
+        """Replace the service and recompute the derived properties."""
         self.service = service
         self.mode = mode_of(service) if service is not None else None
         self.per_node = self.mode is not None and self.mode.per_node
@@ -56,44 +57,43 @@ class ServiceCache:
 
 
 def batched(pairs: TaskChanges) -> Iterator[TaskChanges]:
-    """The pairs in portions."""
+    """Split task changes into batches of TASK_BATCH_SIZE."""
     return (pairs[start : start + TASK_BATCH_SIZE] for start in range(0, len(pairs), TASK_BATCH_SIZE))
 
 
 class PlannerCache:
-    """What was known of the world after the last plan, and what to look at in this one."""
+    """Indexes of the cluster state as of the last plan, and the objects that the next plan must process."""
 
     def __init__(self) -> None:
         self.services: dict[str, ServiceCache] = {}
-        """All services by id, removed ones that have tasks included."""
+        """All services by ID, including removed ones that still have tasks."""
         self.dirty_nodes: set[str] = set()
-        """Ids of nodes to look at."""
+        """IDs of the nodes to process."""
         self.node_set = NodeSet(self._failed_tasks)
         self._state = ClusterState()
         self._ingress_key: object = None
         self._usable_nodes: set[str] = set()
-        """Ids of nodes on which tasks may stay."""
+        """IDs of the nodes on which tasks may remain."""
         self._ready_nodes: set[str] = set()
-        """Ids of nodes that are ready."""
+        """IDs of the ready nodes."""
         self.dirty_services: dict[str, ServiceCache] = {}
-        """Services of which something changed: all steps look at them, at the restless places of their
-        rosters..."""
+        """Changed services. Every step processes them and their dirty slots."""
         self.queues: defaultdict[int, WorkQueue] = defaultdict(WorkQueue)
-        """...and each step, by number, at what it did not come to."""
+        """Unfinished work, by step number."""
         self.timers, self.node_timers = Timers(), Timers()
         self._new_tasks: dict[str, Task] = {}
         self._requeued_slots: dict[str, set[SlotKey]] | None = None
         self._requeued_nodes: set[str] = set()
 
-    # ---- in the order of a plan
+    # ---- plan lifecycle
 
     def prepare(self, state: ClusterState) -> Generator[None, None, None]:
-        """Take in a world in portions, each of which takes but a few milliseconds."""
+        """Index `state`, yielding every few milliseconds."""
         yield from self.sync(state)
         yield from self.node_set.prepare(state)
 
     def begin_plan(self, now: int, state: ClusterState) -> Iterator[None]:
-        """Find out what to look at, in portions."""
+        """Sync with `state` and mark the objects with expired timers dirty, yielding periodically."""
         yield from self.sync(state)
         for service_id, slot_key in self.timers.pop_due(now):
             self._mark_dirty(service_id, self.services[service_id], (slot_key,) if slot_key else ())
@@ -101,9 +101,9 @@ class PlannerCache:
         self._requeued_slots, self._requeued_nodes = {}, set()
 
     def stage_new_tasks(self, changes: Iterable[Change]) -> list[Change]:
-        """Take in newcomers: tasks that are made for places where there was nothing. Until they are committed
-        they concern those who give them addresses and a node, and nobody else; so all others are spared a
-        draft of them. Returns the other changes."""
+        """Stage new tasks for previously empty slots, and return the other changes. Until they are committed,
+        only the allocator and the scheduler need these tasks, so they are kept out of the draft.
+        """
         others: list[Change] = []
         new_tasks: dict[str, Task] = {}
         for change in changes:
@@ -120,14 +120,18 @@ class PlannerCache:
         return others
 
     def _unstage_new_tasks(self) -> None:
-        """What becomes of the newcomers is read from the next world; who wanted them looks again."""
+        """Drop the staged tasks and requeue their slots. The next cluster state shows which were
+        committed.
+        """
         tasks, self._new_tasks = self._new_tasks.values(), {}
         self.node_set.pending.remove(tasks)
         for service_id, siblings in groupby(tasks, attrgetter("service_id")):
             self._requeue_slots(service_id, (task.slot_key for task in siblings))
 
     def end_plan(self) -> int | None:
-        """Nothing is looked at again but drafts and what was put off. Returns when to look again."""
+        """Clear the dirty sets, except for draft changes and deferred work. Return the next timer
+        deadline.
+        """
         self._unstage_new_tasks()
         for cached in self.dirty_services.values():
             cached.slot_index.dirty.clear()
@@ -139,25 +143,26 @@ class PlannerCache:
         return earliest((self.timers.next_deadline(), self.node_timers.next_deadline()))
 
     def requeue_nodes(self, nodes: Iterable[str]) -> None:
-        """These nodes are looked at in the next plan, too."""
+        """Mark nodes dirty for the next plan too."""
         self._requeued_nodes.update(nodes)
 
     def _requeue_slots(self, service_id: str, slot_keys: Iterable[SlotKey]) -> None:
         if self._requeued_slots is not None:
             self._requeued_slots.setdefault(service_id, set()).update(slot_keys)
 
-    # ---- following the world
+    # ---- syncing with the cluster state
 
     def sync(self, state: ClusterState) -> Iterator[None]:
-        """Take in, in portions, what is another in this world: the one to plan for, or what the steps before
-        have made of it."""
+        """Apply the differences in `state`, a committed state or a draft, yielding periodically."""
         old, self._state = self._state, state
         if old is state:
             return
         networks_changed = old.networks is not state.networks and self._sync_networks(old, state)
         nodes = [
-            key for key in changed_ids(old.nodes, state.nodes) if old.nodes.get(key) is not state.nodes.get(key)
-        ]  # fmt: skip
+            key
+            for key in changed_ids(old.nodes, state.nodes)
+            if old.nodes.get(key) is not state.nodes.get(key)
+        ]
         for key in nodes:
             node = state.nodes.get(key)
             set_membership(self._usable_nodes, key, is_usable(node))
@@ -168,7 +173,7 @@ class PlannerCache:
                 service_id, [(None, task) for task in (state.task_map_of(service_id) or {}).values()]
             )
         yield from self._sync_tasks(old, state, rebuilt)
-        if networks_changed:  # who has all addresses is to be seen anew
+        if networks_changed:  # recheck which tasks are fully allocated
             self.node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
         yield from self._sync_nodes(state, nodes)
         if old.cluster is not state.cluster:
@@ -177,7 +182,7 @@ class PlannerCache:
                 self._mark_all_dirty(service_id, cached)
 
     def _sync_networks(self, old: ClusterState, state: ClusterState) -> bool:
-        """Take in networks; returns whether that matters to all who wait."""
+        """Apply network changes, and return whether the pending tasks must be reindexed."""
         key = ingress_key(state.ingress_network())
         if key != self._ingress_key:
             self._ingress_key = key
@@ -192,7 +197,7 @@ class PlannerCache:
         return cached.slot_index.failed.values() if cached is not None else ()
 
     def _sync_services(self, old: ClusterState, state: ClusterState) -> Generator[None, None, set[str]]:
-        """Take in services; returns those whose roster is of the new world already."""
+        """Apply service changes, and return the IDs of the services whose slot index must be rebuilt."""
         rebuilt: set[str] = set()
         for count, key in enumerate(changed_ids(old.services, state.services)):
             if count % YIELD_EVERY == YIELD_EVERY - 1:
@@ -205,12 +210,12 @@ class PlannerCache:
                 self._mark_removed(key, cached)
                 continue
             if not (cached and before and after) or cached.mode is not mode_of(after):
-                self._begin_plan(key, after)
+                self._reset_service(key, after)
                 rebuilt.add(key)
                 continue
             cached.set_service(after)
             spec_changed = before.spec_version != after.spec_version or before.spec != after.spec
-            # Which history is kept depends on both (plan/orchestrator/reaper.py).
+            # The history that the reaper keeps depends on both.
             history_affected = spec_changed or before.update != after.update
             self._mark_dirty(key, cached, tuple(cached.slot_index.unwanted) if history_affected else ())
             if spec_changed or (before.update is not None and after.update is None):
@@ -220,7 +225,7 @@ class PlannerCache:
         return rebuilt
 
     def _mark_removed(self, service_id: str, cached: ServiceCache) -> None:
-        """A service was removed: what is left of it has its places."""
+        """Mark a service as removed, keeping its remaining slots."""
         self._drop_service(service_id)
         if cached.slot_index.slots:
             removed = self.services[service_id] = ServiceCache(None, cached.slot_index)
@@ -233,14 +238,14 @@ class PlannerCache:
         self.timers.drop(service_id)
         self.dirty_services.pop(service_id, None)
 
-    def _begin_plan(self, service_id: str, service: Service | None) -> None:
-        """A service that was made, removed, or is not known; its tasks are to be enlisted."""
+    def _reset_service(self, service_id: str, service: Service | None) -> None:
+        """Start an empty slot index for a new, removed or unknown service. The caller indexes its tasks."""
         self.timers.drop(service_id)
         self.services[service_id] = cached = ServiceCache(service, SlotIndex(self._usable_nodes))
         self._mark_dirty(service_id, cached, self._state.nodes.rows if cached.per_node else ())
 
     def _index_tasks(self, service_id: str, changed: TaskChanges) -> Iterator[None]:
-        """Put tasks into the roster, as they were and as they are."""
+        """Apply task changes to the service's slot index."""
         cached = self.services[service_id]
         for batch in batched(changed):
             slot_keys = cached.slot_index.apply(batch)
@@ -277,18 +282,19 @@ class PlannerCache:
             if service_id in self.services:
                 yield from self._index_tasks(service_id, pairs)
                 continue
-            self._begin_plan(service_id, None)
+            self._reset_service(service_id, None)
             tasks = (state.task_map_of(service_id) or {}).values()
             yield from self._index_tasks(service_id, [(None, task) for task in tasks])
 
     def _mark_task_nodes_dirty(self, changed: TaskChanges) -> None:
-        """Tasks matter to judgements of their nodes only where the node is not ready, or no member any more:
-        there nothing may be left of them (liveness). No node is given more than it has (enforcer)."""
+        """Mark the tasks' nodes dirty if they are removed or not ready, for `liveness`. Ready nodes need no
+        check, because the scheduler never overcommits them.
+        """
         nodes = {task.node_id for pair in changed for task in pair if task is not None and task.node_id}
         self._mark_nodes_dirty(nodes - self._ready_nodes)
 
     def _sync_nodes(self, state: ClusterState, nodes: Collection[str]) -> Iterator[None]:
-        """Nodes that changed matter to the services that have tasks on them, and to global ones."""
+        """Mark changed nodes dirty, along with the slots of their tasks and of global services."""
         global_services = (
             [(key, entry) for key, entry in self.services.items() if entry.per_node] if nodes else []
         )

@@ -1,7 +1,6 @@
-"""Explain: why the tasks of a service run where they run, or what they wait for and what would help.
+"""Explanations of service, task and node state: what is blocking progress and what would help.
 
-Plain data that any encoder takes; the sentences are for users. What belongs here: finding the reasons.
-What does not: rendering them (cli, api), the verdicts of nodes (scheduler/explain.py), deciding anything.
+Results are plain, serializable data with user-facing messages.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from swarmpy.state.snapshot import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class TaskReport:
-    """A task and what holds it up. `until`: when that ends by itself (cluster time, ns; 0: not by itself)."""
+    """A task and what it is waiting for. `until` is when the wait expires (cluster time, ns), or 0."""
 
     id: str
     name: str
@@ -51,26 +50,28 @@ class TaskReport:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The answer. `nodes` are the verdicts on the waiting task, or on one more task where none waits."""
+    """The result of `explain`. `nodes` are the verdicts for a pending task, or else for a hypothetical
+    one.
+    """
 
     kind: str
     id: str
     name: str
     summary: str
     at: int
-    """The cluster time of the world that was read, ns."""
+    """Cluster time of the state that was read, in ns."""
     tasks: tuple[TaskReport, ...] = ()
     nodes: tuple[NodeVerdict, ...] = ()
     smallest_change: str = ""
-    """What would let a task run that fits nowhere ("" where none waits for a node)."""
+    """The cheapest change that would let a pending task run, or "" if no task is pending."""
     notes: tuple[str, ...] = ()
-    """About the service as a whole: its update, slots that stay empty, nodes without a task."""
+    """Service-level notes: update progress, slots that stay empty and nodes without a task."""
 
 
 def explain(state: ClusterState, reference: str) -> Explanation:
-    """Explain a service, a task or a node, given by full id, name or a unique prefix of an id.
+    """Explain a service, task or node, given its full ID, name or unique ID prefix.
 
-    Raises NotFound or InvalidArgument (ambiguous).
+    Raises NotFound, or InvalidArgument if the reference is ambiguous.
     """
     found = references.find_any(state, reference)
     if isinstance(found, Service):
@@ -82,7 +83,7 @@ def explain(state: ClusterState, reference: str) -> Explanation:
 
 
 def explain_service(state: ClusterState, service: Service) -> Explanation:
-    """A service: what each of its wanted tasks waits for, and what holds the service as a whole."""
+    """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
     slots, mode = service_slots(state, service), mode_of(service)
     reports = tuple(task_report(state, slot, task) for slot in slots for task in _visible_tasks(state, slot))
     pending_task = next(
@@ -95,17 +96,28 @@ def explain_service(state: ClusterState, service: Service) -> Explanation:
         nodes = []
     remedy = cheapest_remedy(nodes) if pending_task is not None else ""
     counts = compute_progress(state, service)
-    summary = f"{counts.running} of {counts.desired} tasks run"
+    summary = f"{counts.running} of {counts.desired} tasks running"
     if not mode.rolling:
-        summary = f"{counts.completed} of {counts.total} tasks have completed, {counts.running} run"
+        summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
     if remedy:
-        summary += f"; to place the rest: {remedy}"
+        summary += f"; to schedule the rest: {remedy}"
     elif counts.converged:
-        summary += ": all is as it should be"
+        summary += ": converged"
     return Explanation(
-        "service", service.id, service.name, summary, state.at, reports, tuple(nodes), remedy,
-        (*_update_notes(state, service, slots), *_slot_notes(state, service, slots), *_port_notes(state, service)),
-    )  # fmt: skip
+        "service",
+        service.id,
+        service.name,
+        summary,
+        state.at,
+        reports,
+        tuple(nodes),
+        remedy,
+        (
+            *_update_notes(state, service, slots),
+            *_slot_notes(state, service, slots),
+            *_port_notes(state, service),
+        ),
+    )
 
 
 def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
@@ -121,13 +133,14 @@ def _update_notes(state: ClusterState, service: Service, slots: list[Slot]) -> l
     if status is None or status.state in (update.COMPLETED, update.ROLLBACK_COMPLETED):
         return []
     if status.state in update.PAUSED_STATES:
-        return [f"{status.message or 'the update is paused'}: it goes on with the next service update"]
+        return [f"{status.message or 'the update is paused'}: the next service update resumes it"]
     config = update.effective_config(service)
     update_progress = build_update_index(state, service, slots).progress_at(state.at, config.delay)
     pace = f"{config.parallelism} at a time" if config.parallelism else "all at once"
     return [
-        f"{status.message}: {len(update_progress.dirty)} slots to go, {update_progress.in_flight} being renewed, "
-        f"{len(update_progress.delayed)} in the delay of {config.delay / SECOND:g} s ({pace}, {config.order})"
+        f"{status.message}: {len(update_progress.dirty)} slots remaining, {update_progress.in_flight} "
+        f"updating, {len(update_progress.delayed)} in the {config.delay / SECOND:g} s delay ({pace}, "
+        f"{config.order})"
     ]
 
 
@@ -140,9 +153,9 @@ def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> lis
             if is_job_completion(service, last):
                 continue
             policy = last.view.restart_policy
-            limit = f" {policy.max_attempts} times" if policy.max_attempts else ""
-            notes.append(f"{last.name} is {last.status.state.api_name} and is not replaced: "
-                         f"its restart policy is {policy.condition}{limit}")  # fmt: skip
+            limit = f" with at most {policy.max_attempts} attempts" if policy.max_attempts else ""
+            notes.append(f"{last.name} is {last.status.state.api_name} and will not be replaced: its restart "
+            f"policy is {policy.condition}{limit}")  # fmt: skip
     if mode_of(service).per_node:
         for node in state.nodes:
             ineligible = global_.ineligible_reason(service, node)
@@ -153,8 +166,8 @@ def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> lis
 
 def _port_notes(state: ClusterState, service: Service) -> list[str]:
     return [
-        f"port {port.published_port}/{port.protocol} is published on no node where {owner} of this cluster "
-        "use it: publish another one"
+        f"port {port.published_port}/{port.protocol} is not published on nodes that use it for "
+        f"{owner}: publish a different port"
         for one, port, owner in published.shadowed_ports(state) if one.id == service.id
     ]  # fmt: skip
 
@@ -163,7 +176,7 @@ def _port_notes(state: ClusterState, service: Service) -> list[str]:
 
 
 def explain_task(state: ClusterState, task: Task) -> Explanation:
-    """One task."""
+    """Explain one task."""
     service = state.services.get(task.service_id)
     slots = service_slots(state, service) if service is not None else []
     slot = next((slot for slot in slots if task in slot.tasks), Slot(task.slot, (task,)))
@@ -171,19 +184,16 @@ def explain_task(state: ClusterState, task: Task) -> Explanation:
     waits_for_node = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
     nodes = evaluate_nodes(state, task) if waits_for_node else []
     remedy = cheapest_remedy(nodes) if waits_for_node else ""
-    summary = (
-        "; ".join(report_entry.waits)
-        or f"it is {report_entry.state} on node {report_entry.node}, as it should be"
-    )
+    summary = "; ".join(report_entry.waits) or f"{report_entry.state} on node {report_entry.node}, as desired"
     if service is None:
         summary = f"its service was removed; {summary}"
     if remedy:
-        summary += f"; to place it: {remedy}"
+        summary += f"; to schedule it: {remedy}"
     return Explanation("task", task.id, task.name, summary, state.at, (report_entry,), tuple(nodes), remedy)
 
 
 def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
-    """A task and what holds it up."""
+    """Report a task's state and what it is waiting for."""
     node = state.nodes.get(task.node_id)
     waits, until = (
         _shutdown_waits(state, task)
@@ -191,7 +201,10 @@ def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
         else _startup_waits(state, slot, task)
     )
     if node is not None and (deadline := liveness.down_deadline(state, node)) is not None:
-        waits.append(f"node {node.hostname} does not answer: if that lasts, it is down and the task moves")
+        waits.append(
+            f"node {node.hostname} is unresponsive: if this continues, it will be marked down and the "
+            "task rescheduled"
+        )
         until = until or deadline
     return TaskReport(
         task.id, task.name, task.status.state.api_name, task.desired.api_name,
@@ -203,12 +216,12 @@ def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str],
     state, node = task.status.state, cluster_state.nodes.get(task.node_id)
     if not holds_resources(state):
         err = f" ({task.status.err})" if task.status.err else ""
-        return [f"it is over: {state.api_name}{err}"], 0
+        return [f"terminated: {state.api_name}{err}"], 0
     if node is None or node.status.state == NodeState.DOWN:
         name = node.hostname if node else task.node_id
-        return [f"it was last seen {state.api_name} on node {name}, which is {'down' if node else 'gone'}"], 0
+        return [f"last seen {state.api_name} on node {name}, which is {'down' if node else 'gone'}"], 0
     grace = task.view.container.grace_seconds
-    return [f"it is stopping on node {node.hostname}; it has {grace:g} s before it is killed"], 0
+    return [f"stopping on node {node.hostname}, with a grace period of {grace:g} s"], 0
 
 
 def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple[list[str], int]:
@@ -217,18 +230,18 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
     until = 0
     broken = replacement_reason(cluster_state, task)
     if broken and state >= TaskState.ASSIGNED:
-        return [f"it will be replaced: {broken}"], 0
+        return [f"will be replaced: {broken}"], 0
     if state < TaskState.ASSIGNED:
-        waits.append(f"it waits for a node: {task.status.err or 'it was not yet judged'}")
+        waits.append(f"waiting for a node: {task.status.err or 'not scheduled yet'}")
     if task.desired == TaskState.READY:
         until, _ = start_time(cluster_state, slot, task)
         stopping = stopping_tasks(cluster_state, slot, task)
         if task.not_before > cluster_state.at:
-            waits.append("it waits for the restart delay")
+            waits.append("waiting for the restart delay")
         if stopping:
             names = ", ".join(item.name for item in stopping)
             waits.append(
-                f"it waits for {names} to stop (at most {stop_timeout(cluster_state, stopping) / SECOND:g} s)"
+                f"waiting for {names} to stop (at most {stop_timeout(cluster_state, stopping) / SECOND:g} s)"
             )
     hostname = node.hostname if node else task.node_id
     service = cluster_state.services.get(task.service_id)
@@ -240,22 +253,22 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
     state = task.status.state
     container = task.view.container
     if state == TaskState.ASSIGNED:
-        return [f"node {hostname} has not taken it yet"]
+        return [f"not yet accepted by node {hostname}"]
     if state in (TaskState.ACCEPTED, TaskState.PREPARING):
-        return [f"node {hostname} prepares it (pulls image {container.image} where it is missing)"]
+        return [f"preparing on node {hostname} (pulling image {container.image} if it is missing)"]
     if state == TaskState.READY and task.desired >= TaskState.RUNNING:
-        return [f"node {hostname} is about to start it"]
+        return [f"about to start on node {hostname}"]
     if state == TaskState.STARTING:
         test = container.healthcheck.test if container.healthcheck else ()
         if test and test[0] != "NONE":
-            return [f"it was started on node {hostname} and is not healthy yet"]
+            return [f"started on node {hostname}, but not healthy yet"]
         ports, timeout = readiness.awaited_ports(task.endpoint), readiness.wait_timeout(labels)
         if ports and timeout:
-            listens = f"it has to listen on {readiness.format_ports(ports)}, or {timeout:g} s to pass"
+            listens = f"waiting up to {timeout:g} s for it to listen on {readiness.format_ports(ports)}"
             return [
-                f"node {hostname} starts it: {listens} (an image with a health check must become healthy)"
+                f"starting on node {hostname}: {listens} (an image with a health check must become healthy)"
             ]
-        return [f"node {hostname} starts it (an image with a health check must become healthy)"]
+        return [f"starting on node {hostname} (an image with a health check must become healthy)"]
     return []
 
 
@@ -263,14 +276,15 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
 
 
 def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
-    """A node: whether it takes tasks, and what is left of it."""
+    """Explain whether a node accepts tasks, and which resources it has free."""
     info = build_node_info(node, 0, cluster_state.tasks_on(node.id))
     description = node.description
     status = node.status.message or node.status.state.api_name
     summary = (
-        f"it {'takes new tasks' if info.ready else 'takes no new tasks'}: {status}, {node.view.availability}; "
-        f"free {format_cpus(max(info.cpus, 0))} of {format_cpus(description.nano_cpus)} CPU and "
-        f"{format_bytes(max(info.memory, 0))} of {format_bytes(description.memory_bytes)} memory; {info.active_tasks} tasks"
+        f"{'accepts new tasks' if info.ready else 'does not accept new tasks'}: {status}, "
+        f"{node.view.availability}; {format_cpus(max(info.cpus, 0))} of "
+        f"{format_cpus(description.nano_cpus)} CPU and {format_bytes(max(info.memory, 0))} of "
+        f"{format_bytes(description.memory_bytes)} memory free; {info.active_tasks} tasks"
     )
     tasks = tuple(
         TaskReport(task.id, task.name, task.status.state.api_name, task.desired.api_name, node.hostname,

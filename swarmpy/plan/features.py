@@ -1,8 +1,8 @@
-"""Feature gating, which keeps a cluster of mixed versions working.
+"""Feature gating for mixed-version clusters.
 
-Each node reports a feature level. A command that needs a level is refused until every manager has it, because
-an older manager could not apply the Raft log. Its first use is recorded in the cluster object, and from then
-on no older node can become a manager. Tasks go only to nodes that have the level they need.
+Each node reports a feature level. A command that needs a level is rejected until every manager has it,
+because an older manager could not apply the Raft log. Its first use is recorded in the cluster object, and
+from then on no older node can become a manager. Tasks are scheduled only on nodes with the level they need.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FEATURE_LEVEL = len(VERSIONS) - 1
 
 @dataclass(frozen=True, slots=True)
 class Feature:
-    """Something that older nodes would misread; `name` is a plural for error messages."""
+    """A feature that older nodes would misinterpret. `name` is a plural noun for error messages."""
 
     name: str
     level: int
@@ -38,17 +38,17 @@ class Feature:
 FILES = Feature("secrets and configs", 1)
 JOBS = Feature("jobs", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
-NODE_NETWORKS = Feature("swarm-scoped networks of other drivers than overlay", 1)
+NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 
 
 def node_level(description: NodeDescription) -> int:
-    """A node's level. A manager of version 0.1 drops the field but keeps the version, which implies 1."""
+    """Return a node's level. A 0.1 manager drops the field but keeps the version, which implies level 1."""
     return description.feature_level or int(description.swarmpy_version not in ("", VERSIONS[0]))
 
 
 def used_by_template(template: TaskTemplate) -> list[Feature]:
-    """The features that tasks of this template use."""
+    """Return the features that tasks with this template use."""
     container = template.container
     used = (
         (FILES, container.files),
@@ -59,7 +59,7 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
 
 
 def used_by_command(command: commands.AnyCommand) -> list[Feature]:
-    """The features that a command uses. Raises InvalidArgument if its spec is malformed."""
+    """Return the features that a command uses. Raises InvalidArgument if its spec is malformed."""
     match command:
         case commands.CreateFile() | commands.ReviseFile():
             return [FILES]
@@ -90,7 +90,7 @@ def require(state: ClusterState, features: list[Feature]) -> list[Change]:
 
 
 def check_manager(state: ClusterState, node: Node) -> None:
-    """Refuse a new manager that could not read the Raft log. Raises FailedPrecondition."""
+    """Reject a new manager that could not read the Raft log. Raises FailedPrecondition."""
     level = state.cluster.feature_level if state.cluster else 0
     if node_level(node.description) < level:
         raise FailedPrecondition(
@@ -100,12 +100,12 @@ def check_manager(state: ClusterState, node: Node) -> None:
 
 
 def stall_reason(cluster_level: int, description: NodeDescription) -> str:
-    """Why a manager does not apply the Raft log, "" if it does. Version 0.1 does not report this itself."""
+    """Return why a manager does not apply the Raft log, or "". Version 0.1 does not report this itself."""
     if description.stalled or not description.swarmpy_version or node_level(description) >= cluster_level:
         return description.stalled
     return (
-        f"swarmpy {description.swarmpy_version} cannot read the Raft log of this cluster: upgrade this manager to "
-        f"{VERSIONS[min(cluster_level, FEATURE_LEVEL)]} or later"
+        f"swarmpy {description.swarmpy_version} cannot read the Raft log of this cluster: "
+        f"upgrade this manager to {VERSIONS[min(cluster_level, FEATURE_LEVEL)]} or later"
     )
 
 

@@ -1,5 +1,6 @@
-"""Garbage collection of objects that users no longer see: old revisions of secrets and configs, and removed
-networks. Each is deleted once no task and no service, not even by its previous spec, can need it.
+"""Garbage collection of old secret and config revisions and of removed networks.
+
+Each is deleted once no task, service spec or previous spec references it.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def plan(_now: int, state: ClusterState) -> Plan:
-    """Delete what is no longer needed."""
+    """Delete unreferenced revisions and removed networks."""
     networks = sorted(
         key
         for key, network in state.networks.rows.items()
@@ -23,7 +24,7 @@ def plan(_now: int, state: ClusterState) -> Plan:
         and all(task.status.state in TERMINAL for task in (state.task_map_in(key) or {}).values())
     )
     unused = [*(("network", key) for key in networks), *sorted(_unused_revisions(state))]
-    return Plan(tuple(Delete(kind, key, "nothing uses it any more") for kind, key in unused))
+    return Plan(tuple(Delete(kind, key, "no longer referenced") for kind, key in unused))
 
 
 def _unused_revisions(state: ClusterState) -> set[Reference]:

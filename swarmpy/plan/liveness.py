@@ -1,8 +1,4 @@
-"""Liveness: when a node that fell silent counts as down, and what becomes of the tasks of lost nodes.
-
-What belongs here: the two time-outs, a new leader's beginning, orphans. What does not: noticing silence
-(manager/dispatcher/heartbeats), replacing the tasks of a node that is down (plan/orchestrator/restart.py).
-"""
+"""Failure detection timeouts: when an unresponsive node is marked down and its tasks are orphaned."""
 
 from __future__ import annotations
 
@@ -20,34 +16,34 @@ MESSAGE_DOWN = "heartbeat failure"
 MESSAGE_ORPHANED = "task orphaned"
 MESSAGE_LEADER_CHANGED = "the leader changed"
 ORPHAN_TIMEOUT = 24 * 3600 * SECOND
-"""A node that was down for so long is taken to have lost its tasks (Swarm's default), or to be gone."""
+"""How long (ns) a node is down before its tasks are orphaned (Swarm's default) and its addresses freed."""
 RESTART_GRACE = 30 * SECOND
-"""How long a daemon may be away that said that it restarts: it finds its containers as they were. Likewise a
-machine when all of them begin anew."""
+"""Grace period (ns) for a daemon that announced a restart, and for all nodes after a cluster cold start."""
 MAX_EXTENDED_TIMEOUT = 10 * SECOND
-"""How long a node whose machine answers may be silent, at most; where others may be silent for more than half
-of that, twice as long as they. Nobody looks after its tasks meanwhile."""
+"""Maximum timeout (ns) for an unresponsive node whose host answers probes, or twice the normal timeout if
+that is longer. The node's tasks are unsupervised in the meantime.
+"""
 
 
 def heartbeat_period(state: ClusterState) -> float:
-    """The heartbeat period that the cluster wants, in seconds."""
+    """Return the cluster's heartbeat period in seconds."""
     return state.cluster.view.heartbeat_seconds if state.cluster else 5.0
 
 
 def cap_silence(state: ClusterState, elapsed: float) -> float:
-    """How many seconds count of a silence that is noticed after so many: 8/10 of the period at most. What is
-    left until the node is down (0.5 s by default) is for its machine to answer."""
+    """Cap the seconds since the last heartbeat at 8/10 of the period. This leaves the host time to answer a
+    probe (0.5 s by default) before the node is marked down.
+    """
     return min(elapsed, 0.8 * heartbeat_period(state))
 
 
 def down_timeout(cluster_state: ClusterState, state: NodeState) -> int | None:
-    """How long, in ns, a node may stay in the state before it is down; None: for ever.
+    """Return how long (ns) a node may stay in `state` before it is marked down, or None for no limit.
 
-    A suspect node gets 9/10 of the heartbeat period, so that with the default of 5 s it is down after
-    4.5 s. After a change of leader all nodes are unknown and get one period to come back: agents
-    look for the new leader within a second or two, and a node may have died together with the old one.
-    A manager of whom the log heard nothing meanwhile becomes suspect, from the last word on: the dispatcher
-    reports it, so that the machine of the old leader is down no later than another.
+    A suspect node gets 9/10 of the heartbeat period: 4.5 s by default. After a leader change all nodes are
+    unknown and get one period to reconnect: agents find the new leader within a second or two, and a node may
+    have failed together with the old leader. The dispatcher reports a manager with no Raft traffic as suspect
+    since its last message, so the old leader is marked down no later than any other node.
     """
     period = heartbeat_period(cluster_state)
     if state == NodeState.DISCONNECTED:
@@ -58,7 +54,9 @@ def down_timeout(cluster_state: ClusterState, state: NodeState) -> int | None:
 
 
 def down_deadline(state: ClusterState, node: Node) -> int | None:
-    """When the node is down if nothing is heard of it, in ns since the epoch; None: it is not missed."""
+    """Return when the node will be marked down (ns since the epoch), or None unless it is suspect or
+    unknown.
+    """
     timeout, status = down_timeout(state, node.status.state), node.status
     return (
         None
@@ -68,11 +66,11 @@ def down_deadline(state: ClusterState, node: Node) -> int | None:
 
 
 def extended_timeout(now: int, state: ClusterState, node: Node) -> int:
-    """For how long in all, in ns, a node may be silent whose machine answers now; 0: it is not missed.
+    """Return the total timeout (ns) for a node whose host answered a probe now, or 0 if it has no timeout.
 
-    Its daemon is slow, or starts anew, and its containers run on. Where a whole cluster has too much to do,
-    its nodes would else be lost in turn, and to make their tasks anew elsewhere is more work still. The time
-    that all have is counted from the machine's last answer: one that dies is down no later than any other.
+    Its daemon is slow or restarting, but its containers are running. Without the extension, an overloaded
+    cluster would lose nodes one after another, and rescheduling would add more load. The normal timeout
+    counts from the host's last answer, so a real failure is detected no later than usual.
     """
     timeout = down_timeout(state, node.status.state)
     if timeout is None:
@@ -81,8 +79,9 @@ def extended_timeout(now: int, state: ClusterState, node: Node) -> int:
 
 
 def should_probe(now: int, state: ClusterState, node: Node) -> bool:
-    """Whether to ask the node's machine if it is there: a third of its time is over, and an answer would give
-    it more. Not sooner: after a change of leader all nodes are missed, and most for a moment only."""
+    """Return whether to probe the node's host: a third of its timeout has elapsed and an answer would extend
+    it. Probing earlier is wasteful, because a leader change briefly makes all nodes unknown.
+    """
     timeout = down_timeout(state, node.status.state)
     if timeout is None or (deadline := down_deadline(state, node)) is None:
         return False
@@ -93,27 +92,34 @@ def should_probe(now: int, state: ClusterState, node: Node) -> bool:
 
 
 def begin_term(started_at: int, state: ClusterState, *, cold_start: bool = False) -> list[Change]:
-    """A leader takes office, before it plans anything: it has heard nobody yet, and what it knows of nodes is
-    hearsay. Whoever is not known to be down is unknown from this moment on, and has its time to come back:
-    also who was so under a leader before, whose time may have run out while nobody led. Nodes that were told
-    are left out, so that it may be done in parts. `began` in ns since the epoch, the same for all parts.
+    """Mark every node that is not down as unknown, before a new leader plans anything.
 
-    `first`: nobody led since this manager's daemon began. So all of them were away, as after a power cut, and
-    machines take their time to start: else those that are up first would get all tasks, and keep them."""
+    Each node gets a fresh timeout, even if it was already unknown: the old one may have expired while there
+    was no leader. Nodes already marked are skipped, so the changes can be committed in parts with the same
+    `started_at` (ns since the epoch).
+
+    `cold_start` means that there has been no leader since this daemon started, as after a power failure.
+    Nodes then get RESTART_GRACE to boot; otherwise the first ones up would get all tasks and keep them.
+    """
     changes: list[Change] = []
     for node in state.nodes:
         unknown = msgspec.structs.replace(
-            node.status, state=NodeState.UNKNOWN, message=MESSAGE_LEADER_CHANGED, since=started_at, extended_timeout=0,
+            node.status,
+            state=NodeState.UNKNOWN,
+            message=MESSAGE_LEADER_CHANGED,
+            since=started_at,
+            extended_timeout=0,
             grace_until=max(node.status.grace_until, started_at + RESTART_GRACE if cold_start else 0),
-        )  # fmt: skip
+        )
         if node.status.state is not NodeState.DOWN and node.status != unknown:
             changes.append(Put(msgspec.structs.replace(node, status=unknown), MESSAGE_LEADER_CHANGED))
     return changes
 
 
 def check_node(now: int, state: ClusterState, node: Node) -> Plan:
-    """One node: down when it was silent for too long; what it held is lost when it was down for too long, its
-    addresses in the ingress network included, which has room for 253 nodes and tasks as a rule."""
+    """Mark the node down when its timeout expires. After ORPHAN_TIMEOUT, orphan its tasks and free its
+    ingress addresses; that network typically has only 253 for all nodes and tasks.
+    """
     deadline = down_deadline(state, node)
     if deadline is not None:
         if now < deadline:
@@ -132,7 +138,7 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
 
 
 def orphan_removed_node_tasks(now: int, state: ClusterState, node_id: str) -> Plan:
-    """One node that was removed: its tasks are orphaned."""
+    """Orphan the tasks of a removed node."""
     return Plan(tuple(
         _orphan(now, task, "its node was removed from the cluster") for task in state.tasks_on(node_id)
         if task.status.state <= TaskState.RUNNING
@@ -144,10 +150,10 @@ def _mark_down(now: int, node: Node, timeout: int) -> Put:
     previous = "suspect" if node.status.state == NodeState.DISCONNECTED else "unknown"
     return Put(
         msgspec.structs.replace(node, status=status),
-        f"node {node.hostname} was {previous} for {timeout / SECOND:g} s: it is down",
+        f"node {node.hostname} marked down: it was {previous} for {timeout / SECOND:g} s",
     )
 
 
 def _orphan(now: int, task: Task, reason: str) -> Put:
     state = TaskState.ORPHANED if task.status.state >= TaskState.ASSIGNED else TaskState.SHUTDOWN
-    return Put(with_state(task, now, state, MESSAGE_ORPHANED), f"task {task.name} is lost: {reason}")
+    return Put(with_state(task, now, state, MESSAGE_ORPHANED), f"task {task.name} orphaned: {reason}")

@@ -1,8 +1,4 @@
-"""Nodes as all planners see them: whether one is there, and what its operator allows.
-
-What belongs here: questions about one node that more than one planner asks. What does not: what a node has
-left (plan/scheduler/), when a silent one is down (plan/liveness.py).
-"""
+"""Node predicates shared by the planners: reachability and availability."""
 
 from __future__ import annotations
 
@@ -14,12 +10,12 @@ from swarmpy.model.specs import node_view
 
 
 def is_reachable(node: Node | None) -> bool:
-    """Whether the node is a member that is not down."""
+    """Return whether the node exists and is not down."""
     return node is not None and node.status.state != NodeState.DOWN
 
 
 def availability(node: Node) -> Availability:
-    """What the operator asked of the node."""
+    """Return the availability set in the node's spec."""
     return _parse_availability(node.spec)
 
 
@@ -29,10 +25,10 @@ def _parse_availability(spec: str) -> Availability:
 
 
 def is_active(node: Node | None) -> bool:
-    """Whether the operator lets the node take new tasks."""
+    """Return whether the node exists and its availability is active."""
     return node is not None and availability(node) == Availability.ACTIVE
 
 
 def is_usable(node: Node | None) -> bool:
-    """Whether tasks may stay on the node: a member, not down, not drained."""
+    """Return whether tasks may remain on the node: it exists and is neither down nor drained."""
     return node is not None and is_reachable(node) and availability(node) != Availability.DRAIN

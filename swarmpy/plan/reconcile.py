@@ -1,10 +1,9 @@
-"""The manager's judgement: all planners in their order, as one plan.
+"""The reconciliation pipeline: runs all planners in order and combines their changes into one plan.
 
-Each step sees the world as the steps before it left it, so that one pass takes a new service to ASSIGNED
-tasks and a lost node's tasks to their new nodes; tasks for places where there was nothing are shown to those
-alone whom they concern (`Memory.welcome`). `plan` looks at everything each time; `Planner` remembers what was
-at rest, looks at what changed, and decides the same.
-What does not belong here: any decision of its own.
+Each step sees the changes of earlier steps, so a single pass takes a new service to ASSIGNED tasks, or
+reschedules a down node's tasks. Tasks for new slots are visible only to the allocator and the scheduler
+(`PlannerCache.stage_new_tasks`). `plan` processes the whole state; `Planner` processes only what changed and
+makes the same decisions.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ ClusterPlanFunc = Callable[[int, ClusterState], Plan]
 SchedulerFunc = Callable[[int, ClusterState, NodeSet, int], Generator[None, None, Plan]]
 TaskAllocatorFunc = Callable[[int, ClusterState, AddressQueue, int], Plan]
 ServicePlanFunc = Callable[[int, ClusterState, ServiceCache, int], Plan]
-"""The last argument of these three: changes of which no more are of use."""
+"""The last argument of these three is the maximum number of changes needed."""
 SlotPlanFunc = Callable[[int, ClusterState, Service, Slot], Plan]
 SlotKeyPlanFunc = Callable[[int, ClusterState, ServiceCache, SlotKey], Plan]
 NodePlanFunc = Callable[[int, ClusterState, Node], Plan]
 RemovedNodePlanFunc = Callable[[int, ClusterState, str], Plan]
 BatchAllocatorFunc = Callable[[int, ClusterState, Iterable[str], int], addresses.AllocationSteps]
-"""The last argument: how many are changed at most, or one more."""
+"""The last argument is the change limit, which may be exceeded by one."""
 
 
 def _exists(cached: ServiceCache) -> bool:
@@ -72,9 +71,10 @@ def _is_removed(cached: ServiceCache) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One planner: of the whole world, of what its nodes hold, of the tasks that lack addresses, of each
-    service, of places of each service, of several services that share something, likewise of nodes, of each
-    node that was removed."""
+    """One pipeline step. The planner field that is set determines its scope: the cluster, the node set,
+    unallocated tasks, each service, each slot, a batch of services, each node, a batch of nodes, or each
+    removed node.
+    """
 
     cluster: ClusterPlanFunc | None = None
     node_set: SchedulerFunc | None = None
@@ -82,15 +82,15 @@ class Step:
     service: ServicePlanFunc | None = None
     slot: SlotKeyPlanFunc | None = None
     applies_to: Callable[[ServiceCache], bool] = _exists
-    """Of a step of services or places: which services are its concern."""
+    """Selects the services for a service or slot step."""
     candidates: Callable[[SlotIndex], set[SlotKey]] | None = None
-    """Of a step of places: the only ones that can be its concern."""
+    """Restricts a slot step to a subset of the slots."""
     services: BatchAllocatorFunc | None = None
     node: NodePlanFunc | None = None
     nodes: BatchAllocatorFunc | None = None
     removed_node: RemovedNodePlanFunc | None = None
     independent: bool = False
-    """Whether what it does is no concern of the steps after it: it is spared a draft of the world."""
+    """Whether later steps do not depend on this step's changes, so that no new draft is needed."""
 
 
 def _slot_step(
@@ -98,7 +98,7 @@ def _slot_step(
     applies_to: Callable[[ServiceCache], bool] = _exists,
     candidates: Callable[[SlotIndex], set[SlotKey]] | None = None,
 ) -> Step:
-    """A planner of the slots with tasks that are not to be removed."""
+    """Build a step that runs `planner` on each slot that has tasks not marked for removal."""
 
     def plan_slot(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
         slot = cached.slot_index.slots.get(slot_key)
@@ -163,7 +163,7 @@ STEPS = (
     _slot_step(restart.restart_slot, candidates=lambda slot_index: slot_index.broken),
     Step(
         service=_scale, applies_to=_scalable(rolling=False)
-    ),  # restarts decide which slots of a job have ended
+    ),  # restarts determine which slots of a job have finished
     Step(service=_rolling_update, applies_to=_is_rolling),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
@@ -175,46 +175,50 @@ STEPS = (
     Step(cluster=garbage.plan, independent=True),
     Step(cluster=key_rotation.plan, independent=True),
 )
-"""Facts about nodes first, then what should exist, then where it goes, then what may be forgotten (the reaper
-last: placement counts failures). What each depends on is what cache.py says; whoever depends on more must
-say so there."""
+"""Node liveness first, then orchestration, allocation and scheduling, then cleanup. The reaper runs after the
+scheduler, which counts failed tasks. Every dependency of a step must be tracked in cache.py.
+"""
 
 
 PlanSteps = Generator[None, None, Plan]
-"""A plan in the making: whoever waits for it may do something else at each `yield`."""
+"""A plan being computed. The caller can do other work at each `yield`."""
 YIELD_EVERY = 100
-"""Nodes, services or places that are looked at in one go."""
+"""Nodes, services or slots processed between yields."""
 FILTER_YIELD_EVERY = 2000
-"""Services of which a step finds out in one go whether they are its concern."""
+"""Services tested with `applies_to` between yields."""
 MAX_CHANGES_PER_STEP = 1000
-"""Changes of one step in one plan at most; it goes on at once in the next. A batch holds no more, and a
-leader that works out tens of thousands for each batch is silent for too long."""
+"""Maximum changes per step and plan; the next plan continues immediately. A batch holds no more, and
+computing tens of thousands per batch would block the leader for too long.
+"""
 
 
 def plan(now: int, state: ClusterState, limit: int = MAX_CHANGES_PER_STEP) -> Plan:
-    """Everything that should change now, one change per object, and when to look again."""
+    """Return all changes that are due, one per object, and the next wake-up time."""
     return run_to_completion(_run_steps(now, state, PlannerCache(), limit))
 
 
 class Planner:
-    """`plan` for one leader's term: what is at rest is not looked at again until something that it depends on
-    changes. The decisions are those of `plan`, which is its oracle in the tests."""
+    """Incremental version of `plan` for one leadership term: skips objects whose dependencies are unchanged.
+    The tests use `plan` as its oracle.
+    """
 
     def __init__(self, limit: int = MAX_CHANGES_PER_STEP) -> None:
         self._cache, self._limit = PlannerCache(), limit
 
     def prepare(self, state: ClusterState) -> Generator[None, None, None]:
-        """Take in a world before the first plan, in portions: a leader that begins must not be silent while
-        it gets to know a hundred thousand tasks. It need not be the world that is planned then."""
+        """Warm the cache before the first plan, yielding periodically so that indexing 100,000 tasks does not
+        block a new leader. `state` need not be the state that is planned next.
+        """
         return self._cache.prepare(state)
 
     def plan(self, now: int, state: ClusterState) -> Plan:
-        """Everything that should change now, one change per object, and when to look again."""
+        """Return all changes that are due, one per object, and the next wake-up time."""
         return run_to_completion(self.plan_steps(now, state))
 
     def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
-        """`plan` in portions of some milliseconds: when half of a large cluster is lost, all of it takes a
-        second. To be gone through to its end before the next plan begins."""
+        """Compute `plan`, yielding every few milliseconds; losing half of a large cluster takes a second to
+        plan. The generator must be exhausted before the next plan starts.
+        """
         return _run_steps(now, state, self._cache, self._limit)
 
 
@@ -234,7 +238,7 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
             changes += result.changes
             if not step.independent:
                 draft = draft.with_changes(cache.stage_new_tasks(result.changes), at=now)
-    yield from cache.sync(draft)  # nothing may come of what the last steps did, either
+    yield from cache.sync(draft)  # the last steps' changes may not be committed either
     next_timer = cache.end_plan()
     wake_times.append(max(now, next_timer) if next_timer is not None else None)
     return Plan(addresses.order_cursors_first(coalesce(state, changes)), earliest(wake_times))
@@ -242,8 +246,9 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
 
 @dataclass(frozen=True, slots=True)
 class _StepRunner:
-    """One step in one plan. It goes on until it has more changes than it may make: so it does not matter how
-    many it looked at in vain. What it did not come to waits for its next turn."""
+    """Runs one step of one plan. It stops only when it exceeds the change limit, so the result does not
+    depend on how many unchanged objects it visits. Remaining work stays queued.
+    """
 
     number: int
     step: Step
@@ -297,14 +302,14 @@ class _StepRunner:
                 continue
             if result.changes:
                 changes += result.changes
-                self.cache.requeue_nodes([node_id])  # nothing may come of this plan
+                self.cache.requeue_nodes([node_id])  # the plan may not be committed
             if len(changes) > self.limit:
                 self.cache.requeue_nodes(node_ids[count:])
                 break
         return Plan(tuple(changes))
 
     def _enqueue_dirty(self) -> Iterator[None]:
-        """What was stirred and is the step's concern joins what it did not come to in earlier plans."""
+        """Queue the dirty services and slots that this step applies to."""
         applies_to, candidates, cache, queue = (
             self.step.applies_to,
             self.step.candidates,
@@ -336,7 +341,7 @@ class _StepRunner:
                 yield
             cached = self.cache.services.get(service_id)
             if cached is None or not self.step.applies_to(cached):
-                continue  # it was removed while it waited here
+                continue  # removed while it was queued
             remaining: Set[SlotKey] = frozenset()
             if self.step.service is not None:
                 result = self.step.service(self.now, self.state, cached, self.limit + 1 - len(changes))
@@ -357,7 +362,7 @@ class _StepRunner:
         slot_keys: Set[SlotKey],
         changes: list[Change],
     ) -> Generator[None, None, Set[SlotKey]]:
-        """Returns the places that it did not come to."""
+        """Run `planner` on the slots, and return those not finished within the change limit."""
         ordered = sorted(slot_keys)
         for count, slot_key in enumerate(ordered):
             if count % YIELD_EVERY == YIELD_EVERY - 1:
@@ -371,15 +376,16 @@ class _StepRunner:
 
 
 def coalesce(base: ClusterState, changes: Iterable[Change]) -> tuple[Change, ...]:
-    """The last change of each object, in the order of their first ones, with all their causes. What was made
-    and deleted within the plan never was."""
+    """Keep the last change per object, in order of first appearance, with all causes joined. Objects created
+    and deleted within the plan are dropped.
+    """
     last: dict[tuple[str, str], Change] = {}
     for change in changes:
         key = change.key
         before = last.get(key)
         if before is not None and before.cause and before.cause != change.cause:
             cause = f"{before.cause}; {change.cause}"
-            change = Put(change.item, cause) if isinstance(change, Put) else Delete(*key, cause)  # noqa: PLW2901  the joined cause replaces it
+            change = Put(change.item, cause) if isinstance(change, Put) else Delete(*key, cause)  # noqa: PLW2901  replaced to join the causes
         last[key] = change
     return tuple(
         change for key, change in last.items() if isinstance(change, Put) or base.object(*key) is not None

@@ -1,7 +1,6 @@
-"""References: how a user's word finds an object: by full id, then exact name, then unique beginning of an id.
+"""Resolution of object references: by full ID, then exact name, then unique ID prefix.
 
-Case counts, though no two names differ by it alone. What does not belong here: lists and their filters
-(api/filters.py), whether what is found fits the purpose.
+Matching is case-sensitive, although no two names differ only by case.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Object, Service, Task
 from swarmpy.state.snapshot import ClusterState
 
-O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
+O = TypeVar("O", bound=Object)  # noqa: E741  O for object
 
 
 def find(kind: Kind[O], state: ClusterState, reference: str) -> O:
-    """The object of that kind. Raises NotFound or InvalidArgument."""
+    """Resolve a reference to an object of `kind`. Raises NotFound or InvalidArgument."""
     return _require_unique(
         kind.name, reference, _match_exact(kind, state, reference) or _match_prefix(kind, state, reference)
     )
@@ -33,8 +32,9 @@ task = partial(find, TASK)
 
 
 def find_any(state: ClusterState, reference: str) -> Service | Task | Node:
-    """A service, or else a task, or else a node. SERVICE.SLOT means the slot's newest task, SERVICE.SLOT.ID
-    the task itself. Raises NotFound or InvalidArgument."""
+    """Resolve a reference to a service, task or node, in that order. SERVICE.SLOT is the slot's newest task,
+    and SERVICE.SLOT.ID a specific task. Raises NotFound or InvalidArgument.
+    """
     if services := _match_exact(SERVICE, state, reference):
         return services[0]
     in_slot = [item for item in state.tasks if reference == item.name.rpartition(".")[0]]
@@ -55,7 +55,7 @@ def find_any(state: ClusterState, reference: str) -> Service | Task | Node:
 
 
 def _match_exact(kind: Kind[O], state: ClusterState, reference: str) -> list[O]:
-    """The object with that ID, else those with that name. Several nodes may share a host name."""
+    """Return the object with that ID, or else those with that name. Nodes can share a hostname."""
     table = state.table(kind)
     if (item := table.get(reference)) is not None and not kind.removed(item):
         return [item]

@@ -1,7 +1,7 @@
-"""Stack deployment: from the objects that a stack should have to the commands that get there.
+"""Stack deployment: computes the commands that bring a stack to its desired state.
 
-Every command is first admitted on a draft of the cluster state. So a stack with any invalid part is refused
-as a whole before anything changes, and the same pass yields the diff for `stack deploy --plan`.
+Every command is first admitted on a draft of the cluster state. A stack with any invalid part is therefore
+rejected before anything changes, and the same pass yields the diff for `stack deploy --plan`.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Stack:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A field that changes; None stands for absent."""
+    """A changed field; None means absent."""
 
     path: str
     old: Any
@@ -64,7 +64,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What happens to one object: "create", "update", "remove", or "keep", which has no command."""
+    """The action for one object: "create", "update", "remove", or "keep", which has no command."""
 
     kind: str
     name: str
@@ -73,12 +73,12 @@ class Step:
     command: c.AnyCommand | None = None
     differences: tuple[Difference, ...] = ()
     restarts: int = 0
-    """Tasks that will be replaced."""
+    """Number of tasks that will be replaced."""
     warnings: tuple[str, ...] = ()
 
 
 class StackError(Exception):
-    """An object of the stack was refused."""
+    """An object in the stack failed admission."""
 
     def __init__(self, kind: str, name: str, error: ClusterError) -> None:
         super().__init__(f"{kind} {name}: {error.message}")
@@ -86,7 +86,7 @@ class StackError(Exception):
 
 
 def plan(now: int, state: ClusterState, stack: Stack, seed: str) -> list[Step]:
-    """The steps, in the order in which to submit them. New IDs derive from `seed`. Raises StackError."""
+    """Return the steps in submission order. New IDs derive from `seed`. Raises StackError."""
     draft = _DeploymentDraft(now, without_removed(state), stack, seed)
     service_names = {service_view(spec).name for spec, _ in stack.services}
     for service in stack_services(state, stack.name) if stack.prune else ():
@@ -97,7 +97,7 @@ def plan(now: int, state: ClusterState, stack: Stack, seed: str) -> list[Step]:
     for kind, spec, data in stack.files:
         draft.ensure_file(kind, spec, data, service_names)
     pending = list(stack.services)
-    while pending:  # a service may need a port that a later one gives up
+    while pending:  # a service may need a port that a later one releases
         rejected = [(item, error) for item in pending if (error := draft.try_deploy_service(*item))]
         if len(rejected) == len(pending):
             raise rejected[0][1]
@@ -106,13 +106,13 @@ def plan(now: int, state: ClusterState, stack: Stack, seed: str) -> list[Step]:
 
 
 def stack_services(state: ClusterState, namespace: str) -> list[Service]:
-    """The services of a stack, by name."""
+    """Return the services of a stack, sorted by name."""
     found = (service for service in state.services if service.view.labels.get(NAMESPACE_LABEL) == namespace)
     return sorted(found, key=lambda item: item.name)
 
 
 def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
-    """The fields in which two typed specs differ. An absent field equals its default."""
+    """Yield the fields in which two typed specs differ. An absent field equals its default."""
     if old == new:
         return
     if isinstance(old, msgspec.Struct) and type(old) is type(new):
@@ -129,7 +129,7 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
 
 
 def _index_entries(path: str, *lists: tuple[Any, ...]) -> list[dict[str, Any]] | None:
-    """Variables by name and files by path, unless that would hide the difference."""
+    """Key environment variables by name and files by path. Return None if that would hide the difference."""
     if path.endswith(".Env"):
         keyed = [dict(entry.partition("=")[::2] for entry in item) for item in lists]
     else:
@@ -182,7 +182,7 @@ class _DeploymentDraft:
                     )
 
     def ensure_network(self, text: str) -> None:
-        """Create the network. As in Swarm, one that exists is never changed."""
+        """Create the network if it is missing. As in Swarm, an existing network is never changed."""
         spec = network_view(text)
         if (old := self._find_owned(NETWORK, spec.name)) is None:
             self.admit(
@@ -199,8 +199,9 @@ class _DeploymentDraft:
     def ensure_file(
         self, kind: Literal["secret", "config"], text: str, data: bytes, services: set[str]
     ) -> None:
-        """Create the secret or config, or store a new revision. The stack's `services` move to it with their
-        own update, so that one rollback undoes the whole deployment."""
+        """Create the secret or config, or store a new revision. The stack's `services` switch to it in their
+        own update, so that one rollback undoes the whole deployment.
+        """
         name = file_view(text).name
         key = self._derive_id(kind, name)
         if (old := self.state.named(REGISTRY[kind], name)) is None:
@@ -219,7 +220,7 @@ class _DeploymentDraft:
         )
 
     def try_deploy_service(self, text: str, auth: str) -> StackError | None:
-        """Create or update the service; the error if it is refused."""
+        """Create or update the service. Return the error if admission fails."""
         try:
             self._deploy_service(service_view(text).name, parse_spec(text), auth)
         except StackError as error:
@@ -241,7 +242,7 @@ class _DeploymentDraft:
         spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
         if any(
             port.host_ip for port in old.view.ports
-        ):  # a port that names no address would keep its old one
+        ):  # a port without HostIP would otherwise keep its old one
             for port in spec.get("EndpointSpec", {}).get("Ports", ()):
                 port.setdefault("HostIP", "")
         before = self.state
@@ -267,7 +268,9 @@ class _DeploymentDraft:
                 reference[f"{prefix}ID"] = found.id
 
     def _find_owned(self, kind: Kind[Any], name: str) -> Any:
-        """The stack's object of that name, if any. Another owner's is not taken over."""
+        """Return the stack's object with that name, if any. Raises StackError if the stack does not own
+        it.
+        """
         found = self.state.named(kind, name)
         if found is not None and found.view.labels.get(NAMESPACE_LABEL) != self.stack.name:
             message = "it exists but is not part of this stack: remove it, or use another name"
@@ -286,7 +289,7 @@ class _DeploymentDraft:
 
 
 def _unpinned_volume_warnings(state: ClusterState, service: Service) -> list[str]:
-    """Warnings for node-local volumes whose task may be placed on another node, where they are empty."""
+    """Warn about node-local volumes whose task may move to another node, where they would be empty."""
     template = service.view.task_template
     by_role_only = all(
         constraint.lower().startswith(("node.role", "node.platform"))

@@ -41,19 +41,19 @@ _BASIC_TOKEN = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class NodeContext:
-    """What a template may know of the node: `.Node.{ID,Hostname,Platform.{OS,Architecture}}`."""
+    """Node fields available to templates: `.Node.{ID,Hostname,Platform.{OS,Architecture}}`."""
 
     id: str
     hostname: str = ""
     os: str = "linux"
     architecture: str = ""
     engine_version: str = ""
-    """Not for templates: the create request depends on it."""
+    """Not exposed to templates; used to build the container create request."""
 
 
 @dataclass(frozen=True, slots=True)
 class TemplateContext:
-    """What a template may name. `slot` is the node's id for a task without a slot, as in Swarm."""
+    """Data available to templates. As in Swarm, `slot` is the node ID for a task without a slot."""
 
     service_id: str
     service_name: str
@@ -64,7 +64,7 @@ class TemplateContext:
     service_labels: Mapping[str, str] = field(default_factory=dict)
 
     def fields(self) -> dict[str, Any]:
-        """The tree that field chains walk."""
+        """Return the data as nested dictionaries, for field lookups."""
         labels = dict(self.service_labels)
         return {
             "Service": {"ID": self.service_id, "Name": self.service_name, "Labels": labels},
@@ -109,14 +109,14 @@ def expand_file(content: bytes, context: TemplateContext, functions: Functions) 
 
 
 def expand_container(spec: ContainerSpec, context: TemplateContext) -> ContainerSpec:
-    """The spec with the fields that Swarm expands (Env, Hostname, Mounts) expanded. Raises TemplateError."""
+    """Expand the fields that Swarm expands: Env, Hostname and Mounts. Raises TemplateError."""
     data, budget = context.fields(), _budget(SPEC_LIMITS, *_collect_templates(spec))
     expanded = _map_env_and_mounts(spec, lambda text: _expand(text, data, budget))
     return msgspec.structs.replace(expanded, hostname=expand_hostname(spec.hostname, context))
 
 
 def _collect_templates(spec: ContainerSpec) -> list[str]:
-    """The templates in Env and Mounts."""
+    """Return the templates in Env and Mounts."""
     texts: list[str] = []
 
     def collect(text: str) -> str:
@@ -175,7 +175,7 @@ def check_container(spec: ContainerSpec, service_name: str, service_labels: Mapp
 
 
 def uses_full_syntax(spec: ContainerSpec) -> bool:
-    """Whether a template needs more than swarmpy 0.1.0 evaluates.
+    """Return whether any template uses syntax that swarmpy 0.1.0 does not support.
 
     That version has fields, strings, decimal integers, `join`, `index` on maps, and `printf` without flags.
     """
@@ -186,7 +186,7 @@ def uses_full_syntax(spec: ContainerSpec) -> bool:
 
 
 def _is_basic(text: str) -> bool:
-    function = ""  # the one named last in the current action
+    function = ""  # the last function named in the current action
     for kind, token, _ in tokenize(text):
         if kind in ("text", "eof", "close"):
             continue

@@ -1,5 +1,4 @@
-"""The one shape of every decision: a Plan; and of what planners remember by. What does not belong here: any
-decision."""
+"""Types shared by the planners: Plan, task changes and incremental work."""
 
 from __future__ import annotations
 
@@ -13,16 +12,17 @@ from swarmpy.state.changes import Change
 T = TypeVar("T")
 
 TaskChange = tuple[Task | None, Task | None]
-"""What became of a task: as it was and as it is; None where it was not, or is not any more."""
+"""A task before and after a change; None if it did not exist or was deleted."""
 TaskChanges = Sequence[TaskChange]
-"""What became of several, each once."""
+"""Changes to several tasks, at most one per task."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a planner decided: changes to make now, and the instant (cluster time, ns) at which to ask
-    again even if nothing else happens (None: never; `now` where only the first part of the changes is here).
-    Timers are data."""
+    """A planner's result: the changes to apply now, and when to plan again even if nothing changes.
+
+    `wake_at` is cluster time in ns: None for never, or `now` if the changes were truncated.
+    """
 
     changes: tuple[Change, ...] = ()
     wake_at: int | None = None
@@ -32,12 +32,12 @@ EMPTY_PLAN = Plan()
 
 
 def earliest(instants: Iterable[int | None]) -> int | None:
-    """The earliest of the instants that are set."""
+    """Return the earliest of the times that are not None."""
     return min((instant for instant in instants if instant is not None), default=None)
 
 
 class IncrementalWork(Generic[T]):
-    """Work in portions: who goes through it may do something else after each, and has its `result` then."""
+    """Wraps a generator so that it can be iterated step by step, and stores its return value in `result`."""
 
     result: T
 
@@ -49,7 +49,7 @@ class IncrementalWork(Generic[T]):
 
 
 def run_to_completion(steps: Generator[None, None, T]) -> T:
-    """What comes of work in portions, all done at once."""
+    """Exhaust a generator and return its result."""
     work = IncrementalWork(steps)
     for _ in work:
         pass

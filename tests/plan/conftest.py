@@ -1,4 +1,4 @@
-"""What tests of planners share."""
+"""Shared fixtures for planner tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.state import persistent_map
 
 @pytest.fixture(scope="module")
 def small_tables_are_large():
-    """Tables are shared like those of a hundred thousand tasks."""
+    """Make small tables use the same structural sharing as tables of 100,000 tasks."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(persistent_map, "MIN_SHARED_SIZE", 5)
         patch.setattr(persistent_map, "COMPACTION_RATIO", 2)

@@ -1,4 +1,4 @@
-"""A world to play with: commands as admission would turn them into changes, agents that report, time."""
+"""Planner test harness: a cluster state with simulated users, agents and time."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def spec(
     name: str, replicas: int | None = 1, *, image: str = "app:1", template: dict[str, Any] | None = None,
     **extra: Any,
 ) -> str:  # fmt: skip
-    """JSON text of a service spec; `replicas` None makes it global."""
+    """Return the JSON of a service spec; `replicas=None` makes it global."""
     mode = {"Global": {}} if replicas is None else {"Replicated": {"Replicas": replicas}}
     body = {"ContainerSpec": {"Image": image}} | (template or {})
     return json.dumps({"Name": name, "TaskTemplate": body, "Mode": mode} | extra)
 
 
 class PlanHarness:
-    """A world, its time, and the moves that change it. `planner` is what the leader runs after each."""
+    """A cluster state and clock, with operations that change them. `planner` runs after each operation."""
 
     def __init__(self, *nodes: Node, planner: Planner = reconcile.plan, history: int = 5) -> None:
         self.now = START
@@ -68,7 +68,7 @@ class PlanHarness:
         )
         self.causes: list[str] = []
 
-    # ---- the machinery
+    # ---- core
 
     def put(self, *changes: Change) -> None:
         self.state = self.state.with_changes(changes, self.state.version + 1, self.now)
@@ -87,7 +87,7 @@ class PlanHarness:
     # ---- users
 
     def create_network(self, name: str, **raw: Any) -> str:
-        """A network of that name; its id is `network-NAME`. Raises Refusal."""
+        """Create a network with the ID `network-NAME`. Raises ClusterError."""
         spec_json = json.dumps({"Name": name, "Driver": "overlay"} | raw)
         command = CreateNetwork(id=f"network-{name}", spec=spec_json)
         changes, result = networks.create(self.now, self.state, command)
@@ -96,7 +96,7 @@ class PlanHarness:
         return result.id
 
     def create_ingress(self) -> str:
-        """The network of the routing mesh, as a cluster begins with it."""
+        """Create the ingress network of a new cluster."""
         assert self.state.cluster is not None
         created = networks.initial_ingress(self.state.cluster, self.now)
         self.put(Put(created))
@@ -162,7 +162,7 @@ class PlanHarness:
         return self.plan()
 
     def run_agents(self, *, rounds: int = 20) -> None:
-        """Every reachable agent does what is wanted of it, until nothing moves."""
+        """Advance the tasks on all reachable nodes toward their desired state until nothing changes."""
         for _ in range(rounds):
             transitions = [
                 (task, state) for task in self.state.tasks if (state := self._next_state(task)) is not None
@@ -172,7 +172,7 @@ class PlanHarness:
             for task, state in transitions:
                 if task.id in self.state.tasks:
                     self.report(task, state)
-        raise AssertionError("the agents never come to rest")
+        raise AssertionError("task states do not converge")
 
     def _next_state(self, task: Task) -> TaskState | None:
         task_node = self.state.nodes.get(task.node_id)
@@ -187,7 +187,7 @@ class PlanHarness:
             return TaskState.READY if state < TaskState.READY else None
         return TaskState.RUNNING if state < TaskState.RUNNING else None
 
-    # ---- looking
+    # ---- queries
 
     def tasks(self, key: str | None = None) -> list[Task]:
         return self.state.tasks_of(key) if key else list(self.state.tasks)

@@ -1,4 +1,4 @@
-"""Explain and progress: the reasons, the numbers, and that the smallest change really helps."""
+"""Explanations and progress: reasons, counts, and whether the suggested remedy works."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80
 @pytest.mark.parametrize(
     ("nodes", "rest", "reasons", "change"),
     [
-        ([make_node("a", availability="drain")], {}, ("it is drained",), "set node a active"),
-        ([make_node("a", availability="pause")], {}, ("it is paused",), "set node a active"),
-        ([make_node("a", state=NodeState.DOWN)], {}, ("it is down",), "bring node a back"),
+        ([make_node("a", availability="drain")], {}, ("is drained",), "set node a to active"),
+        ([make_node("a", availability="pause")], {}, ("is paused",), "set node a to active"),
+        ([make_node("a", state=NodeState.DOWN)], {}, ("is down",), "bring node a back up"),
         ([make_node("a", cpus=1.5)], {"template": reserve(NanoCPUs=2 * 10**9)},
-         ("needs 2 CPU, free 1.5 of 1.5",), "lower reserve-cpu to 1.5"),
+         ("needs 2 CPU, has 1.5 of 1.5 free",), "lower reserve-cpu to 1.5"),
         ([make_node("a", memory=GIB // 2)], {"template": reserve(MemoryBytes=GIB)},
-         ("needs 1GiB memory, free 512MiB of 512MiB",), "lower reserve-memory to 512MiB"),
+         ("needs 1GiB memory, has 512MiB of 512MiB free",), "lower reserve-memory to 512MiB"),
         ([make_node("a")], {"template": placed("node.labels.zone==b")},
-         ("does not satisfy node.labels.zone==b: it has ''",), "add label zone=b to node a"),
+         ("does not satisfy node.labels.zone==b: the node has ''",), "add label zone=b to node a"),
         ([make_node("a", labels={"zone": "b"})], {"template": placed("node.labels.zone!=b")},
-         ("does not satisfy node.labels.zone!=b: it has 'b'",), "remove label zone from node a"),
+         ("does not satisfy node.labels.zone!=b: the node has 'b'",), "remove label zone from node a"),
         ([make_node("a")], {"template": placed("node.role==manager")},
-         ("does not satisfy node.role==manager: it has 'worker'",), "promote node a"),
+         ("does not satisfy node.role==manager: the node has 'worker'",), "promote node a"),
         ([make_node("a")], {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}},
-         ("is linux/x86_64, the image is for linux/arm64",), "use an image built for linux/x86_64"),
+         ("is linux/x86_64, but the image supports linux/arm64",), "use an image built for linux/x86_64"),
         ([make_node("a")], {"template": reserve(GenericResources=[{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}])},
-         ("needs 1 gpu, free 0 of 0",), "add 1 gpu to node-generic-resources of the Engine on node a"),
+         ("needs 1 gpu, has 0 of 0 free",), "add 1 gpu to node-generic-resources of the Engine on node a"),
         ([make_node("a", plugins=(("Log", "json-file"),))], {"template": {"LogDriver": {"Name": "syslog"}}},
          ("lacks the log plugin syslog",), "install the log plugin syslog on node a"),
         ([make_node("a", availability="drain", cpus=1)], {"template": reserve(NanoCPUs=2 * 10**9)},
-         ("it is drained", "needs 2 CPU, free 1 of 1"), "set node a active and lower reserve-cpu to 1"),
+         ("is drained", "needs 2 CPU, has 1 of 1 free"), "set node a to active and lower reserve-cpu to 1"),
     ],
 )  # fmt: skip
 def test_verdicts(nodes, rest, reasons, change):
@@ -72,25 +72,25 @@ NAMES = (
 @pytest.mark.parametrize(
     ("constraints", "change"),
     [
-        (("node.zzz==1",), f"correct the name node.zzz: constraints know {NAMES}"),
-        (("node.zzz==1", "node.zzz!=2"), f"correct the name node.zzz: constraints know {NAMES}"),
-        (("node.label.zone==b",), "write node.labels.zone for node.label.zone"),
-        (("NODE.hostnam==b",), "write node.hostname for NODE.hostnam"),
-        (("engine.label.os==b",), "write engine.labels.os for engine.label.os"),
-        (("node.labels.==b",), f"correct the name node.labels.: constraints know {NAMES}"),
-        (("node.ip==foo",), "correct the address in node.ip==foo: an IP address or a subnet is expected"),
+        (("node.zzz==1",), f"correct the key node.zzz: it must be {NAMES}"),
+        (("node.zzz==1", "node.zzz!=2"), f"correct the key node.zzz: it must be {NAMES}"),
+        (("node.label.zone==b",), "use node.labels.zone instead of node.label.zone"),
+        (("NODE.hostnam==b",), "use node.hostname instead of NODE.hostnam"),
+        (("engine.label.os==b",), "use engine.labels.os instead of engine.label.os"),
+        (("node.labels.==b",), f"correct the key node.labels.: it must be {NAMES}"),
+        (("node.ip==foo",), "correct the address in node.ip==foo: it must be an IP address or a subnet"),
     ],
 )
-def test_a_name_that_no_node_has_is_one_thing_to_correct(constraints, change):
+def test_unknown_constraint_key_yields_one_correction(constraints, change):
     stage = PlanHarness(make_node("a"), make_node("b", role=Role.MANAGER))
     stage.create(spec("web", template=placed(*constraints)))
     told = explain(stage.state, "web")
     assert told.smallest_change == change
     assert [node.change for node in told.nodes] == [change, change]
-    assert told.summary == f"0 of 1 tasks run; to place the rest: {change}"
+    assert told.summary == f"0 of 1 tasks running; to schedule the rest: {change}"
 
 
-def test_a_log_driver_that_no_engine_has_is_said_on_the_task_and_explained():
+def test_missing_log_driver_is_reported_and_explained():
     stage = PlanHarness(
         make_node("a", plugins=(("Log", "json-file"),)), make_node("b", plugins=(("Log", "json-file"),))
     )
@@ -100,24 +100,24 @@ def test_a_log_driver_that_no_engine_has_is_said_on_the_task_and_explained():
     assert explain(stage.state, "web").smallest_change == "install the log plugin zz on node a"
 
 
-def test_the_cheapest_node_is_advised():
+def test_cheapest_remedy_is_suggested():
     stage = PlanHarness(
         make_node("a", state=NodeState.DOWN), make_node("b", cpus=1), make_node("c", availability="pause")
     )
     stage.create(spec("web", template=reserve(NanoCPUs=2 * 10**9)))
-    assert explain(stage.state, "web").smallest_change == "set node c active"
+    assert explain(stage.state, "web").smallest_change == "set node c to active"
     stage.set_node("c", availability="active")
     assert explain(stage.state, "web").smallest_change == ""
     assert len(stage.live("service-web")) == 1
 
 
-def test_a_taken_port_names_its_holder():
+def test_port_conflict_names_the_task():
     stage = PlanHarness(make_node("a"))
     first = stage.create(spec("web", EndpointSpec=HOST_PORT))
     stage.create(spec("shop", EndpointSpec=HOST_PORT))
     [holder] = stage.live(first)
     [verdict] = explain(stage.state, "shop").nodes
-    assert verdict.reasons == (f"host port 80/tcp is taken by task {holder.name}",)
+    assert verdict.reasons == (f"host port 80/tcp is in use by task {holder.name}",)
 
 
 def test_max_replicas():
@@ -126,12 +126,12 @@ def test_max_replicas():
     assert explain(stage.state, "web").smallest_change == "raise replicas-max-per-node to 2"
 
 
-def test_one_more_task_is_judged_where_none_waits():
+def test_hypothetical_task_is_evaluated_if_none_is_pending():
     stage = PlanHarness(make_node("a"), make_node("b", availability="drain"))
     stage.create(spec("web", 1))
     stage.run_agents()
     told = explain(stage.state, "web")
-    assert told.summary == "1 of 1 tasks run: all is as it should be"
+    assert told.summary == "1 of 1 tasks running: converged"
     assert [(node.node, node.fits) for node in told.nodes] == [("a", True), ("b", False)]
     assert told.smallest_change == ""
 
@@ -140,7 +140,7 @@ def waits(stage, reference):
     return explain(stage.state, reference).tasks[0].waits
 
 
-def test_a_task_that_publishes_ports_waits_for_its_program():
+def test_task_with_published_ports_waits_for_listener():
     stage = PlanHarness(make_node("a"))
     ports = [{"TargetPort": 80}, {"TargetPort": 443}, {"TargetPort": 53, "Protocol": "udp"}]
     hosts = [{**port, "PublishedPort": port["TargetPort"], "PublishMode": "host"} for port in ports]
@@ -148,7 +148,7 @@ def test_a_task_that_publishes_ports_waits_for_its_program():
     [task] = stage.live(key)
     stage.report(task, TaskState.STARTING)
     [told] = waits(stage, task.id)
-    assert told.startswith("node a starts it: it has to listen on TCP ports 80, 443, or 10 s to pass")
+    assert told.startswith("starting on node a: waiting up to 10 s for it to listen on TCP ports 80, 443")
     key = stage.create(
         spec(
             "mail",
@@ -158,26 +158,26 @@ def test_a_task_that_publishes_ports_waits_for_its_program():
     )
     [task] = stage.live(key)
     stage.report(task, TaskState.STARTING)
-    assert waits(stage, task.id) == ("node a starts it (an image with a health check must become healthy)",)
+    assert waits(stage, task.id) == ("starting on node a (an image with a health check must become healthy)",)
 
 
-def test_what_a_task_waits_for_along_its_life():
+def test_waits_through_task_lifecycle():
     stage = PlanHarness(make_node("a"))
     check = {"ContainerSpec": {"Image": "app:1", "Healthcheck": {"Test": ["CMD", "true"]}}}
     key = stage.create(spec("web", template=check))
     [task] = stage.live(key)
-    assert waits(stage, "web") == ("node a has not taken it yet",)
+    assert waits(stage, "web") == ("not yet accepted by node a",)
     stage.report(task, TaskState.PREPARING)
-    assert waits(stage, task.id[:8]) == ("node a prepares it (pulls image app:1 where it is missing)",)
+    assert waits(stage, task.id[:8]) == ("preparing on node a (pulling image app:1 if it is missing)",)
     stage.report(task, TaskState.STARTING)
-    assert waits(stage, task.name) == ("it was started on node a and is not healthy yet",)
+    assert waits(stage, task.name) == ("started on node a, but not healthy yet",)
     stage.report(task, TaskState.RUNNING)
     assert waits(stage, task.id) == ()
     stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
     told = explain(stage.state, "web")
-    assert "it waits for the restart delay" in told.tasks[0].waits
+    assert "waiting for the restart delay" in told.tasks[0].waits
     assert told.tasks[0].until == stage.now + 5 * SECOND
-    assert explain(stage.state, task.id).summary == "it is over: failed (task: non-zero exit (1))"
+    assert explain(stage.state, task.id).summary == "terminated: failed (task: non-zero exit (1))"
 
 
 def test_waiting_for_the_old_task_and_the_update():
@@ -187,12 +187,12 @@ def test_waiting_for_the_old_task_and_the_update():
     stage.update(key, spec("web", 2, image="app:2"))
     told = explain(stage.state, "web")
     assert told.notes == (
-        "update in progress: 1 slots to go, 1 being renewed, 0 in the delay of 0 s (1 at a time, stop-first)",
+        "update in progress: 1 slots remaining, 1 updating, 0 in the 0 s delay (1 at a time, stop-first)",
     )
     [old] = [task for task in stage.tasks(key) if task.desired == TaskState.SHUTDOWN]
     new = next(task for task in told.tasks if task.desired == "ready")
-    assert f"it waits for {old.name} to stop (at most 60 s)" in new.waits
-    assert waits(stage, old.id) == ("it is stopping on node a; it has 10 s before it is killed",)
+    assert f"waiting for {old.name} to stop (at most 60 s)" in new.waits
+    assert waits(stage, old.id) == ("stopping on node a, with a grace period of 10 s",)
 
 
 def test_a_slot_that_stays_empty_is_explained():
@@ -201,7 +201,7 @@ def test_a_slot_that_stays_empty_is_explained():
     stage.run_agents()
     stage.report(stage.running(key)[0], TaskState.COMPLETE)
     [note] = explain(stage.state, "web").notes
-    assert note.endswith("is complete and is not replaced: its restart policy is none")
+    assert note.endswith("is complete and will not be replaced: its restart policy is none")
 
 
 def test_global_services_name_the_nodes_that_they_skip():
@@ -216,21 +216,23 @@ def test_a_suspect_node_is_mentioned():
     stage.run_agents()
     stage.set_node("a", state=NodeState.DISCONNECTED)
     told = explain(stage.state, "web")
-    assert told.tasks[0].waits[-1].startswith("node a does not answer")
+    assert told.tasks[0].waits[-1].startswith("node a is unresponsive")
     assert told.tasks[0].until == stage.now + 4.5 * SECOND
     away = stage.state.nodes["node-a"]
     excused = msgspec.structs.replace(away.status, grace_until=stage.now + RESTART_GRACE)
     stage.put(Put(msgspec.structs.replace(away, status=excused)))
-    assert explain(stage.state, "web").tasks[0].until == stage.now + RESTART_GRACE, "it said that it restarts"
+    assert explain(stage.state, "web").tasks[0].until == stage.now + RESTART_GRACE, (
+        "the daemon announced a restart"
+    )
 
 
 def test_nodes_and_references():
     stage = PlanHarness(make_node("a", cpus=4), make_node("b", availability="pause"))
     stage.create(spec("web", template=reserve(NanoCPUs=10**9)))
     assert explain(stage.state, "a").summary == (
-        "it takes new tasks: ready, active; free 3 of 4 CPU and 8GiB of 8GiB memory; 1 tasks"
+        "accepts new tasks: ready, active; 3 of 4 CPU and 8GiB of 8GiB memory free; 1 tasks"
     )
-    assert "takes no new tasks" in explain(stage.state, "node-b").summary
+    assert "does not accept new tasks" in explain(stage.state, "node-b").summary
     with pytest.raises(NotFound):
         explain(stage.state, "nothing")
     with pytest.raises(NotFound):
@@ -275,12 +277,12 @@ def test_progress():
     assert (seen.running, seen.desired, seen.converged) == (1, 1, True)
 
 
-def test_a_node_without_ipsec_is_told_what_it_lacks():
+def test_missing_ipsec_is_explained():
     stage = PlanHarness(make_node("a", features=("encryption",)))
     vault = stage.create_network("vault", Options={"encrypted": ""})
     stage.set_node("a", about={"features": ()})
     stage.create(spec("safe", template={"Networks": [{"Target": vault}]}))
     told = explain(stage.state, "safe")
     [verdict] = told.nodes
-    assert verdict.reasons == ("its kernel has no IPsec, which encrypted networks need",)
-    assert told.smallest_change == "load the modules esp4 and xfrm_user on node a"
+    assert verdict.reasons == ("has no kernel IPsec support, which encrypted networks require",)
+    assert told.smallest_change == "load the esp4 and xfrm_user modules on node a"

@@ -33,7 +33,7 @@ LAN = CreateNetwork(id="lan", spec='{"Name":"lan","Driver":"macvlan","Scope":"sw
         *(CreateService(id="x", spec=spec("x", **USES[item])) for item in ("job", "socket", "template")),
     ],
 )
-def test_a_feature_is_refused_until_every_manager_has_it(command):
+def test_feature_is_rejected_until_every_manager_has_it(command):
     managers = [
         make_node(name, role=Role.MANAGER, feature_level=int(name == "m1")) for name in ("m1", "m2", "m3")
     ]
@@ -46,7 +46,7 @@ def test_a_feature_is_refused_until_every_manager_has_it(command):
     assert stage.state.cluster.feature_level == 1
 
 
-def test_what_the_first_release_could_do_writes_nothing_that_it_cannot_read():
+def test_first_release_features_write_compatible_state():
     stage = PlanHarness(make_node("m1", role=Role.MANAGER))
     submit(stage, CreateService(id="x", spec=spec("x")))
     written = codec.encode([stage.state.cluster, *stage.state.services, *stage.state.tasks])
@@ -77,7 +77,7 @@ def test_an_old_node_cannot_become_a_manager_once_a_feature_was_used():
     assert "n" in stage.state.nodes
 
 
-def test_a_manager_is_stalled_if_it_says_so_or_is_too_old_for_the_log():
+def test_manager_is_stalled_if_reported_or_too_old():
     old, new = NodeDescription(swarmpy_version="0.1.0"), NodeDescription(swarmpy_version="0.2.0")
     assert [bool(features.stall_reason(*item)) for item in ((0, old), (1, old), (1, new))] == [
         False,
@@ -87,7 +87,7 @@ def test_a_manager_is_stalled_if_it_says_so_or_is_too_old_for_the_log():
     assert features.stall_reason(1, NodeDescription(feature_level=1, stalled="cannot read")) == "cannot read"
 
 
-def test_a_resource_that_is_reserved_by_name_is_that_one():
+def test_named_reservation_gets_that_resource():
     stage = PlanHarness(make_node("a", generic=(Resource("gpu", names=("x", "y")),)))
     named = {
         "Resources": {

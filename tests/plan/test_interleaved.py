@@ -1,8 +1,7 @@
-"""The planner with a memory decides as one that begins anew, while the world changes between the parts of a plan.
+"""The incremental planner matches the stateless one while commands arrive between partial commits.
 
-A leader commits what arrived meanwhile and the first part of its plan in one batch, and plans again. Now and
-then nothing comes of either, as another leader's entry was first. What arrives is drawn by chance, each story
-from a seed of its own.
+The leader commits new commands and a prefix of its plan in one batch, then plans again. Occasionally the
+batch is lost because another leader's entry wins. Commands are random, with one seed per run.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ NODES = tuple(f"w{number}" for number in range(7))
 SERVICES = ("web", "db", "cache", "queue", "agent")
 NETWORKS = ("small", "front", "vault")
 FAILING = (TaskState.STARTING, TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-"""What tasks get to that do not do as they are to."""
+"""States for tasks that do not follow their desired state."""
 STEPS, BUSY = 120, 85
-"""Turns of the leader in one story, and after how many of them nobody asks for anything any more."""
+"""Leader iterations per run, and the iteration after which no more commands arrive."""
 
 
 class Leader:
-    """What manager/writer does, and that its planner is compared with one that remembers nothing."""
+    """A model of the writer that compares its incremental planner with the stateless one."""
 
     def __init__(self, stage: PlanHarness, most: int) -> None:
         self.state, self.now, self.most = stage.state, stage.now, most
@@ -67,17 +66,17 @@ class Leader:
         self.forget()
 
     def forget(self) -> None:
-        """Nothing comes of what was admitted and planned."""
+        """Discard the admitted and planned changes."""
         self.draft, self.admitted = self.state, []
 
     def check_sleep(self, wake_at: int | None) -> None:
-        """Until then the leader does nothing by itself, and there must be nothing to do."""
+        """Check that no work becomes due before `wake_at`."""
         last = self.now + 3600 * SECOND if wake_at is None else wake_at - 1
         missed = reconcile.plan(last, self.state, self.most).changes
         assert missed == (), [change.cause for change in missed]
 
     def succeed(self, dice: random.Random) -> None:
-        """Another leader begins: it has got to know the world, and has heard of no node yet."""
+        """Simulate a new leader, with a warmed cache and all nodes unknown."""
         self.planner = reconcile.Planner(self.most)
         if dice.random() < 0.5:
             for _ in self.planner.prepare(self.state):
@@ -86,7 +85,7 @@ class Leader:
         self.commit(())
 
 
-# ---------------------------------------------------------------- what arrives
+# ---------------------------------------------------------------- random commands
 
 
 def description(dice: random.Random, name: str) -> NodeDescription:
@@ -165,7 +164,7 @@ def service(dice: random.Random, name: str) -> str:
 
 
 def of_user(dice: random.Random, state: ClusterState) -> c.AnyCommand:
-    """A service comes, goes, or is to be another one."""
+    """Create, update or remove a service."""
     name = dice.choice(SERVICES)
     present = state.services.get(f"service-{name}")
     if present is None:
@@ -188,7 +187,7 @@ def of_user(dice: random.Random, state: ClusterState) -> c.AnyCommand:
 
 
 def of_network(dice: random.Random, state: ClusterState) -> c.AnyCommand:
-    """A network comes or goes, or a container that is no task joins one or leaves it."""
+    """Create or remove a network, or attach or detach a standalone container."""
     name = dice.choice((*NETWORKS, "ingress"))
     key = f"network-{name}"
     if key not in state.networks:
@@ -209,7 +208,7 @@ def of_network(dice: random.Random, state: ClusterState) -> c.AnyCommand:
 
 
 def of_operator(dice: random.Random, state: ClusterState) -> c.AnyCommand:
-    """A node comes or goes, or is to be another one."""
+    """Add, update or remove a node."""
     name = dice.choice(NODES)
     present = state.nodes.get(f"node-{name}")
     if present is None:
@@ -233,7 +232,7 @@ def of_operator(dice: random.Random, state: ClusterState) -> c.AnyCommand:
 
 
 def of_dispatcher(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
-    """A node is seen, or is not seen any more."""
+    """Report a change in a node's liveness."""
     name = dice.choice(NODES)
     state = NodeState.READY if dice.random() < 0.8 else dice.choice([NodeState.DISCONNECTED, NodeState.DOWN])
     about = description(dice, name) if state is NodeState.READY and dice.random() < 0.3 else None
@@ -241,7 +240,7 @@ def of_dispatcher(dice: random.Random, cluster_state: ClusterState) -> c.AnyComm
 
 
 def of_agent(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
-    """A node's tasks move, every other one as it is to."""
+    """Report state changes for a node's tasks, half of them toward the desired state."""
     where = f"node-{dice.choice(NODES)}"
     statuses: list[tuple[str, TaskStatus]] = []
     for task in cluster_state.tasks_on(where):
@@ -260,12 +259,12 @@ def arrival(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     return kind(dice, state)
 
 
-# ---------------------------------------------------------------- the stories
+# ---------------------------------------------------------------- runs
 
 
 @pytest.mark.parametrize("seed", range(18))
 @pytest.mark.slow
-def test_a_memory_changes_no_plan(seed: int) -> None:
+def test_cache_does_not_change_plans(seed: int) -> None:
     dice = random.Random(seed)
     most = dice.choice([1, 2, 3, 7, 50, 1000])
     nodes = [

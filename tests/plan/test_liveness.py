@@ -1,4 +1,4 @@
-"""When a silent node is down: soon where its machine is gone, later where that answers."""
+"""Failure detection: a node is marked down quickly if its host is dead, and later if it answers probes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.plan.harness import PlanHarness, make_node, spec
 
 
 class Machine:
-    """A node that falls silent."""
+    """A node that stops sending heartbeats."""
 
     def __init__(self) -> None:
         self.stage = PlanHarness(make_node("a"))
@@ -33,7 +33,7 @@ class Machine:
         self.do(c.ObserveNode(node="node-a", state=state))
 
     def down_after(self, lives: float) -> float:
-        """Seconds until it is down, where its machine answers for so many."""
+        """Return the seconds until the node is down, if its host answers probes for `lives` seconds."""
         stage, started = self.stage, self.stage.now
         self.seen(NodeState.DISCONNECTED)
         while self.node.status.state is not NodeState.DOWN:
@@ -46,21 +46,21 @@ class Machine:
         return (stage.now - started) / SECOND
 
 
-def test_a_node_whose_machine_answers_is_waited_for_at_the_cost_of_few_writes() -> None:
+def test_answering_host_extends_timeout_with_few_writes() -> None:
     machine = Machine()
     assert machine.down_after(lives=60) == MAX_EXTENDED_TIMEOUT / SECOND
     assert machine.answers == 3
 
 
 @given(st.lists(st.floats(0, 12), min_size=1, max_size=4))
-def test_a_machine_is_down_soon_after_its_death_whatever_was_before(lives: list[float]) -> None:
+def test_dead_host_is_detected_quickly_despite_earlier_extensions(lives: list[float]) -> None:
     machine = Machine()
     for seconds in lives:
         assert min(max(4.5, seconds), 10) <= machine.down_after(seconds) <= seconds + 4.5
 
 
 @pytest.mark.parametrize("state", [NodeState.READY, NodeState.DOWN])
-def test_an_answer_that_comes_late_changes_nothing(state: NodeState) -> None:
+def test_late_probe_answer_changes_nothing(state: NodeState) -> None:
     machine = Machine()
     machine.seen(state)
     before = machine.node
@@ -68,13 +68,13 @@ def test_an_answer_that_comes_late_changes_nothing(state: NodeState) -> None:
     assert machine.node == before
 
 
-def test_nobody_is_asked_who_is_excused_for_longer_anyway() -> None:
+def test_no_probe_during_a_longer_grace_period() -> None:
     machine = Machine()
     machine.do(c.DaemonStopping(node="node-a"))
     assert (machine.down_after(lives=60), machine.answers) == (RESTART_GRACE / SECOND, 0)
 
 
-def test_a_new_leader_counts_no_answer_to_the_old_one_and_asks_nobody_at_once() -> None:
+def test_new_leader_resets_extensions_and_delays_probes() -> None:
     machine = Machine()
     stage = machine.stage
     machine.seen(NodeState.DISCONNECTED)
@@ -85,8 +85,8 @@ def test_a_new_leader_counts_no_answer_to_the_old_one_and_asks_nobody_at_once() 
     assert not should_probe(stage.now + SECOND, stage.state, machine.node)
 
 
-def test_who_is_up_first_after_a_power_cut_does_not_get_all_tasks() -> None:
-    """The others' machines took some seconds longer to start, and had nothing to do from then on."""
+def test_first_node_up_after_cold_start_does_not_get_all_tasks() -> None:
+    """Nodes that take a few seconds longer to boot must keep their tasks."""
     names = ("m1", "m2", "m3", "w1", "w2", "w3")
     stage = PlanHarness(*map(make_node, names))
     key = stage.create(spec("web", 12))
@@ -102,7 +102,7 @@ def test_who_is_up_first_after_a_power_cut_does_not_get_all_tasks() -> None:
     assert stage.tasks_per_node(key) == dict.fromkeys(names, 2)
 
 
-def test_a_machine_that_a_power_cut_killed_is_lost_after_a_while() -> None:
+def test_node_missing_after_cold_start_is_eventually_down() -> None:
     stage = PlanHarness(make_node("a"), make_node("b"))
     key = stage.create(spec("web", 2))
     stage.run_agents()
@@ -113,7 +113,7 @@ def test_a_machine_that_a_power_cut_killed_is_lost_after_a_while() -> None:
     assert stage.tasks_per_node(key) == {"a": 2}
 
 
-def test_a_change_of_leader_gives_nobody_more_time() -> None:
+def test_leader_change_gives_no_extra_grace() -> None:
     stage = PlanHarness(make_node("a"))
     stage.put(*begin_term(stage.now, stage.state))
     assert stage.plan().wake_at == stage.now + 5 * SECOND

@@ -1,8 +1,10 @@
-"""The four laws and the invariants, on whatever users, nodes and agents do.
+"""Property tests of the planner under random actions by users, nodes and agents.
 
-Fixed point: planning again on what a plan made changes nothing. Order-blind: the order in which objects came
-into the tables does not matter. Invariants hold after every step. Wakes are in the future, and a plan's wake
-is never later than what planning again would ask for (a leader sleeps on the first one).
+- Fixed point: planning again on a plan's result changes nothing.
+- Order independence: the insertion order of objects does not matter.
+- Invariants hold after every step.
+- Wake-up times are in the future, and never later than a second plan would request, because the leader sleeps
+  until the first.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ AGENT_STATES = (
 
 
 def shuffled(state: ClusterState) -> ClusterState:
-    """The same world, its tables filled in the opposite order."""
+    """Return the same state with its tables filled in reverse order."""
 
     def turned(rows):
         return dict(reversed(list(rows.items())))
@@ -133,21 +135,21 @@ class Cluster(RuleBasedStateMachine):
         self.before = self.told = self.stage.state
         self.tables = TableCache(lambda: self.told)
         self.stage.create_ingress()
-        # So small that it fills up.
+        # Small enough to be exhausted.
         self.stage.create_network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
         self.stage.create_network("front", Attachable=True, EnableIPv6=True)
         self.stage.create_network("vault", Options={"encrypted": ""})
 
     def lawful(self, now, state):
-        """The planner under test, with its laws checked on every use."""
+        """Run the planner under test and check its properties."""
         decided = reconcile.plan(now, state)
         assert reconcile.plan(now, shuffled(state)) == decided, "order-blind"
-        assert self.planner.plan(now, state) == decided, "the planner with a memory decides alike"
-        assert self.planner.plan(now, state) == decided, "also when nothing came of what it decided"
+        assert self.planner.plan(now, state) == decided, "incremental and stateless plans match"
+        assert self.planner.plan(now, state) == decided, "also after an uncommitted plan"
         late = reconcile.Planner()
         for _ in late.prepare(self.before):
             pass
-        assert late.plan(now, state) == decided, "also when it got to know an earlier world in portions"
+        assert late.plan(now, state) == decided, "also after preparing with an earlier state"
         after = state.with_changes(decided.changes, state.version + 1, now) if decided.changes else state
         again = reconcile.plan(now, after)
         assert not again.changes, f"not a fixed point: {[c.cause for c in again.changes]}"
@@ -167,7 +169,7 @@ class Cluster(RuleBasedStateMachine):
             if isinstance(change, Delete) and change.kind == "guest":
                 where = after.nodes.get(state.standalone_containers[change.id].node_id)
                 assert where is None or where.status.state == NodeState.DOWN, change
-            elif isinstance(change, Delete) and "must move" not in change.cause:
+            elif isinstance(change, Delete) and " evicted: " not in change.cause:
                 task = state.tasks[change.id]
                 where = after.nodes.get(task.node_id)
                 assert where is None or where.status.state == NodeState.DOWN or not (
@@ -176,8 +178,8 @@ class Cluster(RuleBasedStateMachine):
         # A leader may commit only the first part of a large plan, and plan again at once.
         part = state.with_changes(decided.changes[: len(decided.changes) // 2], state.version + 1, now)
         rest = reconcile.plan(now, part)
-        assert self.planner.plan(now, part) == rest, "also when only a part was committed"
-        assert late.plan(now, after) == again, "also when all was"
+        assert self.planner.plan(now, part) == rest, "also after a partial commit"
+        assert late.plan(now, after) == again, "also after a full commit"
         whole = part.with_changes(rest.changes, part.version + 1, now)
         assert not reconcile.plan(now, whole).changes
         assert check(whole) == []
@@ -191,18 +193,18 @@ class Cluster(RuleBasedStateMachine):
         return decided
 
     def check_parts(self, now, state, changes):
-        """A step may stop after any of its changes, and go on in the next plan."""
+        """Check that a step can stop after any change and continue in the next plan."""
         slow, remembering = state, reconcile.Planner(limit=1)
         for _ in range(20 * changes + 5):
             some = reconcile.plan(now, slow, limit=1)
-            assert remembering.plan(now, slow) == some, "the planner with a memory decides alike"
+            assert remembering.plan(now, slow) == some, "incremental and stateless plans match"
             if not some.changes:
                 assert some.wake_at is None or some.wake_at > now
                 break
             slow = slow.with_changes(some.changes, slow.version + 1, now)
             assert check(slow) == []
         else:
-            raise AssertionError("never at rest")
+            raise AssertionError("planning does not converge")
         assert check_transition(state, slow) == []
 
     def check_assignments(self, old, new):
@@ -224,7 +226,7 @@ class Cluster(RuleBasedStateMachine):
                 assert got == task_requirements(task).generic
 
     def check_keys(self, was, after):
-        """Whoever heard of the change and whoever did not can read each other."""
+        """Check that nodes with the old and the new key ring can decrypt each other's traffic."""
         ring = after.cluster.network_keys
         if any(network.view.encrypted for network in after.networks):
             assert len(ring.keys) == 3
@@ -240,8 +242,9 @@ class Cluster(RuleBasedStateMachine):
             assert bool(tables.build_table(after, network).keys) == network.view.encrypted
 
     def check_mesh(self, now, after):
-        """Who is ready takes part in the routing mesh, who is gone does not; by IPv6 where kernels have it, and
-        nowhere else."""
+        """Check that ready nodes have ingress addresses and long-down ones do not, with IPv6 exactly where
+        the kernel supports it.
+        """
         ingress = after.ingress_network()
         mesh = [node for node in after.nodes if node.ingress]
         if ingress:
@@ -259,7 +262,7 @@ class Cluster(RuleBasedStateMachine):
             ]
 
     def check_tables(self, state):
-        """The leader's memory of tables is what they would be if they were made anew."""
+        """Check that the leader's cached network tables equal rebuilt ones."""
         self.told = state
         for network in state.networks:
             assert self.tables.get(network.id) == tables.build_table(state, network)
@@ -298,7 +301,7 @@ class Cluster(RuleBasedStateMachine):
         nets=st.lists(st.sampled_from(NETWORKS), min_size=1, max_size=2),
     )  # fmt: skip
     def attach(self, name, key, nets):
-        """A user runs a container in the cluster's networks, or connects one to more of them."""
+        """Attach a standalone container to one or more networks."""
         places = tuple(Attachment(network_id=f"network-{net}") for net in nets)
         command = AttachContainer(id=key, node=f"node-{name}", name=key, networks=places)
         try:
@@ -323,7 +326,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule()
     def mesh(self):
-        """The ingress network goes when nobody needs it, and comes back."""
+        """Remove the ingress network if it is unused, or recreate it."""
         present = self.stage.state.ingress_network()
         if present is None:
             self.stage.create_ingress()
@@ -337,9 +340,9 @@ class Cluster(RuleBasedStateMachine):
 
     @rule()
     def seal(self):
-        """An encrypted network comes, or goes."""
+        """Create or remove an encrypted network."""
         if "network-sealed" not in self.stage.state.networks:
-            # Its own VXLAN id: `mesh` brings the ingress network back with the one that it began with.
+            # Use a fixed VXLAN ID, because `mesh` recreates the ingress network with its original one.
             options = {"encrypted": "", VNI_OPTION: "5000"}
             with suppress(FailedPrecondition):  # a node has no IPsec
                 self.stage.create_network(
@@ -356,13 +359,13 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NODES), features=st.sets(st.sampled_from(["encryption", "ipv6"])))
     def boot(self, name, features):
-        """A node comes back with another kernel."""
+        """Restart a node with different kernel features."""
         if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, about={"features": tuple(sorted(features))})
 
     @rule(name=st.sampled_from(NODES), names=st.sampled_from([("g0", "g1", "g2"), ("g2", "g3"), ()]))
     def refit(self, name, names):
-        """A node comes back with other GPUs, or with some that have no names."""
+        """Restart a node with different named or unnamed GPUs."""
         if f"node-{name}" in self.stage.state.nodes:
             self.stage.set_node(name, about={"generic": (Resource("gpu", 0 if names else 3, names), GPUS[1])})
 
@@ -412,7 +415,7 @@ class Cluster(RuleBasedStateMachine):
             progress.compute_progress(state, service)
 
     def teardown(self):
-        """When everything is well again, every service gets what it asks for, or a reason."""
+        """Once all faults are cleared, every service converges or has a pending reason."""
         if not hasattr(self, "stage"):
             return
         stage = self.stage
@@ -427,20 +430,20 @@ class Cluster(RuleBasedStateMachine):
             stage.now = wake
             stage.plan()
         else:
-            raise AssertionError("the cluster never comes to rest")
+            raise AssertionError("the cluster does not converge")
         for service in stage.state.services:
             for task in stage.live(service.id):
                 assert task.status.state == TaskState.RUNNING or task.status.err or self.blocked(task)
 
     def blocked(self, task):
-        """Prepared, but waiting for something that waits for room."""
+        """Return whether the task is prepared but waits for another that is waiting for capacity."""
         return task.desired_tasks == TaskState.READY
 
 
 TestLaws = Cluster.TestCase
 TestLaws.settings = settings(
     max_examples=120, stateful_step_count=30, deadline=None, report_multiple_bugs=False, derandomize=True,
-    # Shrinking such long stories takes minutes; the failing one is printed as it is.
+    # Shrinking such long runs takes minutes, so a failing one is printed as is.
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""The composed plan: what one pass achieves."""
+"""End-to-end behaviour of a single pass of the reconciliation pipeline."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_failed_task_is_replaced_after_the_delay_in_the_same_slot():
     assert [task.id for task in stage.running(key)] == [new.id]
 
 
-def test_a_silent_node_is_down_after_four_and_a_half_seconds_and_its_tasks_move_at_once():
+def test_unresponsive_node_is_down_after_timeout_and_tasks_move_immediately():
     stage = three()
     key = stage.create(spec("web", 3))
     stage.run_agents()
@@ -60,7 +60,7 @@ def test_a_silent_node_is_down_after_four_and_a_half_seconds_and_its_tasks_move_
     assert all(task.desired == TaskState.RUNNING for task in stage.live(key))
 
 
-def test_what_was_made_and_deleted_in_one_plan_never_was():
+def test_object_created_and_deleted_in_one_plan_is_dropped():
     stage = three()
     key = stage.create(spec("web", 1))
     [task] = stage.tasks(key)
@@ -71,12 +71,12 @@ def test_what_was_made_and_deleted_in_one_plan_never_was():
     )
 
 
-def test_the_last_of_several_changes_of_an_object_counts():
+def test_last_change_of_an_object_wins():
     first, last = Service(id="s", name="a", spec="{}"), Service(id="s", name="b", spec="{}")
     assert coalesce(ClusterState(), [Put(first, "made"), Put(last, "renamed")]) == (
         Put(last, "made; renamed"),
     )
 
 
-def test_an_empty_world_asks_for_nothing():
+def test_empty_state_yields_empty_plan():
     assert reconcile.plan(START, ClusterState()) == reconcile.Plan()

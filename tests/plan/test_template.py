@@ -32,7 +32,7 @@ def expand(*env):
         ('{{printf "%s %v %d %q %%, 5%" 1 .Service.Labels 010 `a"b`}}', '1 map[team:a] 10 "a"b" %, 5%'),
     ],
 )
-def test_what_the_first_release_accepted_is_unchanged_and_not_gated(text, expected):
+def test_first_release_syntax_is_unchanged_and_not_gated(text, expected):
     assert expand(text) == expected
     assert not uses_full_syntax(ContainerSpec(env=(text,)))
 
@@ -69,7 +69,7 @@ def test_the_full_language_is_accepted_and_gated(text, expected):
         "{{or true .Task.ID.Nope}}",
     ],
 )
-def test_an_unknown_field_is_refused_in_any_branch(text):
+def test_unknown_field_is_rejected_in_any_branch(text):
     with pytest.raises(TemplateError, match="can't evaluate field Nope"):
         check_container(ContainerSpec(env=(text,)), "web", LABELS)
 

@@ -1,4 +1,4 @@
-"""What steps have yet to look at: in the order of a plan that begins anew, and each service but a few times."""
+"""Work queues and timers keep the order of a full plan and visit each service only a few times."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KEYS = st.sampled_from("abcd")
 
 
 @given(st.lists(st.one_of(st.tuples(KEYS, st.sets(st.integers(1, 4))), st.none())))
-def test_a_queue_gives_the_lowest_first_with_all_its_places(story):
+def test_queue_yields_lowest_id_first_with_all_slots(story):
     queue, naive = WorkQueue(), {}
     for item in story:
         if item is not None:
@@ -33,7 +33,7 @@ def test_a_queue_gives_the_lowest_first_with_all_its_places(story):
 
 
 @given(st.lists(st.tuples(KEYS, st.integers(0, 2), st.none() | st.integers(1, 9))), st.integers(0, 9))
-def test_alarms_are_those_that_were_set_last(story, now):
+def test_timers_use_the_last_deadline_set(story, now):
     alarms, naive = Timers(), {}
     for key, place, at in story:
         if place == 0 and at is None:
@@ -49,8 +49,8 @@ def test_alarms_are_those_that_were_set_last(story, now):
     assert alarms.next_deadline() == min((at for at in naive.values() if at > now), default=None)
 
 
-def test_services_that_a_plan_does_not_come_to_are_not_looked_at_each_time(monkeypatch):
-    """With ten thousand of them the leader looked at all that were left for each hundred that it placed."""
+def test_unreached_services_are_not_revisited_in_each_plan(monkeypatch):
+    """With 10,000 services, the leader must not scan all remaining ones for each 100 that it schedules."""
     looks = Counter()
     original = replicated.scale
 
@@ -70,12 +70,12 @@ def test_services_that_a_plan_does_not_come_to_are_not_looked_at_each_time(monke
     assert max(looks.values()) <= 4
 
 
-def test_a_task_that_must_move_is_not_forgotten_when_nothing_came_of_the_plan():
+def test_eviction_is_retried_if_the_plan_is_not_committed():
     planner = reconcile.Planner()
     stage = PlanHarness(make_node("a", memory=4), planner=planner.plan)
     stage.create(spec("web", template={"Resources": {"Reservations": {"MemoryBytes": 3}}}))
     stage.run_agents()
     stage.put(Put(make_node("a", memory=2)))
     decided = planner.plan(stage.now, stage.state)
-    assert any("must move" in change.cause for change in decided.changes)
+    assert any(" evicted: " in change.cause for change in decided.changes)
     assert planner.plan(stage.now, stage.state) == decided

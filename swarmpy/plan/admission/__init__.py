@@ -1,1 +1,1 @@
-"""Admission: commands validated on the present world, one concern a file. Pure."""
+"""Admission: pure functions that validate a command against the cluster state and compute its changes."""

@@ -1,8 +1,7 @@
-"""One door for all commands: `admit` finds the admission of each and returns its changes.
+"""Dispatch of commands to their admission functions.
 
-Admission validates a command against the world as it would be with all earlier commands of the same batch,
-and either refuses with a sentence or answers with changes and a Result. It decides nothing that the planners
-decide. What does not belong here: the admissions themselves (one file per noun).
+A command is validated against the cluster state with all earlier commands of its batch applied. Admission
+either raises an error or returns changes and a Result; it leaves orchestration to the planners.
 """
 
 from __future__ import annotations
@@ -19,10 +18,9 @@ from swarmpy.state.snapshot import ClusterState
 def admit(
     now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool]
 ) -> tuple[list[Change], c.Result]:
-    """Changes and answer of a command at cluster time `now` (ns).
+    """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError.
 
-    `seats`: the nodes with a vote in the log, and whether the leader heard from each lately, itself included.
-    Raises model.errors.Refusal.
+    `voters` maps each voting Raft member's node ID, including the leader's, to whether it is reachable.
     """
     feature_changes = features.require(state, features.used_by_command(command))
     changes, result = _admit(now, state, command, voters)

@@ -1,4 +1,4 @@
-"""Admission of commands on the cluster itself: its beginning and its settings."""
+"""Admission of cluster commands: initialization, settings and address pools."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
-"""Docker refuses node certificates that live less than an hour."""
+"""Docker's minimum node certificate lifetime: one hour."""
 
 MIN_HEARTBEAT_NS = 100_000_000
-"""Nodes beat five times in a period, and are suspect after two fifths of it."""
+"""Minimum heartbeat period. Nodes send five heartbeats per period and become suspect after 2/5 of it."""
 
 
 def require_cluster(state: ClusterState) -> Cluster:
-    """The cluster object. Raises FailedPrecondition where the log is still empty."""
+    """Return the cluster object. Raises FailedPrecondition if the Raft log is still empty."""
     if state.cluster is None:
         raise FailedPrecondition("the cluster is still being initialised; try again")
     return state.cluster
 
 
 def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Change], Result]:
-    """The first batch of a cluster: the cluster and its first node, a manager."""
+    """Create the cluster object, its first manager node and the ingress network."""
     if state.cluster is not None:
-        raise FailedPrecondition("this cluster is initialised already")
+        raise FailedPrecondition("this cluster is already initialised")
     validate_spec(command.cluster.spec)
     validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
     spec = compact_json({"Role": "manager", "Availability": command.availability})
@@ -58,36 +58,36 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
 
 
 def validate_spec(text: str) -> None:
-    """Raise InvalidArgument where a SwarmSpec asks for something that cannot be."""
+    """Raise InvalidArgument if a SwarmSpec is invalid or unsupported."""
     view = swarm_view(text)
     if view.name not in ("", "default"):
-        raise InvalidArgument(
-            'expected swarm name "" or "default", got another: the cluster\'s name is fixed'
-        )
+        raise InvalidArgument('invalid swarm name: the name cannot be changed and must be "" or "default"')
     if view.certificate_ns < MIN_CERTIFICATE_NS:
         raise InvalidArgument("minimum certificate expiry time is: 1h0m0s")
     if view.dispatcher.heartbeat_period < 0:
         raise InvalidArgument("heartbeat time period cannot be a negative duration")
     if 0 < view.dispatcher.heartbeat_period < MIN_HEARTBEAT_NS:
         raise InvalidArgument(
-            f"invalid heartbeat period {view.heartbeat_seconds:.9g} s: nodes would count as dead between two "
-            "beats; choose 100ms at least, such as the usual 5s"
+            f"invalid heartbeat period {view.heartbeat_seconds:.9g} s: nodes would be marked down "
+            "between heartbeats; use at least 100ms (the default is 5s)"
         )
     if view.task_defaults.log_driver is not None and view.task_defaults.log_driver.name:
         raise InvalidArgument(
-            "TaskDefaults.LogDriver is not supported: name each service's own with --log-driver, or set the "
-            "nodes' in /etc/docker/daemon.json"
+            "TaskDefaults.LogDriver is not supported: set --log-driver on each service, or set the "
+            "default in /etc/docker/daemon.json on each node"
         )
     raw = json.loads(text or "{}").get("CAConfig") or {}
     for unsupported in ("ExternalCAs", "SigningCACert", "SigningCAKey"):
         if raw.get(unsupported):
             raise InvalidArgument(
-                f"CAConfig.{unsupported} is not supported: swarmpy signs with its own CA; leave it out"
+                f"CAConfig.{unsupported} is not supported: swarmpy uses its own CA; omit this field"
             )
 
 
 def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list[Change], Result]:
-    """POST /swarm/update: the whole spec is replaced; tokens rotate where new ones are given."""
+    """Admit POST /swarm/update: replace the whole spec, and rotate the tokens for which new values are
+    given.
+    """
     cluster = require_cluster(state)
     if command.version != cluster.version:
         raise OutOfSequence
@@ -95,8 +95,8 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
     auto_lock = swarm_view(command.spec).encryption_config.auto_lock_managers
     if auto_lock:
         raise InvalidArgument(
-            "autolock is not supported by this version: the journal is sealed with a key kept beside it; "
-            "leave AutoLockManagers off"
+            "autolock is not supported by this version: the journal is encrypted at rest with a key "
+            "stored next to it; leave AutoLockManagers off"
         )
     updated = replace(
         cluster,
@@ -110,29 +110,26 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
 
 
 def add_pools(_now: int, state: ClusterState, command: AddPools) -> tuple[list[Change], Result]:
-    """More address pools, behind those that are there. None is ever taken away: networks may live in it."""
+    """Append address pools. Pools are never removed, because networks may have subnets in them."""
     cluster = require_cluster(state)
     if not command.pools:
-        raise InvalidArgument("no address pool is named")
+        raise InvalidArgument("no address pool specified")
     all_pools = validate_pools((*cluster.address_pools, *command.pools), cluster.subnet_size)
     return [Put(replace(cluster, address_pools=all_pools), "address pools added")], Result(id=cluster.id)
 
 
 def validate_pools(cidrs: tuple[str, ...], size: int) -> tuple[str, ...]:
-    """The address pools in their plain form. Raises InvalidArgument where no subnet of prefix length `size`
-    can be cut out of one, or where two of them share addresses."""
+    """Return the address pools in canonical form. Raises InvalidArgument if two overlap, or if one cannot
+    hold a subnet of prefix length `size`.
+    """
     if not 1 <= size <= 29:
-        raise InvalidArgument(
-            f"invalid subnet size {size}: subnets of networks have a mask length of 1 to 29"
-        )
+        raise InvalidArgument(f"invalid subnet size {size}: the mask length must be from 1 to 29")
     validated: list[str] = []
     for text in cidrs:
         pool = _parse_pool(text, size)
         for other in validated:
             if addressing.overlaps(pool, other):
-                raise InvalidArgument(
-                    f"address pool {pool} overlaps {other}: each address may be in one pool only"
-                )
+                raise InvalidArgument(f"address pool {pool} overlaps {other}: pools must be disjoint")
         validated.append(pool)
     return tuple(validated)
 
@@ -142,16 +139,16 @@ def _parse_pool(text: str, size: int) -> str:
         net = ip_network(text.strip(), strict=False)
     except ValueError:
         raise InvalidArgument(
-            f"invalid address pool {text!r}: it should be in CIDR notation, like 10.20.0.0/16"
+            f"invalid address pool {text!r}: use CIDR notation, such as 10.20.0.0/16"
         ) from None
     if net.version != 4:
         raise InvalidArgument(
-            f"invalid address pool {text}: pools are IPv4; a network with IPv6 gets a subnet of its own, or "
-            "the one that --subnet names"
+            f"invalid address pool {text}: pools must be IPv4; IPv6 subnets are generated per network "
+            "or set with --subnet"
         )
     reserved_range = pools.reserved_overlap(str(net))
     if reserved_range:
-        raise InvalidArgument(f"invalid address pool {text}: {reserved_range} cannot be given to tasks")
+        raise InvalidArgument(f"invalid address pool {text}: {reserved_range} cannot be assigned to tasks")
     if net.prefixlen > size:
         raise InvalidArgument(
             f"invalid address pool {text}: it is smaller than one subnet of mask length {size}"
@@ -160,7 +157,7 @@ def _parse_pool(text: str, size: int) -> str:
 
 
 def require_node(state: ClusterState, node_id: str) -> Node:
-    """The node. Raises NotFound with Docker's words."""
+    """Return the node. Raises NotFound with Docker's message."""
     node = state.nodes.get(node_id)
     if node is None:
         raise NotFound(f"node {node_id} not found")

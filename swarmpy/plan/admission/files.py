@@ -21,12 +21,12 @@ from swarmpy.state.snapshot import ClusterState
 AdmissionResult = tuple[list[Change], c.Result]
 
 MAX_SPEC_BYTES = 64 * 1024
-"""Bytes of a name and labels: with the largest config they must fit one entry of the Raft log."""
+"""Limit for the name and labels, which must fit in one Raft log entry together with the largest config."""
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,62}[a-zA-Z0-9])?\Z")
 
 
 def create(_now: int, state: ClusterState, command: c.CreateFile) -> AdmissionResult:
-    """Store the first revision. Raises Refusal."""
+    """Store the first revision. Raises ClusterError."""
     kind = REGISTRY[command.kind]
     name = _validate(kind, command.spec, command.data).name
     if state.named(kind, name) is not None or command.id in state.table(kind):
@@ -36,7 +36,7 @@ def create(_now: int, state: ClusterState, command: c.CreateFile) -> AdmissionRe
 
 
 def update(_now: int, state: ClusterState, command: c.UpdateFile) -> AdmissionResult:
-    """Replace the labels; as in Swarm, any other change is refused. Raises Refusal."""
+    """Replace the labels; as in Swarm, any other change is rejected. Raises ClusterError."""
     kind, item = _find(state, command)
     spec = _validate(kind, command.spec, item.data)
     if spec.name != item.name or (command.data and not hmac.compare_digest(command.data, item.data)):
@@ -48,8 +48,9 @@ def update(_now: int, state: ClusterState, command: c.UpdateFile) -> AdmissionRe
 
 
 def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionResult:
-    """Store new content and move the services to it, in one step. Content equal to the current revision is
-    not stored again, but services on older revisions still move. Raises Refusal."""
+    """Store a new revision and update the services that use it, atomically. Content equal to the current
+    revision is not stored again, but services on older revisions are still updated. Raises ClusterError.
+    """
     kind, existing = _find(state, command)
     revisions = state.revisions(kind, existing.name)
     current = revisions[-1]
@@ -81,7 +82,7 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionRes
 
 
 def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> AdmissionResult:
-    """Delete all revisions, unless a service uses one. Raises Refusal."""
+    """Delete all revisions, unless a service uses one. Raises ClusterError."""
     kind, item = _find(state, command)
     ids = [revision.id for revision in state.revisions(kind, item.name)]
     if names := sorted(entry.name for entry in state.services_using(kind, ids)):
@@ -119,7 +120,7 @@ def _validate(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
         )
     if len(text.encode()) > MAX_SPEC_BYTES:
         raise InvalidArgument(
-            f"the labels of a {kind.name} can have {MAX_SPEC_BYTES} bytes at most: use fewer"
+            f"the labels of a {kind.name} cannot exceed {MAX_SPEC_BYTES} bytes: use fewer labels"
         )
     return spec
 

@@ -1,8 +1,7 @@
-"""Admission of networks: a network's subnets and VXLAN id are settled when it is created, or it is refused.
+"""Admission of network creation and removal.
 
-What belongs here: the rules for creating and removing a network. What does not: the addresses of services
-and tasks in it (plan/allocator/addresses), the arithmetic (plan/allocator/pools), networks of a single node, which are the
-Engine's.
+A network's subnets and VXLAN ID are allocated when it is created; if that fails, the command is rejected.
+Networks with local scope are managed by the Engine.
 """
 
 from __future__ import annotations
@@ -47,18 +46,18 @@ INGRESS_NAME = "ingress"
 PREDEFINED_NAMES = frozenset({"bridge", "host", "none", "default", "docker_gwbridge"})
 MIN_MTU = 576
 MIN_IPV6_MTU = 1280
-"""A link that carries less has no IPv6."""
+"""Minimum link MTU for IPv6, in bytes."""
 KNOWN_OPTIONS = frozenset({"encrypted", MTU_OPTION, VNI_OPTION})
 
 
 def create(now: int, state: ClusterState, command: CreateNetwork) -> AdmissionResult:
-    """Admit POST /networks/create of an overlay network. Raises Refusal. `now` is cluster time in ns."""
+    """Admit POST /networks/create at cluster time `now` (ns). Raises ClusterError."""
     spec = network_view(command.spec)
     _check_name(spec.name)
     if state.network_named(spec.name) is not None or command.id in state.networks:
         raise AlreadyExists(f"network with name {spec.name} already exists")
     if spec.removed:
-        raise InvalidArgument(f"{REMOVED_KEY} is set by swarmpy only: leave it out")
+        raise InvalidArgument(f"{REMOVED_KEY} is reserved for swarmpy: omit it")
     if spec.node_local:
         _check_node_local(spec)
         network = Network(id=command.id, name=spec.name, spec=command.spec, created_at=now)
@@ -69,13 +68,14 @@ def create(now: int, state: ClusterState, command: CreateNetwork) -> AdmissionRe
         subnets=_allocate_subnets(state, spec, command.id), vni=_allocate_vni(state, spec),
     )  # fmt: skip
     unknown = sorted(set(spec.options) - KNOWN_OPTIONS)
-    warnings = [f"the overlay driver does not know the option {name}: it has no effect" for name in unknown]
+    warnings = [f"unknown overlay driver option {name} is ignored" for name in unknown]
     return [Put(network, "network create")], Result(id=network.id, warnings=tuple(warnings))
 
 
 def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionResult:
-    """Admit DELETE /networks/{id}. Raises Refusal while anything needs the network. If only stopping tasks
-    do, it disappears for users at once, and is deleted when they have ended (plan/garbage.py)."""
+    """Admit DELETE /networks/{id}. Raises ClusterError if the network is in use. If only stopping tasks use
+    it, it is hidden from users immediately and garbage-collected once they have terminated.
+    """
     network = state.networks.get(command.network)
     if network is None or network.view.removed:
         raise NotFound(f"network {command.network} not found")
@@ -101,7 +101,8 @@ def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionR
         node = state.nodes.get(standalone.node_id)
         location = f" on node {node.hostname}" if node is not None else ""
         raise FailedPrecondition(
-            f"network {network.id} is in use by container {standalone.name or standalone.container_id or standalone.id}"
+            f"network {network.id} is in use by container "
+            f"{standalone.name or standalone.container_id or standalone.id}"
             f"{location}: remove or disconnect it first"
         )
     if stopping:
@@ -111,20 +112,20 @@ def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionR
 
 
 def _describe_location(state: ClusterState, task: Task) -> str:
-    """On which node it is, and what would help where nobody there can say that it ended."""
+    """Return an error suffix that names the task's node, with a hint if that node is down."""
     node = state.nodes.get(task.node_id)
     if node is None:
         return ""
     if is_reachable(node):
         return f" on node {node.hostname}"
     return (
-        f" on node {node.hostname}, which is down: it may still run there. If that node does not come back, "
-        f"'swarmpy node rm --force {node.hostname}' frees the network"
+        f" on node {node.hostname}, which is down: the task may still be running. If the node will not "
+        f"return, run 'swarmpy node rm --force {node.hostname}' to release the network"
     )
 
 
 def is_only_used_by_stopping_tasks(state: ClusterState, network: Network) -> bool:
-    """Whether nothing keeps `remove` from it but tasks that are to stop and have not yet, if any."""
+    """Return whether nothing blocks `remove` except, possibly, tasks that are still stopping."""
     tasks = (state.task_map_in(network.id) or {}).values()
     services = (service.view.task_template.networks for service in state.services)
     return (
@@ -136,16 +137,16 @@ def is_only_used_by_stopping_tasks(state: ClusterState, network: Network) -> boo
 
 
 def without_removed(state: ClusterState) -> ClusterState:
-    """The cluster state as it will be once the networks that were removed are deleted."""
+    """Return the cluster state without the networks that are removed but not yet deleted."""
     return state.with_changes(
         Delete("network", network.id) for network in state.networks if network.view.removed
     )
 
 
 def initial_ingress(cluster: Cluster, now: int, nodes: Iterable[str] = ()) -> Network:
-    """The ingress network with which a cluster begins, of both IP versions, beside these addresses of its
-    first node. Raises FailedPrecondition or InvalidArgument where the cluster's address pools have no room
-    for it."""
+    """Build the dual-stack ingress network of a new cluster, avoiding the node addresses in `nodes`. Raises
+    FailedPrecondition or InvalidArgument if the address pools have no free subnet.
+    """
     state = ClusterState(cluster=cluster)
     raw_spec = {
         "Name": INGRESS_NAME,
@@ -162,7 +163,7 @@ def initial_ingress(cluster: Cluster, now: int, nodes: Iterable[str] = ()) -> Ne
     )  # fmt: skip
 
 
-# ---------------------------------------------------------------- the spec alone
+# ---------------------------------------------------------------- spec validation
 
 
 def _check_name(name: str) -> None:
@@ -178,26 +179,26 @@ def _check_overlay(state: ClusterState, spec: NetworkSpec) -> None:
     _check_scope(spec.scope)
     if spec.config_only or (spec.config_from is not None and spec.config_from.network):
         raise Unimplemented(
-            "config-only networks are for drivers of a single node: give the overlay its options"
+            "config-only networks are only supported with node-local drivers: set the options on the "
+            "overlay network"
         )
     if not spec.enable_ipv4:
         raise Unimplemented("overlay networks without IPv4 are not supported by this version of swarmpy")
     if spec.ipam.driver not in {"", "default"}:
         raise Unimplemented(
-            f"IPAM driver {spec.ipam.driver!r} is not supported: addresses come from the cluster's own "
-            "allocator"
+            f"IPAM driver {spec.ipam.driver!r} is not supported: swarmpy uses its built-in allocator"
         )
     if spec.ipam.options:
-        raise Unimplemented("IPAM options are not supported: addresses come from the cluster's own allocator")
+        raise Unimplemented("IPAM options are not supported: swarmpy uses its built-in allocator")
     if spec.ingress and spec.attachable:
-        raise InvalidArgument("the ingress network cannot be attachable: it carries the routing mesh only")
+        raise InvalidArgument("the ingress network cannot be attachable: it is reserved for the routing mesh")
     if spec.ingress and spec.internal:
-        raise InvalidArgument("the ingress network cannot be internal: it carries traffic from outside")
+        raise InvalidArgument("the ingress network cannot be internal: it carries external traffic")
     versions = [":" in config.subnet for config in spec.ipam.config]
     if spec.ingress and len(versions) > len(set(versions)):
         raise InvalidArgument(
-            "the ingress network has one subnet of each IP version: name one large enough for an address of "
-            "every node, and of every task that publishes ports"
+            "the ingress network can have only one subnet per IP version: choose one with enough "
+            "addresses for every node and every task that publishes ports"
         )
     existing = state.ingress_network()
     if spec.ingress and existing is not None:
@@ -207,11 +208,11 @@ def _check_overlay(state: ClusterState, spec: NetworkSpec) -> None:
 
 
 def _check_node_local(spec: NetworkSpec) -> None:
-    """Its addresses and options are the business of each node's Engine."""
+    """Validate a network with a node-local driver. Each node's Engine validates its addresses and options."""
     if spec.ingress or spec.config_only:
         raise InvalidArgument(
-            f"a swarm-scoped {spec.driver} network can be neither the ingress network nor config-only: leave "
-            "out --ingress and --config-only"
+            f"a swarm-scoped {spec.driver} network cannot be the ingress network or config-only: omit "
+            "--ingress and --config-only"
         )
     if spec.driver in {"host", "null"}:
         raise PermissionDenied(f'only one instance of "{spec.driver}" network is allowed')
@@ -224,26 +225,26 @@ def _check_node_local(spec: NetworkSpec) -> None:
 def _check_scope(scope: str) -> None:
     if scope == "local":
         raise InvalidArgument(
-            "cannot downgrade network scope for overlay networks: they span the cluster; leave --scope away, "
-            "or use --driver bridge for a network of one node"
+            "cannot downgrade network scope for overlay networks: omit --scope, or use --driver bridge "
+            "for a node-local network"
         )
     if scope not in {"", "swarm"}:
-        raise InvalidArgument(f"invalid network scope {scope!r}: it is swarm for overlay networks")
+        raise InvalidArgument(f"invalid network scope {scope!r}: overlay networks must have swarm scope")
 
 
 def _check_mtu(spec: NetworkSpec) -> None:
     mtu = spec.options.get(MTU_OPTION)
     if mtu is not None and not MIN_MTU <= spec.underlay_mtu <= 65535:
         raise InvalidArgument(
-            f"invalid MTU {mtu!r}: {MTU_OPTION} is a number of bytes from {MIN_MTU} to 65535"
+            f"invalid MTU {mtu!r}: {MTU_OPTION} must be a number of bytes from {MIN_MTU} to 65535"
         )
     if mtu is not None and spec.enable_ipv6:
         min_mtu = MIN_IPV6_MTU + tables.VXLAN_OVERHEAD[6]
         min_mtu += tables.ESP_OVERHEAD + tables.ESP_ALIGNMENT if spec.encrypted else 0
         if spec.underlay_mtu < min_mtu:
             raise InvalidArgument(
-                f"invalid MTU {mtu!r}: IPv6 needs {MIN_IPV6_MTU} bytes in the network, so {min_mtu} between the "
-                "nodes"
+                f"invalid MTU {mtu!r}: IPv6 needs {MIN_IPV6_MTU} bytes on the overlay, which requires "
+                f"{min_mtu} on the underlay"
             )
 
 
@@ -253,8 +254,8 @@ def _check_encryption(state: ClusterState, spec: NetworkSpec) -> None:
     unsupported = [node.hostname for node in state.nodes if "encryption" not in node.description.features]
     if unsupported:
         raise FailedPrecondition(
-            f"the network cannot be encrypted: the kernel of {_format_names(unsupported)} has no IPsec (ESP with "
-            "AES-GCM); load the modules esp4 and xfrm_user there, or leave --opt encrypted away"
+            f"the network cannot be encrypted: the kernel of {_format_names(unsupported)} has no IPsec "
+            "support (ESP with AES-GCM); load the esp4 and xfrm_user modules, or omit --opt encrypted"
         )
 
 
@@ -263,7 +264,7 @@ def _format_names(names: list[str]) -> str:
     return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more nodes"
 
 
-# ---------------------------------------------------------------- subnets and ids
+# ---------------------------------------------------------------- subnets and VXLAN IDs
 
 
 def _allocate_vni(state: ClusterState, spec: NetworkSpec) -> int:
@@ -272,19 +273,19 @@ def _allocate_vni(state: ClusterState, spec: NetworkSpec) -> int:
     if requested is None:
         free = pools.next_vni(taken)
         if free is None:
-            raise FailedPrecondition("all VXLAN ids are in use: remove networks that are not needed")
+            raise FailedPrecondition("all VXLAN IDs are in use: remove unused networks")
         return free
     if not (requested.isascii() and requested.isdigit() and 1 <= int(requested) <= pools.MAX_VNI):
         raise InvalidArgument(
-            f"invalid VXLAN id {requested!r}: one number from 1 to {pools.MAX_VNI} is expected"
+            f"invalid VXLAN ID {requested!r}: must be a single number from 1 to {pools.MAX_VNI}"
         )
     if int(requested) in taken:
-        raise InvalidArgument(f"VXLAN id {requested} is in use by another network")
+        raise InvalidArgument(f"VXLAN ID {requested} is in use by another network")
     return int(requested)
 
 
 def _hostnames_by_address(state: ClusterState) -> dict[str, str]:
-    """The nodes' host names by their addresses."""
+    """Map node addresses to hostnames."""
     return {
         canonical: node.hostname
         for node in state.nodes for address in (node.status.address, node.data_address)
@@ -295,7 +296,7 @@ def _hostnames_by_address(state: ClusterState) -> dict[str, str]:
 def _allocate_subnets(
     state: ClusterState, spec: NetworkSpec, network_id: str, extra_addresses: Iterable[str] = ()
 ) -> tuple[Subnet, ...]:
-    """The subnets of a new network. `beside`: addresses of machines that the world does not know yet."""
+    """Allocate a new network's subnets. `extra_addresses` are those of nodes not yet in the cluster state."""
     networks = [subnet.subnet for network in state.networks for subnet in network.subnets]
     hostnames = _hostnames_by_address(state)
     taken = [*networks, *(item for item in {*hostnames, *map(pools.canonical, extra_addresses)} if item)]
@@ -309,8 +310,8 @@ def _allocate_subnets(
         )
         if spec.ingress and pools.ip_version(subnet.subnet) == 4 and not pools.fits_ingress(subnet):
             raise InvalidArgument(
-                f"invalid ip-range {subnet.ip_range}: the ingress network's addresses are among the first "
-                f"{pools.MAX_ADDRESSES} of {subnet.subnet}; choose a range there"
+                f"invalid ip-range {subnet.ip_range}: the range of the ingress network must be within "
+                f"the first {pools.MAX_ADDRESSES} addresses of {subnet.subnet}"
             )
         for other in (*networks, *(subnet.subnet for subnet in subnets)):
             if addressing.overlaps(subnet.subnet, other):
@@ -320,8 +321,9 @@ def _allocate_subnets(
         )
         if node_address:
             raise InvalidArgument(
-                f"subnet {subnet.subnet} holds {node_address}, the address of node {hostnames[node_address]}: the network's "
-                "tasks could not reach that machine, nor it them; choose another subnet"
+                f"subnet {subnet.subnet} contains {node_address}, the address of node "
+                f"{hostnames[node_address]}: tasks on the network and that node could not reach each "
+                "other; choose another subnet"
             )
         subnets.append(subnet)
     versions = {addressing.parse(subnet.subnet).version for subnet in subnets}
@@ -332,14 +334,14 @@ def _allocate_subnets(
     if spec.enable_ipv6 and 6 not in versions:
         local = _allocate_ula_subnet(state, spec, network_id, taken)
         subnets.append(Subnet(subnet=local, gateway=pools.first_address(local)))
-    # IPv4 first: that is the order of every task's addresses.
+    # IPv4 first: every task's addresses follow this order.
     return tuple(sorted(subnets, key=lambda item: addressing.parse(item.subnet).version))
 
 
 def _allocate_ula_subnet(
     state: ClusterState, spec: NetworkSpec, network_id: str, taken: Iterable[str]
 ) -> str:
-    """The ingress network has the cluster's own subnet, so that it is the same one when it is made anew."""
+    """Pick an IPv6 subnet. The ingress network's derives from the cluster ID, so it survives re-creation."""
     if spec.ingress and state.cluster is not None:
         subnet = pools.cluster_ula_subnet(state.cluster.id)
         if not any(addressing.overlaps(subnet, other) for other in taken):
@@ -353,8 +355,8 @@ def _allocate_from_pools(state: ClusterState, taken: Iterable[str]) -> Subnet:
     subnet = pools.next_subnet(ranges, size, list(taken))
     if subnet is None:
         raise FailedPrecondition(
-            f"no subnet /{size} is free in the cluster's address pools ({', '.join(ranges)}): remove "
-            "networks that are not needed, or name one with --subnet"
+            f"no free /{size} subnet in the cluster's address pools ({', '.join(ranges)}): remove "
+            "unused networks, or specify --subnet"
         )
     return Subnet(subnet=subnet, gateway=pools.first_address(subnet))
 
@@ -367,12 +369,12 @@ def _parse_ipam_config(config: IPAMConfig) -> Subnet:
             f"invalid subnet {config.subnet}: {addressing.subnet_hint(config.subnet)}"
         ) from None
     if net.prefixlen > net.max_prefixlen - 2:
-        raise InvalidArgument(f"invalid subnet {config.subnet}: it has no room for a gateway and a task")
+        raise InvalidArgument(f"invalid subnet {config.subnet}: too small for a gateway and a task")
     reserved_range = pools.reserved_overlap(config.subnet)
     if reserved_range:
         raise InvalidArgument(
-            f"invalid subnet {config.subnet}: {reserved_range} cannot be given to tasks; choose another one, such "
-            "as 10.20.0.0/24"
+            f"invalid subnet {config.subnet}: {reserved_range} cannot be assigned to tasks; choose "
+            "another subnet, such as 10.20.0.0/24"
         )
     if config.ip_range:
         _check_ip_range(config)
@@ -380,30 +382,34 @@ def _parse_ipam_config(config: IPAMConfig) -> Subnet:
     for option, address in (("gateway", gateway), *config.auxiliary_addresses.items()):
         _check_in_subnet(option, address, config.subnet)
     if _normalize_address(gateway) in map(_normalize_address, config.auxiliary_addresses.values()):
-        raise InvalidArgument(f"aux-address {gateway} is the gateway's: name another --gateway")
+        raise InvalidArgument(
+            f"aux-address {gateway} conflicts with the gateway: specify a different --gateway"
+        )
     broadcast = str(net.broadcast_address) if net.version == 4 else ""
     if _normalize_address(gateway) in {str(net.network_address), broadcast}:
         position = "the first or last" if broadcast else "the first"
         raise InvalidArgument(f"invalid gateway {gateway}: it is {position} address of {config.subnet}")
     return Subnet(
-        subnet=config.subnet, gateway=_normalize_address(gateway), ip_range=config.ip_range,
-        reserved=tuple(sorted(_normalize_address(address) for address in config.auxiliary_addresses.values())),
-    )  # fmt: skip
+        subnet=config.subnet,
+        gateway=_normalize_address(gateway),
+        ip_range=config.ip_range,
+        reserved=tuple(
+            sorted(_normalize_address(address) for address in config.auxiliary_addresses.values())
+        ),
+    )
 
 
 def _normalize_address(address: str) -> str:
-    """The address in its usual spelling, without a prefix length: the kernel knows no other."""
+    """Return the address in canonical form without a prefix length, as the kernel reports it."""
     return str(ip_address(addressing.strip_prefix(address)))
 
 
 def _check_subnet_given(config: IPAMConfig) -> None:
-    """A range or an address means nothing without the subnet that it lies in."""
+    """Reject a gateway, IP range or auxiliary address that is given without a subnet."""
     aux = ", ".join(config.auxiliary_addresses.values())
     for option, value in (("gateway", config.gateway), ("ip-range", config.ip_range), ("aux-address", aux)):
         if value and not config.subnet:
-            raise InvalidArgument(
-                f"{option} {value} needs a subnet: name the one that it lies in with --subnet"
-            )
+            raise InvalidArgument(f"{option} {value} requires a subnet: specify it with --subnet")
 
 
 def _check_ip_range(config: IPAMConfig) -> None:
@@ -411,13 +417,12 @@ def _check_ip_range(config: IPAMConfig) -> None:
         ip_range = addressing.parse(config.ip_range)
     except ValueError:
         raise InvalidArgument(
-            f"invalid ip-range {config.ip_range}: it should be in CIDR notation with no host bits, like "
-            "10.1.0.0/25"
+            f"invalid ip-range {config.ip_range}: use CIDR notation with no host bits, such as 10.1.0.0/25"
         ) from None
     subnet = addressing.parse(config.subnet)
     if ip_range.version != subnet.version or not _is_subnet_of(ip_range, subnet):
         raise InvalidArgument(
-            f"no matching subnet for range {config.ip_range}: it must lie in {config.subnet}"
+            f"no matching subnet for range {config.ip_range}: it must be within {config.subnet}"
         )
 
 
@@ -429,8 +434,6 @@ def _check_in_subnet(option: str, address: str, subnet: str) -> None:
     try:
         ip_address(addressing.strip_prefix(address))
     except ValueError:
-        raise InvalidArgument(
-            f"invalid address {address!r} for {option}: an IP address is expected"
-        ) from None
+        raise InvalidArgument(f"invalid address {address!r} for {option}: must be an IP address") from None
     if not addressing.in_subnet(addressing.strip_prefix(address), subnet):
-        raise InvalidArgument(f"no matching subnet for {option} {address}: it must lie in {subnet}")
+        raise InvalidArgument(f"no matching subnet for {option} {address}: it must be within {subnet}")

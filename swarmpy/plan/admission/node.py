@@ -1,4 +1,4 @@
-"""Admission of commands on nodes: joining, being seen, changing roles, leaving, being removed."""
+"""Admission of node commands: join, status updates, role changes, leave and removal."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 MESSAGE_LEFT = "node left the swarm"
-MESSAGE_RESTARTING = "its daemon restarts"
-MESSAGE_SHUTTING_DOWN = "its machine shuts down"
+MESSAGE_RESTARTING = "daemon is restarting"
+MESSAGE_SHUTTING_DOWN = "host is shutting down"
 ROLES = ("worker", "manager")
 AVAILABILITIES = ("active", "pause", "drain")
 REVOCATION_GRACE_NS = 7 * 24 * 3600 * 1_000_000_000
-"""A removed node stays refused until its certificate has expired, plus a week (SwarmKit)."""
+"""As in SwarmKit, a removed node stays revoked until a week after its certificate expires."""
 
 
 def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change], Result]:
-    """A new node, after its token was verified and its certificate issued."""
+    """Add a node whose token has been verified and whose certificate has been issued."""
     require_cluster(state)
     if command.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {command.availability!r} is not active, pause or drain")
@@ -60,14 +60,14 @@ def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change]
     )
     if command.role is Role.MANAGER:
         features.check_manager(state, node)
-        _check_listen_port(state, node, "join with another --listen-addr")
+        _check_listen_port(state, node, "join with a different --listen-addr")
     return [Put(node, f"joined with the {command.role.api_name} token")], Result(id=node.id)
 
 
 def _check_underlay(state: ClusterState, node_id: str, address: str) -> None:
-    """Nodes send each other VXLAN over one IP version: a VXLAN device speaks one."""
+    """Require the same underlay IP version as on the other nodes: a VXLAN device supports only one."""
     own_address = pools.canonical(address)
-    # Told apart by their text first: to parse thousands of addresses takes tens of milliseconds.
+    # Filter on the text first: parsing thousands of addresses takes tens of milliseconds.
     mismatched = [
         row
         for row in state.nodes.rows.values()
@@ -78,14 +78,14 @@ def _check_underlay(state: ClusterState, node_id: str, address: str) -> None:
         if own_address and other and node.status.state is not NodeState.DOWN:
             families = ("IPv6", "IPv4") if ":" in own_address else ("IPv4", "IPv6")
             raise InvalidArgument(
-                f"this node would carry overlay networks over {families[0]} ({own_address}), but node {node.hostname} "
-                f"does over {families[1]} ({other}), and no network can use both: join with --data-path-addr "
-                f"and an {families[1]} address of this node"
+                f"this node's data path uses {families[0]} ({own_address}), but node {node.hostname} "
+                f"uses {families[1]} ({other}), and overlay networks cannot mix the two: join with "
+                f"--data-path-addr set to an {families[1]} address of this node"
             )
 
 
 def _check_outside_subnets(state: ClusterState, address: str, data_address: str = "") -> None:
-    """The other order of the same rule is in plan/admission/network.py: no subnet over a node's address."""
+    """Reject a node address inside a network's subnet. Network admission checks the converse."""
     for flag, value in (("--advertise-addr", address), ("--data-path-addr", data_address)):
         own_address = pools.canonical(value)
         for network in state.networks if own_address else ():
@@ -99,17 +99,19 @@ def _check_outside_subnets(state: ClusterState, address: str, data_address: str 
             )
             if subnet:
                 raise InvalidArgument(
-                    f"this node's address {own_address} lies in {subnet}, the subnet of network {network.name}: its "
-                    f"tasks could not reach this machine, nor it them; join with {flag} and an address "
-                    "outside of it, or make the network anew with another subnet"
+                    f"this node's address {own_address} is in {subnet}, the subnet of network "
+                    f"{network.name}: tasks on that network and this node could not reach each other; "
+                    f"join with {flag} set to an address outside the subnet, or recreate the network "
+                    "with another subnet"
                 )
 
 
 def update(
     now: int, state: ClusterState, command: UpdateNode, voters: Mapping[str, bool]
 ) -> tuple[list[Change], Result]:
-    """POST /nodes/{id}/update. A demotion that would cost the quorum is refused; that of a manager without a
-    vote, as all others are after --force-new-cluster, costs nothing."""
+    """Admit POST /nodes/{id}/update. A demotion that would lose quorum is rejected. Demoting a non-voting
+    manager, such as any other manager after --force-new-cluster, does not affect quorum.
+    """
     node = require_node(state, command.node)
     if command.version != node.version:
         raise OutOfSequence
@@ -119,7 +121,7 @@ def update(
         _check_demotion(state, node, voters)
     if spec.role == "manager" and node.view.role == "worker":
         features.check_manager(state, node)
-        _check_listen_port(state, node, "let the node join again with another --listen-addr")
+        _check_listen_port(state, node, "rejoin the node with a different --listen-addr")
     requested_at = node.role_requested_at if spec.role == node.view.role else now
     return [Put(replace(node, spec=command.spec, role_requested_at=requested_at), "node update")], Result(
         id=node.id
@@ -134,13 +136,13 @@ def _validate(spec: NodeSpec) -> None:
 
 
 def _check_listen_port(state: ClusterState, node: Node, hint: str) -> None:
-    """The routing mesh takes a published port on every node: a manager could not be reached at its own."""
+    """Reject a manager whose listen port is published: the routing mesh would intercept it on every node."""
     publisher = ports.ingress_ports(state).get(("tcp", node.listen_port))
     if publisher is not None:
         raise FailedPrecondition(
-            f"node {node.hostname} cannot be a manager: it listens on port {node.listen_port}, which service "
-            f"'{publisher.name}' ({publisher.id}) has published through the routing mesh on every node; {hint}, "
-            "or publish the service at another port"
+            f"node {node.hostname} cannot be a manager: it listens on port {node.listen_port}, which "
+            f"service '{publisher.name}' ({publisher.id}) publishes on every node through the routing "
+            f"mesh; {hint}, or publish the service on another port"
         )
 
 
@@ -148,7 +150,7 @@ def _check_demotion(state: ClusterState, node: Node, voters: Mapping[str, bool])
     managers = [other for other in state.nodes if other.view.role == "manager"]
     if len(managers) == 1:
         raise FailedPrecondition("attempting to demote the last manager of the swarm")
-    # Others that are on their way out do not count: what is admitted now is carried out after them.
+    # Managers that are already being demoted do not count: their demotion is applied first.
     remaining = [voters[other.id] for other in managers if other.id != node.id and other.id in voters]
     if node.id in voters and sum(remaining) < len(remaining) // 2 + 1:
         raise FailedPrecondition(
@@ -158,7 +160,7 @@ def _check_demotion(state: ClusterState, node: Node, voters: Mapping[str, bool])
 
 
 def remove(now: int, state: ClusterState, command: RemoveNode) -> tuple[list[Change], Result]:
-    """DELETE /nodes/{id}: the node is forgotten and its certificates are refused from now on."""
+    """Admit DELETE /nodes/{id}: delete the node and revoke its certificates."""
     cluster = require_cluster(state)
     node = require_node(state, command.node)
     if node.manager_address or node.view.role == "manager":
@@ -184,7 +186,7 @@ def renew_certificate(
 
 
 def set_role(_now: int, state: ClusterState, command: SetRole) -> tuple[list[Change], Result]:
-    """What the role service carried out: role and seat in the raft group."""
+    """Record a role or Raft membership change that has been carried out."""
     node = require_node(state, command.node)
     granted_at = node.role_version if command.role is node.role else node.role_requested_at
     updated = replace(
@@ -192,14 +194,12 @@ def set_role(_now: int, state: ClusterState, command: SetRole) -> tuple[list[Cha
     )
     if updated == node:
         return [], Result(id=node.id)
-    cause = (
-        "took its seat among the managers" if command.manager_address else f"is now a {command.role.api_name}"
-    )
+    cause = "became a Raft member" if command.manager_address else f"role changed to {command.role.api_name}"
     return [Put(updated, cause)], Result(id=node.id)
 
 
 def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tuple[list[Change], Result]:
-    """What the dispatcher saw of a node. A node that is DOWN stays so until it is READY again."""
+    """Record the dispatcher's observation of a node. A DOWN node stays DOWN until it is READY again."""
     node = require_node(cluster_state, command.node)
     status, state = node.status, command.state
     if status.state is NodeState.DOWN and state is not NodeState.READY:
@@ -218,23 +218,23 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
     updated = replace(node, status=new_status, description=command.description or node.description)
     if updated == node:
         return [], Result(id=node.id)
-    return [Put(updated, command.message or f"seen {state.api_name}")], Result(id=node.id)
+    return [Put(updated, command.message or f"observed as {state.api_name}")], Result(id=node.id)
 
 
 def record_host_alive(
     now: int, state: ClusterState, command: ObserveHostAlive
 ) -> tuple[list[Change], Result]:
-    """A node that is missed gets more time; one that is ready or down by now stays as it is."""
+    """Extend the timeout of a suspect or unknown node. A node that is ready or down is unchanged."""
     node = require_node(state, command.node)
     timeout = extended_timeout(now, state, node)
     if timeout <= node.status.extended_timeout:
         return [], Result(id=node.id)
     updated = replace(node, status=replace(node.status, extended_timeout=timeout))
-    return [Put(updated, "its daemon is silent, but its machine answers")], Result(id=node.id)
+    return [Put(updated, "daemon is unresponsive, but the host answers TCP probes")], Result(id=node.id)
 
 
 def _resolve_address(state: ClusterState, node: Node, reported: str) -> str:
-    """Where the node is now: where it says, unless others could not send to it there; then where it was."""
+    """Return the reported address, or the previous one if other nodes could not send to the new one."""
     if reported in ("", node.status.address):
         return node.status.address
     try:
@@ -245,8 +245,9 @@ def _resolve_address(state: ClusterState, node: Node, reported: str) -> str:
 
 
 def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -> tuple[list[Change], Result]:
-    """A daemon that restarts is given time to come back: its containers go on without it. With a machine that
-    shuts down they end, so the node is down at once."""
+    """Record a daemon shutdown. A restarting daemon gets a grace period, because its containers keep running.
+    A host shutdown stops them, so the node is marked down immediately.
+    """
     node = require_node(state, command.node)
     if command.host_shutdown:
         status = replace(
@@ -260,15 +261,15 @@ def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -
 
 
 def leave(now: int, state: ClusterState, command: LeaveCluster) -> tuple[list[Change], Result]:
-    """A goodbye: the node is down at once and shows so until it is removed."""
+    """Mark a node that left as down immediately. It stays listed until it is removed."""
     node = require_node(state, command.node)
     status = NodeStatus(state=NodeState.DOWN, message=MESSAGE_LEFT, address=node.status.address, since=now)
     deletions: list[Change] = [
-        Delete("guest", key, "its node left the swarm") for key in sorted(state.standalones_on(node.id) or ())
+        Delete("guest", key, "node left the swarm") for key in sorted(state.standalones_on(node.id) or ())
     ]
     return [Put(replace(node, status=status), "swarm leave"), *deletions], Result(id=node.id)
 
 
 def desired_role(node: Node) -> Role:
-    """The role that the operator asked for."""
+    """Return the role requested in the node's spec."""
     return Role.MANAGER if node.view.role == "manager" else Role.WORKER

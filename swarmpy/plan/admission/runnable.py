@@ -1,8 +1,7 @@
-"""What of a container no Engine could run, on whatever node: such a spec is refused, not tried for ever.
+"""Validation of container specs that no Engine could run, so that they are rejected instead of retried.
 
-What belongs here: rules that hold on every Linux node, whatever its Engine's version and plugins. What does
-not: what some node may be able to do (its Engine says so when the task starts), form (validate.py).
-Values that a template fills in (environment, host name, mounts) are only known on the node.
+These rules hold on every Linux node, regardless of Engine version and plugins. Node-specific errors are
+reported when the task starts. Templated values (environment, hostname, mounts) are only known on the node.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 
 MAX_SIGNAL = 64
 MAX_HOSTNAME_LENGTH = 64
-"""What the kernel takes."""
+"""The kernel's limit, in bytes."""
 MAX_UID = 2**31 - 1
-"""The highest number of a user or group that container runtimes take."""
+"""The highest UID or GID that container runtimes accept."""
 _SIGNAL_NAMES = (
     "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS "
     "TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN RTMAX"
@@ -63,7 +62,7 @@ _SPACE_OR_CONTROL = re.compile(r"[\s\x00-\x1f\x7f]")
 
 
 def check(task: TaskTemplate) -> None:
-    """Raises InvalidArgument with a sentence for the first thing that cannot be."""
+    """Raise InvalidArgument for the first setting that no Engine would accept."""
     container = task.container
     _check_no_nul_bytes(container)
     _check_process(container)
@@ -91,7 +90,7 @@ def check(task: TaskTemplate) -> None:
 def _check_no_nul_bytes(container: ContainerSpec) -> None:
     for text in _iter_strings(msgspec.to_builtins(container)):
         if "\x00" in text:
-            raise InvalidArgument(f"{text[:64]!r} holds a zero byte, which no program can be given")
+            raise InvalidArgument(f"invalid value {text[:64]!r}: must not contain a NUL byte")
 
 
 def _iter_strings(value: Any) -> Iterator[str]:
@@ -106,33 +105,33 @@ def _iter_strings(value: Any) -> Iterator[str]:
             yield from _iter_strings(item)
 
 
-# ---------------------------------------------------------------- the process
+# ---------------------------------------------------------------- process
 
 
 def _check_process(container: ContainerSpec) -> None:
     for variable in container.env:
         if not variable or variable.startswith("="):
-            raise InvalidArgument(f"invalid environment variable: {variable}: it has no name")
+            raise InvalidArgument(f"invalid environment variable: {variable}: the name is empty")
     if container.dir and not container.dir.startswith("/"):
         raise InvalidArgument(
             f"the working directory '{container.dir}' is invalid: it needs to be an absolute path"
         )
     parts = container.user.split(":")
     if len(parts) > 2:
-        raise InvalidArgument(f"invalid user {container.user!r}: it is USER or USER:GROUP")
+        raise InvalidArgument(f"invalid user {container.user!r}: must be USER or USER:GROUP")
     if any(_exceeds_max_uid(part) for part in parts):
         raise InvalidArgument(
-            f"invalid user {container.user!r}: numbers of users and groups go from 0 to {MAX_UID}"
+            f"invalid user {container.user!r}: user and group IDs must be from 0 to {MAX_UID}"
         )
     for group in container.groups:
         if not group or _exceeds_max_uid(group):
             raise InvalidArgument(
-                f"invalid group {group!r}: it is a group's name, or a number from 0 to {MAX_UID}"
+                f"invalid group {group!r}: must be a group name or a number from 0 to {MAX_UID}"
             )
 
 
 def _exceeds_max_uid(text: str) -> bool:
-    """Whether the text is a number that no user or group can have."""
+    """Return whether `text` is a number too large for a UID or GID."""
     return text.isascii() and text.isdigit() and (len(text) > 20 or int(text) > MAX_UID)
 
 
@@ -145,7 +144,8 @@ def _check_signal(text: str) -> None:
         valid = text.upper().removeprefix("SIG") in _SIGNALS
     if not valid:
         raise InvalidArgument(
-            f"invalid stop signal {text!r}: name one, such as SIGTERM, or its number from 1 to {MAX_SIGNAL}"
+            f"invalid stop signal {text!r}: must be a signal name, such as SIGTERM, or a number from 1 "
+            f"to {MAX_SIGNAL}"
         )
 
 
@@ -153,7 +153,8 @@ def _check_capabilities(flag: str, names: Iterable[str]) -> None:
     for name in names:
         if name.upper() != "ALL" and name.upper().removeprefix("CAP_") not in _CAPABILITIES:
             raise InvalidArgument(
-                f"unknown capability {name!r} in {flag}: name one of Linux's, such as CAP_NET_ADMIN, or ALL"
+                f"unknown capability {name!r} in {flag}: must be a Linux capability, such as "
+                "CAP_NET_ADMIN, or ALL"
             )
 
 
@@ -163,12 +164,12 @@ def _check_sysctls(sysctls: Mapping[str, str], networks: Iterable[NetworkAttachm
         if not _SYSCTL_PATTERN.match(name) or not value.strip():
             shown = f"{name}={value}" if value else name
             raise InvalidArgument(
-                f"invalid sysctl {shown!r}: it is NAME=VALUE, as in net.core.somaxconn=1024"
+                f"invalid sysctl {shown!r}: must be NAME=VALUE, such as net.core.somaxconn=1024"
             )
         if host_network and name.replace("/", ".").startswith("net."):
             raise InvalidArgument(
-                f"sysctl {name!r} cannot be set in the host network, which is the node's own: leave it away, "
-                "or use another network"
+                f"sysctl {name!r} cannot be set in the host network namespace: remove it, or use "
+                "another network"
             )
 
 
@@ -177,20 +178,20 @@ def _check_ulimits(ulimits: Iterable[Ulimit]) -> None:
     for ulimit in ulimits:
         if ulimit.name not in _ULIMITS:
             raise InvalidArgument(
-                f"invalid ulimit type {ulimit.name!r}: it is one of {', '.join(sorted(_ULIMITS))}"
+                f"invalid ulimit type {ulimit.name!r}: must be one of {', '.join(sorted(_ULIMITS))}"
             )
         if ulimit.name in seen:
-            raise InvalidArgument(f"ulimit {ulimit.name} is given twice")
+            raise InvalidArgument(f"duplicate ulimit {ulimit.name}")
         seen.add(ulimit.name)
         for limit in (ulimit.soft, ulimit.hard):
             if limit < -1:
                 raise InvalidArgument(
-                    f"invalid ulimit {ulimit.name}: {limit} is neither a limit nor -1 for none"
+                    f"invalid ulimit {ulimit.name}: {limit} must be non-negative, or -1 for unlimited"
                 )
         if ulimit.hard != -1 and not 0 <= ulimit.soft <= ulimit.hard:
             soft = "unlimited" if ulimit.soft == -1 else ulimit.soft
             raise InvalidArgument(
-                f"invalid ulimit {ulimit.name}: its soft limit {soft} is above its hard limit {ulimit.hard}"
+                f"invalid ulimit {ulimit.name}: soft limit {soft} exceeds hard limit {ulimit.hard}"
             )
 
 
@@ -199,7 +200,7 @@ def _check_healthcheck(healthcheck: Healthcheck) -> None:
         return
     kind = healthcheck.test[0]
     if kind not in {"NONE", "CMD", "CMD-SHELL"}:
-        raise InvalidArgument(f"unknown health check type {kind!r}: it is NONE, CMD or CMD-SHELL")
+        raise InvalidArgument(f"unknown health check type {kind!r}: must be NONE, CMD or CMD-SHELL")
     if kind != "NONE" and len(healthcheck.test) < 2:
         raise InvalidArgument(f"a health check of type {kind} needs a command")
 
@@ -211,27 +212,27 @@ def _check_hostname(text: str) -> None:
     if "{{" in text:
         return
     if _SPACE_OR_CONTROL.search(text):
-        raise InvalidArgument(f"invalid hostname {text!r}: it can have no blanks and control characters")
+        raise InvalidArgument(f"invalid hostname {text!r}: must not contain whitespace or control characters")
     if len(text.encode()) > MAX_HOSTNAME_LENGTH:
         raise InvalidArgument(
-            f"invalid hostname '{text[:12]}…': it can have {MAX_HOSTNAME_LENGTH} characters at most"
+            f"invalid hostname '{text[:12]}…': must be at most {MAX_HOSTNAME_LENGTH} characters"
         )
 
 
 def _check_dns(config: DNSConfig) -> None:
     for server in config.nameservers:
         if not _is_ip(server):
-            raise InvalidArgument(f"invalid DNS server {server!r}: an IP address is expected")
+            raise InvalidArgument(f"invalid DNS server {server!r}: must be an IP address")
     for label, values in (("search domain", config.search), ("option", config.options)):
         for value in values:
             if not value or _SPACE_OR_CONTROL.search(value):
-                raise InvalidArgument(f"invalid DNS {label} {value!r}: one word is expected")
+                raise InvalidArgument(f"invalid DNS {label} {value!r}: must be a single word")
 
 
 def _check_host_entry(entry: str) -> None:
     fields = entry.split()
     if len(fields) < 2 or not (fields[0] == "host-gateway" or _is_ip(fields[0])):
-        raise InvalidArgument(f"invalid host entry {entry!r}: it is an IP address and a name")
+        raise InvalidArgument(f"invalid host entry {entry!r}: must be an IP address followed by a name")
 
 
 def _is_ip(text: str) -> bool:
@@ -245,7 +246,7 @@ def _is_ip(text: str) -> bool:
 def _check_network(network: NetworkAttachment) -> None:
     if network.aliases and network.target in SERVICE_PREDEFINED:
         raise InvalidArgument(
-            f"aliases are for overlay networks: the node's {network.target} network knows no names of tasks"
+            f"aliases require an overlay network: the {network.target} network has no service discovery"
         )
     for alias in network.aliases:
         labels = alias.removesuffix(".").split(".")
@@ -255,11 +256,11 @@ def _check_network(network: NetworkAttachment) -> None:
             or not all(0 < len(label) < 64 for label in labels)
         ):
             raise InvalidArgument(
-                f"invalid alias {alias!r}: it is a name as in DNS, at most 63 characters between dots"
+                f"invalid alias {alias!r}: must be a DNS name with at most 63 characters per label"
             )
     for option in network.driver_opts:
         if option.startswith(OPTION_PREFIX):
-            raise InvalidArgument(f"driver option {option} is swarmpy's own: leave it away")
+            raise InvalidArgument(f"driver option {option} is reserved for swarmpy: remove it")
 
 
 # ---------------------------------------------------------------- mounts
@@ -273,7 +274,9 @@ def _check_mounts(mounts: Iterable[Mount]) -> None:
             continue
         target = posixpath.normpath("/" + mount.target.lstrip("/"))
         if target == "/":
-            raise InvalidArgument(f"invalid mount target {mount.target!r}: it is the container's own root")
+            raise InvalidArgument(
+                f"invalid mount target {mount.target!r}: cannot mount over the container's root"
+            )
         if target in targets:
             raise InvalidArgument(f"ContainerSpec: duplicate mount point: {mount.target}")
         targets.add(target)
@@ -282,13 +285,14 @@ def _check_mounts(mounts: Iterable[Mount]) -> None:
 def _check_mount(mount: Mount) -> None:
     if mount.bind_options is not None and mount.bind_options.propagation not in _PROPAGATIONS:
         raise InvalidArgument(
-            f"invalid bind propagation {mount.bind_options.propagation!r}: it is private, rprivate, slave, "
-            "rslave, shared or rshared"
+            f"invalid bind propagation {mount.bind_options.propagation!r}: must be private, rprivate, "
+            "slave, rslave, shared or rshared"
         )
     config = mount.volume_options.driver_config if mount.volume_options is not None else None
-    is_local = config is None or config.name in {"", "local"}  # other drivers have rules of their own
+    is_local = config is None or config.name in {"", "local"}  # other drivers have their own naming rules
     is_named = mount.type in {"", "volume"} and mount.source and "{{" not in mount.source
     if is_named and is_local and not _VOLUME_NAME_PATTERN.match(mount.source):
         raise InvalidArgument(
-            f"invalid volume name {mount.source!r}: it is of letters, digits, _ . - and at least two of them"
+            f"invalid volume name {mount.source!r}: must be at least two characters and contain only "
+            "letters, digits, _ . and -"
         )

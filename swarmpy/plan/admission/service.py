@@ -1,8 +1,7 @@
-"""Admission of services: a user's command on the present world becomes changes, or is refused.
+"""Admission of service commands.
 
-What belongs here: the rules that need the world (names in use, versions, previous specs), and the form in
-which a spec is stored: the JSON that was sent, unknown fields included, plus the few fields that Docker adds.
-What does not: rules that need the spec alone (validate.py), tasks, which the planners derive (plan/).
+Checks the rules that depend on the cluster state: name conflicts, versions and previous specs. A spec is
+stored as the JSON that was sent, including unknown fields, plus the few fields that Docker adds.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
-"""What tasks can be spread over."""
+"""Label prefixes that a spread preference can use."""
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 
@@ -41,7 +40,7 @@ AdmissionResult = tuple[list[Change], Result]
 
 
 def create(now: int, state: ClusterState, command: CreateService) -> AdmissionResult:
-    """Admit POST /services/create. Raises Refusal. `now` is cluster time in ns."""
+    """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     text, spec = _validate(state, normalise(parse_spec(command.spec), command.fallback_name))
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
@@ -60,10 +59,10 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
 
 
 def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionResult:
-    """Admit POST /services/{id}/update. Raises Refusal. `now` is cluster time in ns.
+    """Admit POST /services/{id}/update at cluster time `now` (ns). Raises ClusterError.
 
-    The tasks' version moves only when their template or the endpoint changed: scaling, labels and update
-    settings restart nothing. A manual rollback swaps the present and the previous spec.
+    The spec version changes only with the task template or the endpoint, so scaling, labels and update
+    settings restart nothing. A manual rollback swaps the current and previous specs.
     """
     service = _require_service(state, command.service)
     raw = normalise(parse_spec(command.spec))
@@ -77,7 +76,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         raise OutOfSequence
     if command.rollback == "previous":
         rolled_back = _roll_back(now, service)
-        resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may be gone by now
+        resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
         _check_files(
             state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
         )
@@ -91,7 +90,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         previous = (service.spec, service.spec_version, service.auth)
-    else:  # who scales during an update can still take it back
+    else:  # scaling during an update keeps the rollback target
         previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
     updated = replace(
         service,
@@ -110,16 +109,16 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
 
 
 def remove(now: int, state: ClusterState, command: RemoveService) -> AdmissionResult:
-    """Admit DELETE /services/{id}. Its tasks are the planners' business. Raises NotFound."""
+    """Admit DELETE /services/{id}. The planners remove the tasks. Raises NotFound."""
     service = _require_service(state, command.service)
     return [Delete("service", service.id, "service remove")], Result(id=service.id)
 
 
 def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
-    """A sent spec in the form in which it is kept. Raises InvalidArgument where it is not a spec.
+    """Convert a submitted spec to its stored form. Raises InvalidArgument if it is malformed.
 
-    Docker adds what its clients expect to read back: labels, mode, runtime, force-update counter, isolation,
-    DNS and resources. All other defaults are applied where they are used.
+    Like Docker, add the fields that clients expect to read back: labels, mode, runtime, force-update counter,
+    isolation, DNS and resources. All other defaults are applied at the point of use.
     """
     convert_spec(ServiceSpec, raw)
     header = {"Name": raw.get("Name") or fallback_name, "Labels": raw.get("Labels", {})}
@@ -134,7 +133,7 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
     task["Runtime"] = task.get("Runtime") or "container"
     for config in (spec.get("UpdateConfig"), spec.get("RollbackConfig")):
         if config and config.get("Monitor") == 0:
-            del config["Monitor"]  # not "do not watch": the default, as in Docker
+            del config["Monitor"]  # as in Docker, 0 selects the default
     for port in (spec.get("EndpointSpec") or {}).get("Ports") or ():
         port.update({key: port[key].lower() for key in ("Protocol", "PublishMode") if key in port})
     mode = spec.setdefault("Mode", {})
@@ -148,14 +147,14 @@ def normalise(raw: dict[str, Any], fallback_name: str = "") -> dict[str, Any]:
 
 
 def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpec]:
-    """The text under which a normalised spec is kept, and its view. Raises Refusal."""
+    """Validate a normalised spec and return its stored JSON and typed view. Raises ClusterError."""
     resolve_networks(state, raw)
     text = compact_json(raw)
     size = len(text.encode())
     if size > MAX_SPEC_BYTES:
         raise InvalidArgument(
-            f"the spec has {size} bytes, and {MAX_SPEC_BYTES} are the most that a service may have, as each of its "
-            "tasks carries it: put what is large into the image or a volume"
+            f"the service spec is {size} bytes, but the limit is {MAX_SPEC_BYTES} because every task "
+            "stores a copy: move large data into the image or a volume"
         )
     spec = service_view(text)
     validate.check(spec)
@@ -172,14 +171,14 @@ def _check_files(state: ClusterState, spec: ServiceSpec, hint: str = "") -> None
 
 
 def _start_job_iteration(now: int, state: ClusterState, service: Service) -> Service:
-    """Every update of a job begins a new iteration, as in Swarm."""
+    """Start a new iteration if the service is a job, as Swarm does on every update."""
     if mode_of(service).rolling:
         return service
     return replace(service, spec_version=_next_spec_version(state, service), last_execution=now, update=None)
 
 
 def _collect_warnings(spec: ServiceSpec) -> tuple[str, ...]:
-    """What Swarm admits though it cannot be meant."""
+    """Return warnings for settings that Swarm accepts but that are almost certainly mistakes."""
     placement = spec.task_template.placement
     warnings = [
         f"no node will ever satisfy the constraint {text}: {correction}"
@@ -197,8 +196,9 @@ def _collect_warnings(spec: ServiceSpec) -> tuple[str, ...]:
 
 
 def preserve_port_extensions(raw: dict[str, Any], service: Service) -> None:
-    """Give the spec's ports what Docker's clients do not know and leave away when they send back what they
-    read: a port that is published on one address must not be open on all of them after a scale."""
+    """Copy HostIP and Source from the existing ports. Docker clients drop these fields when they send a spec
+    back, so scaling would otherwise expose a port bound to one address on all addresses.
+    """
     existing = {_port_key(port): port for port in service.view.ports if port.host_ip or port.source}
     for port in (raw.get("EndpointSpec") or {}).get("Ports") or ():
         previous = existing.get(_port_key(convert_spec(Port, port)), Port())
@@ -212,10 +212,11 @@ def _port_key(port: Port) -> tuple[object, ...]:
 
 
 def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
-    """Name the spec's networks by id, all in the task's template. Raises NotFound or InvalidArgument for a
-    network that a service cannot be attached to."""
+    """Resolve the spec's networks to IDs and move them into the task template. Raises NotFound or
+    InvalidArgument for a network that a service cannot be attached to.
+    """
     task = raw["TaskTemplate"]
-    legacy = raw.pop("Networks", None)  # the place they had before API 1.44
+    legacy = raw.pop("Networks", None)  # their location before API 1.44
     requested = task.pop("Networks", None) or legacy
     if not requested:
         return
@@ -235,7 +236,8 @@ def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
     predefined = [entry["Target"] for entry in resolved if entry["Target"] in attachments.SERVICE_PREDEFINED]
     if predefined and len(resolved) > 1:
         raise InvalidArgument(
-            f"a service on the node's {predefined[0]} network can be on no other: leave the other networks away"
+            f"the {predefined[0]} network cannot be combined with other networks: remove the other "
+            "networks from the service"
         )
     task["Networks"] = resolved
 
@@ -258,8 +260,8 @@ def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
     if uses_ingress and any(network.target == "host" for network in spec.task_template.networks):
         raise InvalidArgument(
-            "a service on the host network has the node's own ports: leave --publish away, or the host "
-            "network"
+            "a service on the host network uses the node's ports directly: omit --publish, or use "
+            "another network"
         )
     if spec.endpoint_spec is None or not uses_ingress:
         return
@@ -274,8 +276,8 @@ def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     for port in spec.endpoint_spec.ports:
         if ":" in port.host_ip and port.publish_mode != "host":
             raise FailedPrecondition(
-                f"host_ip {port.host_ip}: the ingress network has no IPv6; once no service needs it, make it "
-                "anew with 'swarmpy network create --ingress --ipv6', or publish with mode=host"
+                f"host_ip {port.host_ip}: the ingress network has no IPv6; once no service uses it, "
+                "recreate it with 'swarmpy network create --ingress --ipv6', or publish with mode=host"
             )
 
 
@@ -287,13 +289,14 @@ def _require_service(state: ClusterState, key: str) -> Service:
 
 
 def _task_spec_parts(raw: dict[str, Any]) -> tuple[Any, Any]:
-    """The parts of a stored spec that its tasks were made from."""
+    """Return the parts of a stored spec that tasks are created from."""
     return raw.get("TaskTemplate"), raw.get("EndpointSpec") or {}
 
 
 def _next_spec_version(state: ClusterState, service: Service) -> int:
-    """A spec version that neither this service nor its tasks ever had: the world's next, or a larger one
-    where several commands of one batch change the same service."""
+    """Return an unused spec version: the next cluster state version, or a higher one if several commands in
+    one batch update the same service.
+    """
     return max(state.version, service.spec_version, service.previous_spec_version) + 1
 
 

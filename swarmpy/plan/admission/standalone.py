@@ -1,7 +1,6 @@
-"""Admission of guests: containers of a node that take or give up places in attachable networks.
+"""Admission of commands that attach standalone containers to attachable networks and detach them.
 
-Both commands may be repeated at will: what is so already changes nothing. What does not belong here: which
-address they get (plan/allocator/addresses), guests of lost nodes (plan/allocator/standalone).
+Both commands are idempotent.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ AdmissionResult = tuple[list[Change], Result]
 
 
 def attach(now: int, state: ClusterState, command: AttachContainer) -> AdmissionResult:
-    """Give the container its places, all or none. Raises Refusal."""
+    """Attach the container to all requested networks, or to none. Raises ClusterError."""
     if command.node not in state.nodes:
         raise NotFound(f"node {command.node} not found")
     if not command.id or command.id in state.tasks:
-        raise InvalidArgument(f"invalid id {command.id!r} for a container's attachment")
+        raise InvalidArgument(f"invalid attachment ID {command.id!r}")
     if command.container_id and not is_container_id(command.container_id):
-        raise InvalidArgument(f"{command.container_id!r} is no container's id")
+        raise InvalidArgument(f"invalid container ID {command.container_id!r}")
     existing = state.standalone_containers.get(command.id)
     if existing is not None and existing.node_id != command.node:
         raise PermissionDenied(f"attachment {command.id} belongs to another node")
@@ -47,7 +46,7 @@ def attach(now: int, state: ClusterState, command: AttachContainer) -> Admission
     allocated, changes = addresses.allocate_standalone(state, requested.values())
     attachments |= {attachment.network_id: attachment for attachment in allocated}
     if not attachments:
-        raise InvalidArgument("no network is named: a container is attached to at least one")
+        raise InvalidArgument("no network specified: an attachment needs at least one")
     base = existing or StandaloneContainer(id=command.id, node_id=command.node, created_at=now)
     standalone = replace(
         base,
@@ -57,13 +56,13 @@ def attach(now: int, state: ClusterState, command: AttachContainer) -> Admission
         networks=tuple(attachments[key] for key in sorted(attachments)),
     )
     if standalone != existing:
-        cause = "network attach" if allocated else "the node told more of it"
+        cause = "network attach" if allocated else "container details updated"
         changes = [*changes, Put(standalone, cause)]
     return changes, Result(id=standalone.id)
 
 
 def detach(_now: int, state: ClusterState, command: DetachContainer) -> AdmissionResult:
-    """The container gives up places. Raises Refusal."""
+    """Detach the container from the given networks, or from all if none are given. Raises ClusterError."""
     existing = state.standalone_containers.get(command.id)
     if existing is None:
         return [], Result(id=command.id)

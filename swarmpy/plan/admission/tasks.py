@@ -1,7 +1,7 @@
-"""Admission of agents' reports: what a node says of its own tasks.
+"""Admission of task status reports from agents.
 
-An agent may only move its own tasks, only forwards, and only in the states that agents own; everything else
-in a report is dropped silently, because reports are repeated and may cross with newer decisions.
+An agent may only advance its own tasks, and only to states that agents own. Other entries are silently
+dropped, because reports are retransmitted and can race with newer decisions.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 FIRST_AGENT_STATE = TaskState.ACCEPTED
-"""The first state that belongs to the agent."""
+"""The first task state that an agent may set."""
 MAX_BATCH_BYTES = 800_000
-"""Bytes of the tasks in one part of a report: well below what the leader commits at once (manager/writer)."""
+"""Maximum total size of the tasks in one part of a report; well below the writer's batch limit."""
 TASK_OVERHEAD_BYTES = 1_000
-"""Bytes that a task has besides its template."""
+"""Estimated size of a task, excluding its template."""
 
 
 def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
-    """The changes that a report makes."""
+    """Return the task changes for a status report."""
     changes: list[Change] = []
     for task_id, status in command.statuses:
         task = state.tasks.get(task_id)
@@ -45,8 +45,9 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Ch
 def split_report(
     state: ClusterState, statuses: tuple[tuple[str, TaskStatus], ...]
 ) -> tuple[tuple[tuple[str, TaskStatus], ...], ...]:
-    """A node's report in parts, each of whose changes fit one entry of the log: a change of a task carries
-    all of it. Reports may be taken up in parts, as each task's status is about itself."""
+    """Split a report into parts whose changes each fit in one Raft log entry; a change contains the whole
+    task. Task statuses are independent, so the parts can be admitted separately.
+    """
     batches: list[list[tuple[str, TaskStatus]]] = [[]]
     remaining = MAX_BATCH_BYTES
     for task_id, status in statuses:
@@ -67,23 +68,23 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
         return None
     if not is_valid_transition(task.status.state, status.state):
         return None
-    if not is_container_id(status.container_id):  # its beginning is a name in the task's networks
+    if not is_container_id(status.container_id):  # its prefix becomes a DNS name
         status = replace(status, container_id="")
     updated = apply_status(now, task, status)
     return updated if updated.status != task.status else None
 
 
 def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
-    """The task with the status that its node reports."""
+    """Return the task with the reported status applied."""
     enforced = task.status.message == MESSAGE_ENFORCED
-    if enforced:  # why it has to go stays with it
+    if enforced:  # keep the eviction reason
         status = replace(status, message=MESSAGE_ENFORCED, err=task.status.err)
     if status.state == task.status.state:
         return replace(task, status=status)
     if enforced and status.state in TERMINAL:
-        status = replace(status, state=TaskState.REJECTED)  # as Swarm calls it
+        status = replace(status, state=TaskState.REJECTED)  # as in Swarm
     elif task.desired > TaskState.RUNNING and status.state in SELF_TERMINATED:
-        # It was to end: however that went, as with a machine that lost its power, nobody's program failed.
+        # The task was being shut down, so no exit (even by power loss) counts as a failure.
         status = replace(status, state=TaskState.SHUTDOWN)
     ran_for = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
     return replace(task, status=status, state_since=now, ran_for=ran_for)

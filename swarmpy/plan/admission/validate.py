@@ -1,8 +1,7 @@
-"""What a ServiceSpec must be like to be admitted: every rule that needs the spec alone.
+"""ServiceSpec validation that does not depend on the cluster state.
 
-Texts that Docker's clients know are Docker's own. What Swarm knows and this version cannot do is refused with
-Unimplemented and a sentence that says what would help; nothing is ignored in silence.
-What does not belong here: rules that need the world, such as names in use and versions (service.py).
+Error messages that Docker clients rely on match Docker's. Unsupported Swarm features raise Unimplemented with
+a hint; they are never silently ignored.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
 MIN_DURATION_NS = 1_000_000
 MAX_REPLICAS = 100_000
-"""More tasks than this in one service is taken for a slip of the finger."""
+"""Replica limit per service; a larger count is assumed to be a typo."""
 
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
-"""Docker's own, `[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*`, takes for ever over some names."""
+"""Replaces Docker's `[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*`, which backtracks exponentially on some names."""
 _DOMAIN = r"(?:\[[a-fA-F0-9:]+\]|(?:[a-zA-Z0-9]|[a-zA-Z0-9][a-zA-Z0-9-]*[a-zA-Z0-9])(?:\.(?:[a-zA-Z0-9]|[a-zA-Z0-9][a-zA-Z0-9-]*[a-zA-Z0-9]))*)(?::[0-9]+)?"  # noqa: E501  one pattern
 _PATH_COMPONENT = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _IMAGE_PATTERN = re.compile(
@@ -60,7 +59,7 @@ _ERR_RELATIVE_PATH = "it must be an absolute path"
 
 
 def check(spec: ServiceSpec) -> None:
-    """Raises InvalidArgument, Unimplemented or Unknown, in the order in which Docker would notice."""
+    """Validate a spec in the same order as Docker. Raises InvalidArgument, Unimplemented or Unknown."""
     check_name(spec.name)
     _check_runtime(spec.task_template)
     _check_resources(spec.task_template.resources)
@@ -84,7 +83,7 @@ def check(spec: ServiceSpec) -> None:
 
 
 def check_name(name: str) -> None:
-    """A service's name is a DNS label (underscores allowed inside)."""
+    """Check that a service name is a DNS label; inner underscores are allowed."""
     if not name:
         raise InvalidArgument("meta: name must be provided")
     if not is_dns_label(name):
@@ -94,18 +93,18 @@ def check_name(name: str) -> None:
 
 
 def is_dns_label(name: str) -> bool:
-    """Whether services and networks can have this name, but for its length."""
+    """Return whether `name` is a valid service or network name, ignoring length."""
     return _NAME_PATTERN.match(name) is not None
 
 
 def is_container_id(text: str) -> bool:
-    """Whether an Engine can have given that id to a container."""
+    """Return whether `text` is a full container ID."""
     return _HEX_ID_PATTERN.match(text) is not None
 
 
 def _check_runtime(task: TaskTemplate) -> None:
     if task.runtime == "plugin" or task.plugin_spec is not None:
-        raise Unimplemented("services of plugins are not supported by swarmpy: use runtime container")
+        raise Unimplemented("plugin services are not supported by swarmpy: use the container runtime")
     if task.runtime not in {"", "container"}:
         raise InvalidArgument("unsupported runtime")
     if task.container_spec is None:
@@ -123,15 +122,15 @@ def _check_resources(resources: Resources) -> None:
         if memory != 0 and memory < MIN_MEMORY:
             raise InvalidArgument(f"invalid memory value {memory}: Must be at least 4MiB")
     if limits.pids < 0:
-        raise InvalidArgument(f"invalid pids limit {limits.pids}: it cannot be negative (0 is no limit)")
+        raise InvalidArgument(f"invalid pids limit {limits.pids}: cannot be negative (0 means unlimited)")
     for resource in reserved.generic_resources:
         discrete, named = resource.discrete_resource_spec, resource.named_resource_spec
         if named is not None and discrete is None and named.kind and named.value:
             continue
         if discrete is None or named is not None:
             raise InvalidArgument(
-                "a generic resource is either a DiscreteResourceSpec or a NamedResourceSpec, with a kind and "
-                "a value"
+                "a generic resource must be either a DiscreteResourceSpec or a NamedResourceSpec, with "
+                "a kind and a value"
             )
         if discrete.value <= 0 or not discrete.kind:
             raise InvalidArgument(
@@ -140,12 +139,12 @@ def _check_resources(resources: Resources) -> None:
             )
     swap, swappiness = resources.swap_bytes, resources.memory_swappiness
     if swap is not None and swap < -1:
-        raise InvalidArgument(f"invalid memory swap {swap}: it is a number of bytes, or -1 for no limit")
+        raise InvalidArgument(f"invalid memory swap {swap}: must be a number of bytes, or -1 for unlimited")
     if swap is not None and swap >= 0 and not limits.memory_bytes:
         raise InvalidArgument("memory swap provided, but no memory-limit was set")
     if swappiness is not None and not -1 <= swappiness <= 100:
         raise InvalidArgument(
-            f"invalid memory swappiness {swappiness}: it is 0 to 100, or -1 for the default"
+            f"invalid memory swappiness {swappiness}: must be from 0 to 100, or -1 for the default"
         )
 
 
@@ -165,13 +164,15 @@ def _check_placement(placement: Placement) -> None:
         try:
             constraints.parse(text)
         except ValueError as error:
-            # Docker answers 500 with code Unknown here, and clients look for that.
+            # Docker returns 500 with code Unknown here, and clients depend on that.
             raise Unknown(str(error)) from None
     for preference in placement.preferences:
         if preference.spread is None or not preference.spread.spread_descriptor:
-            raise InvalidArgument("a placement preference must be spread=LABEL: there is no other strategy")
+            raise InvalidArgument(
+                "a placement preference must be spread=LABEL: no other strategy is supported"
+            )
     if placement.max_replicas < 0:
-        raise InvalidArgument("max replicas per node cannot be negative (0 is no limit)")
+        raise InvalidArgument("max replicas per node cannot be negative (0 means unlimited)")
 
 
 def _check_container(container: ContainerSpec) -> None:
@@ -189,10 +190,10 @@ def _check_container(container: ContainerSpec) -> None:
 def _check_windows_options(container: ContainerSpec) -> None:
     if container.isolation not in {"", "default"}:
         raise Unimplemented(
-            f"isolation {container.isolation!r} is only known to Windows, which swarmpy does not run on"
+            f"isolation {container.isolation!r} requires Windows, which swarmpy does not support"
         )
     if any(container.privileges.credential_spec.values()):
-        raise Unimplemented("credential specs are only known to Windows, which swarmpy does not run on")
+        raise Unimplemented("credential specs require Windows, which swarmpy does not support")
 
 
 def _check_files(container: ContainerSpec) -> None:
@@ -206,7 +207,7 @@ def _check_files(container: ContainerSpec) -> None:
         if not target.name or file.path in ("/", file.directory):
             raise InvalidArgument(f"invalid target {target.name!r} of {subject}: it must name a file")
         if paths.get(file.path) == subject:
-            raise InvalidArgument(f"{subject} is mounted at {file.path} already: choose another target")
+            raise InvalidArgument(f"{subject} is already mounted at {file.path}: choose another target")
         if file.path in paths:
             raise InvalidArgument(f"{subject} and {paths[file.path]} have a conflicting target: {file.path}")
         paths[file.path] = subject
@@ -218,12 +219,12 @@ def _check_files(container: ContainerSpec) -> None:
 
 
 def _check_api_socket(spec: ServiceSpec) -> None:
-    """A label that had no effect would leave the task with full access to the cluster."""
+    """Validate the API socket label. An ineffective label would leave the task with full cluster access."""
     container = spec.task_template.container
     access = api_socket.access_mode(container)
     if access not in api_socket.ACCESS_MODES:
         raise InvalidArgument(
-            f"invalid label {api_socket.LABEL}={access}: it is one of {', '.join(api_socket.ACCESS_MODES)}"
+            f"invalid label {api_socket.LABEL}={access}: must be one of {', '.join(api_socket.ACCESS_MODES)}"
         )
     if spec.labels.get(api_socket.LABEL, access) != access:
         raise InvalidArgument(
@@ -242,7 +243,7 @@ def _check_privileges(privileges: Privileges) -> None:
     if seccomp.mode not in {"", "default", "unconfined", "custom"}:
         raise InvalidArgument(f"invalid seccomp mode {seccomp.mode!r}: use default, unconfined or custom")
     if (seccomp.mode == "custom") != bool(seccomp.profile):
-        raise InvalidArgument("a seccomp profile and the seccomp mode custom need each other")
+        raise InvalidArgument("a seccomp profile and seccomp mode custom must be specified together")
     if apparmor.mode not in {"", "default", "disabled"}:
         raise InvalidArgument(f"invalid AppArmor mode {apparmor.mode!r}: use default or disabled")
 
@@ -280,15 +281,15 @@ def _check_mount(mount: Mount) -> None:
         raise InvalidArgument("invalid tmpfs mount: its source must be empty")
     if mount.type in {"", "volume"} and mount.source.startswith("/"):
         raise InvalidArgument(
-            f"invalid volume mount source {mount.source!r}: it must not be an absolute path; "
-            "use type=bind for a directory of the node"
+            f"invalid volume mount source {mount.source!r}: it must not be an absolute path; use "
+            "type=bind to mount a host directory"
         )
     if mount.tmpfs_options is not None and mount.tmpfs_options.size_bytes < 0:
         raise InvalidArgument("invalid tmpfs mount: its size cannot be negative")
 
 
 def _is_absolute(path: str) -> bool:
-    return path.startswith("/") or "{{" in path  # what a template gives is only known on the node
+    return path.startswith("/") or "{{" in path  # a template's value is only known on the node
 
 
 def _check_healthcheck(healthcheck: Healthcheck) -> None:
@@ -312,7 +313,7 @@ def _check_mode(mode: Mode) -> None:
     if replicas is not None and replicas < 0:
         raise InvalidArgument("Number of replicas must be non-negative")
     if replicas is not None and replicas > MAX_REPLICAS:
-        raise InvalidArgument(f"{replicas} replicas are more than one service can have ({MAX_REPLICAS})")
+        raise InvalidArgument(f"{replicas} replicas exceed the limit of {MAX_REPLICAS} per service")
 
 
 def _check_job(spec: ServiceSpec) -> None:
@@ -333,7 +334,7 @@ def _check_update_config(config: UpdateConfig, kind: str) -> None:
     if config.failure_action not in {"", "pause", "continue", "rollback"}:
         raise InvalidArgument(f"unrecognized update failure action {config.failure_action}")
     if config.parallelism < 0:
-        raise InvalidArgument(f"TaskSpec: {kind}-parallelism cannot be negative (0 is all at once)")
+        raise InvalidArgument(f"TaskSpec: {kind}-parallelism cannot be negative (0 means all at once)")
     if config.delay < 0:
         raise InvalidArgument(f"TaskSpec: {kind}-delay cannot be negative")
     if config.monitor < 0:
@@ -341,22 +342,22 @@ def _check_update_config(config: UpdateConfig, kind: str) -> None:
     if not 0 <= config.max_failure_ratio <= 1:
         raise InvalidArgument(f"TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1")
     if kind == "rollback" and config.failure_action == "rollback":
-        raise InvalidArgument("a rollback that fails cannot be rolled back: use pause or continue")
+        raise InvalidArgument("a failed rollback cannot be rolled back: use pause or continue")
 
 
 def _check_duration_labels(labels: Mapping[str, str]) -> None:
-    """A time that cannot be read would be the default, and nobody would know."""
+    """Reject malformed durations, which would otherwise silently fall back to the default."""
     text = labels.get(draining.DRAIN_LABEL)
     if text is not None and draining.parse_drain_delay(text) is None:
         raise InvalidArgument(
-            f"invalid label {draining.DRAIN_LABEL}={text}: a number of seconds from 0 to "
-            f"{draining.MAX_DRAIN_DELAY:.0f} is expected, such as 10 or 0.5"
+            f"invalid label {draining.DRAIN_LABEL}={text}: must be a number of seconds from 0 to "
+            f"{draining.MAX_DRAIN_DELAY:.0f}, such as 10 or 0.5"
         )
     text = labels.get(readiness.LABEL)
     if text is not None and readiness.parse_wait(text) is None:
         raise InvalidArgument(
-            f"invalid label {readiness.LABEL}={text}: a duration from 0s (do not wait) to "
-            f"{readiness.MAX_WAIT / 3600:.0f}h is expected, such as 30s or 1m30s"
+            f"invalid label {readiness.LABEL}={text}: must be a duration from 0s (do not wait) to "
+            f"{readiness.MAX_WAIT / 3600:.0f}h, such as 30s or 1m30s"
         )
 
 
@@ -365,8 +366,8 @@ def _check_endpoint(endpoint: EndpointSpec) -> None:
         raise InvalidArgument(f'invalid resolution mode: "{endpoint.mode}"')
     if len(endpoint.ports) > MAX_PORTS:
         raise InvalidArgument(
-            f"{len(endpoint.ports)} ports are more than one service can publish ({MAX_PORTS}): each is a "
-            "rule on every node; publish fewer, or give the service the host network"
+            f"{len(endpoint.ports)} published ports exceed the limit of {MAX_PORTS} per service, "
+            "because each adds a rule on every node: publish fewer, or use the host network"
         )
     seen: set[tuple[int, str]] = set()
     for port in endpoint.ports:
@@ -385,36 +386,38 @@ def _check_endpoint(endpoint: EndpointSpec) -> None:
 
 def _check_port(port: Port) -> None:
     if port.protocol not in _PROTOCOLS:
-        raise InvalidArgument(f"invalid protocol {port.protocol!r}: ports are tcp, udp or sctp")
+        raise InvalidArgument(f"invalid protocol {port.protocol!r}: must be tcp, udp or sctp")
     if port.publish_mode not in {"", "ingress", "host"}:
-        raise InvalidArgument(f"invalid publish mode {port.publish_mode!r}: ports are ingress or host")
+        raise InvalidArgument(f"invalid publish mode {port.publish_mode!r}: must be ingress or host")
     _check_port_extensions(port)
     if not 1 <= port.target_port <= 65535:
-        raise InvalidArgument(f"invalid target port {port.target_port}: ports are 1 to 65535")
+        raise InvalidArgument(f"invalid target port {port.target_port}: must be from 1 to 65535")
     if not 0 <= port.published_port <= 65535:
         raise InvalidArgument(
-            f"invalid published port {port.published_port}: ports are 1 to 65535, or 0 to have one chosen"
+            f"invalid published port {port.published_port}: must be from 1 to 65535, or 0 for a dynamic port"
         )
 
 
 def _check_port_extensions(port: Port) -> None:
-    """What swarmpy offers beyond Docker: a place of its own, and what the container sees of a client."""
+    """Validate swarmpy's port extensions: the bind address (HostIP) and the source mode (Source)."""
     if port.source not in {"", "preserve", "snat", "local"}:
-        raise InvalidArgument(f"invalid port source {port.source!r}: it is preserve, snat or local")
+        raise InvalidArgument(f"invalid port source {port.source!r}: must be preserve, snat or local")
     if port.source and port.publish_mode == "host":
-        raise InvalidArgument("a port published with mode=host keeps its client's address: leave source away")
+        raise InvalidArgument(
+            "a port published with mode=host always preserves the client address: omit source"
+        )
     if port.source in {"preserve", "local"} and port.protocol == "sctp":
         raise InvalidArgument(
-            f"source={port.source} is not possible for SCTP, whose programs choose the address that they "
-            "answer from: tasks see the entry node's address (source=snat); mode=host shows the client's"
+            f"source={port.source} is not supported for SCTP, because SCTP servers choose their own "
+            "reply address: use source=snat (tasks see the ingress node's address) or mode=host "
+            "(tasks see the client's)"
         )
     if port.host_ip and not addressing.is_interface(port.host_ip):
         try:
             address = ip_address(port.host_ip)
         except ValueError:
             raise InvalidArgument(
-                f"invalid host_ip {port.host_ip!r}: it is neither an IP address nor the name of a network "
-                "interface"
+                f"invalid host_ip {port.host_ip!r}: must be an IP address or a network interface name"
             ) from None
         if port.publish_mode != "host":
             _check_ingress_address(address)
@@ -424,7 +427,9 @@ def _check_ingress_address(address: IPv4Address | IPv6Address) -> None:
     if isinstance(address, IPv6Address):
         _check_ingress_ipv6_address(address)
     if address.is_unspecified or address.is_multicast or address == _BROADCAST:
-        raise InvalidArgument(f"host_ip {address} is no node's address: leave host_ip away to publish on all")
+        raise InvalidArgument(
+            f"host_ip {address} is not a valid node address: omit host_ip to publish on all addresses"
+        )
 
 
 def _check_ingress_ipv6_address(address: IPv6Address) -> None:
@@ -432,6 +437,6 @@ def _check_ingress_ipv6_address(address: IPv6Address) -> None:
         raise InvalidArgument(f"invalid host_ip {address}: write it as {address.ipv4_mapped}")
     if address.is_link_local or address.scope_id:
         raise InvalidArgument(
-            f"host_ip {address}: the routing mesh does not reach link-local addresses, which mean something "
-            "on one link only; use another address, or publish with mode=host"
+            f"host_ip {address}: the routing mesh does not support link-local addresses; use another "
+            "address, or publish with mode=host"
         )

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Allocation of subnets, VXLAN IDs, IP addresses and published ports."""

@@ -1,8 +1,7 @@
-"""Lacking: the tasks that wait for their addresses, in queues of those who are alike.
+"""FIFO queues of tasks waiting for addresses, grouped by identical requests.
 
-Where the first of a queue gets no address and knows why, the same is so of all behind it: thousands that wait
-for a full network cost a plan no more than one.
-What belongs here: keeping the queues. What does not: who gets which address (addresses.py).
+If the head of a queue gets no address and its error is unchanged, the same holds for the rest. Thousands of
+tasks waiting on a full network therefore cost no more to plan than one.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ from operator import attrgetter
 from swarmpy.model.objects import Task
 
 fifo_key: Callable[[Task], tuple[int, int, str]] = attrgetter("created_at", "slot", "id")
-"""First come, first served."""
+"""Sort key for first-come, first-served order."""
 
 
 def _group_key(task: Task) -> Hashable:
-    """What it asks for and what it was told. One that has some of its addresses is like no other."""
+    """Return the task's queue key: its request and status. A partly allocated task gets its own queue."""
     status = task.status
     return (
         task.id if task.networks else (task.template, task.endpoint, status.state, status.message, status.err)
@@ -25,7 +24,7 @@ def _group_key(task: Task) -> Hashable:
 
 
 class AddressQueue:
-    """Kept up to date by the tasks that changed."""
+    """Tasks waiting for addresses, maintained incrementally."""
 
     def __init__(self) -> None:
         self._queues: dict[Hashable, dict[str, Task]] = {}
@@ -35,14 +34,14 @@ class AddressQueue:
         return bool(self._queues)
 
     def add(self, task: Task) -> None:
-        """It begins to wait."""
+        """Enqueue a task."""
         queue = self._queues.setdefault(key := _group_key(task), {})
         if queue and fifo_key(task) < fifo_key(next(reversed(queue.values()))):
             self._unsorted.add(key)
         queue[task.id] = task
 
     def remove(self, task: Task) -> bool:
-        """It waits no more, or not as it was added. False: it was not here."""
+        """Dequeue a task, which must be passed as it was added. Return False if it was not queued."""
         queue = self._queues.get(key := _group_key(task))
         if queue is None or queue.pop(task.id, None) is None:
             return False
@@ -52,7 +51,7 @@ class AddressQueue:
         return True
 
     def queues(self) -> list[Iterator[Task]]:
-        """Each by `turn_of`; none is empty."""
+        """Return the non-empty queues, each ordered by `fifo_key`."""
         while self._unsorted:
             key = self._unsorted.pop()
             self._queues[key] = {task.id: task for task in sorted(self._queues[key].values(), key=fifo_key)}

@@ -1,11 +1,9 @@
-"""Addresses: for services virtual ones, one per network and IP version; one per network and version for tasks
-and guests; one in the ingress network for nodes.
+"""IP address allocation for services (VIPs), tasks, standalone containers and nodes.
 
-All is worked out from the world: an address is in use while a service, a node, a guest or a task that has not
-ended holds it, so nothing can leak. A task keeps its addresses for its life; one that was freed comes round
-again last. A network that is full is a sentence on the task that waits for it.
-What belongs here: who gets which address. What does not: subnets (plan/admission/network.py), arithmetic
-(pools.py), what nodes are told (plan/network/tables.py).
+Each gets one address per network and IP version; nodes only on the ingress network. Usage is derived from the
+cluster state, so addresses cannot leak: one is in use while a service, node, standalone container or
+non-terminal task holds it. A task's addresses never change, and a freed address is reused last. An exhausted
+network is reported in the status of the waiting task.
 """
 
 from __future__ import annotations
@@ -37,26 +35,29 @@ from swarmpy.state.snapshot import ClusterState
 
 MESSAGE_PENDING_ALLOCATION = "pending address allocation"
 YIELD_EVERY = 100
-"""Services or nodes that are looked at in one go."""
+"""Services or nodes processed between yields."""
 AllocationSteps = Generator[None, None, tuple[tuple[Change, ...], frozenset[str]]]
-"""In portions: changes, and the ids of those to look at again: they were changed, or no address was left."""
+"""Generator that returns the changes and the IDs to requeue (changed, or still without an address)."""
 IPV6_FEATURE = "ipv6"
-"""The feature of nodes that can have IPv6 addresses in networks."""
+"""Node feature that indicates IPv6 support on overlay networks."""
 
 
 class _NetworkAllocator:
-    """The addresses of one network within one plan."""
+    """Address allocator for one network, valid for one plan."""
 
     def __init__(self, state: ClusterState, network: Network) -> None:
         self.network = network
         self.used = used_addresses(state, network)
         self.subnets = list(network.subnets)
         self._exhausted: set[int] = set()
-        """IP versions of which no address is left: all of a subnet was looked through, which is not for each
-        of the thousands who may wait for one."""
+        """IP versions with no free address. Avoids a full subnet scan for each of thousands of waiting
+        tasks.
+        """
 
     def allocate(self, versions: frozenset[int] = frozenset({4, 6})) -> tuple[str, ...] | None:
-        """One address of each version that the network has (of those asked for); None where one is out."""
+        """Allocate one address for each of `versions` that the network has. Return None if any is
+        exhausted.
+        """
         addresses: list[str] = []
         subnets = list(self.subnets)
         for version in sorted(versions & {_ip_version(subnet) for subnet in subnets}):
@@ -70,7 +71,9 @@ class _NetworkAllocator:
         return tuple(addresses)
 
     def reserve(self, address: str) -> str:
-        """That very address, as CIDR. Raises Refusal with Docker's sentence."""
+        """Reserve a specific address and return it in CIDR form. Raises ClusterError with Docker's
+        message.
+        """
         requested = pools.canonical(addressing.strip_prefix(address))
         subnet = next(
             (
@@ -86,8 +89,8 @@ class _NetworkAllocator:
             )
         if not pools.is_allocatable(subnet, requested):
             raise InvalidArgument(
-                f"Invalid address {address}: network {self.network.name} keeps it for itself (as its "
-                "gateway, the first or last address of its subnet, or reserved with --aux-address)"
+                f"Invalid address {address}: it is reserved in network {self.network.name} (as the "
+                "gateway, the first or last address of the subnet, or with --aux-address)"
             )
         if requested in self.used:
             raise FailedPrecondition(f"Address already in use: {requested} in network {self.network.name}")
@@ -104,16 +107,16 @@ class _NetworkAllocator:
         return None
 
     def checkpoint(self) -> list[Subnet]:
-        """Where it stands, for `back`."""
+        """Return the allocation cursors, for `rollback`."""
         return list(self.subnets)
 
     def rollback(self, checkpoint: list[Subnet], addresses: tuple[str, ...]) -> None:
-        """Undo what was taken since the mark."""
+        """Restore `checkpoint` and release `addresses`."""
         self.subnets = checkpoint
         self.used.difference_update(addressing.strip_prefix(address) for address in addresses)
 
     def exhausted_message(self) -> str:
-        """The sentence for who waits."""
+        """Return the error message for an exhausted network."""
         size = sum(pools.capacity(subnet) for subnet in self.subnets if _ip_version(subnet) == 4)
         subnets = ", ".join(subnet.subnet for subnet in self.subnets)
         consumers = "tasks, or nodes that are gone," if self.network.view.ingress else "tasks"
@@ -124,7 +127,7 @@ class _NetworkAllocator:
 
 
 class _Ipam:
-    """All ledgers of one plan."""
+    """The per-network allocators of one plan."""
 
     def __init__(self, state: ClusterState) -> None:
         self.state = state
@@ -132,7 +135,7 @@ class _Ipam:
         self._allocators: dict[str, _NetworkAllocator] = {}
 
     def for_network(self, network_id: str) -> _NetworkAllocator | None:
-        """The network's ledger; None where there is no such network."""
+        """Return the network's allocator, or None if the network does not exist."""
         allocator = self._allocators.get(network_id)
         if allocator is None:
             network = self.state.networks.get(network_id)
@@ -142,23 +145,25 @@ class _Ipam:
         return allocator
 
     def cursor_changes(self) -> list[Change]:
-        """The networks whose cursor moved."""
+        """Return updates for the networks whose allocation cursor moved."""
         return [
-            Put(replace(one.network, subnets=tuple(one.subnets)), "addresses were given away")
+            Put(replace(one.network, subnets=tuple(one.subnets)), "allocation cursor advanced")
             for _, one in sorted(self._allocators.items())
             if tuple(one.subnets) != one.network.subnets
         ]
 
 
 def truncate_changes(changes: Sequence[Change], limit: int) -> tuple[Change, ...]:
-    """The first of the changes, and beside them all cursors, which are behind the others."""
+    """Keep the first `limit` changes, plus all cursor updates, which come last."""
     return (*changes[:limit], *(item for item in changes[limit:] if isinstance(_put_item(item), Network)))
 
 
 def order_cursors_first(changes: Iterable[Change]) -> tuple[Change, ...]:
-    """The changes, with each network's cursor before the first who has an address there. Of a large plan only
-    the first part is committed: without its cursor, an address that is freed would be another service's at
-    once, while clients still know it by the old one's name."""
+    """Move each network's cursor update before the first change that uses an address on that network.
+
+    Only a prefix of a large plan is committed. Without the cursor, a freed address could be reassigned to
+    another service immediately, while clients still have it cached under the old name.
+    """
     ordered: list[Change] = []
     cursors: dict[str, Change] = {}
     others: list[Change] = []
@@ -167,7 +172,7 @@ def order_cursors_first(changes: Iterable[Change]) -> tuple[Change, ...]:
         if not isinstance(item, Network):
             others.append(change)
         elif item.view.ingress:
-            ordered.append(change)  # first of all: nodes have addresses there, too
+            ordered.append(change)  # goes first: nodes also have ingress addresses
         else:
             cursors[item.id] = change
     for change in others:
@@ -189,7 +194,7 @@ def _ip_version(subnet: Subnet) -> int:
 
 
 def used_addresses(state: ClusterState, network: Network) -> set[str]:
-    """The addresses in use in a network, without prefix lengths."""
+    """Return the addresses in use on a network, without prefix lengths."""
     used = {
         addressing.strip_prefix(address)
         for task in (state.task_map_in(network.id) or {}).values()
@@ -219,14 +224,15 @@ def used_addresses(state: ClusterState, network: Network) -> set[str]:
 
 
 def may_have_vips(service: Service) -> bool:
-    """Whether the service has virtual addresses, or could get some where the networks are others."""
+    """Return whether the service has VIPs, or could get some if the networks change."""
     view = service.view
     return bool(service.vips or view.task_template.networks or view.ports)
 
 
 def allocate_vips(_now: int, state: ClusterState, service_ids: Iterable[str], limit: int) -> AllocationSteps:
-    """These services get the virtual addresses that they should have, until `most` of them were changed. A
-    network without room leaves a service without an address there."""
+    """Allocate missing VIPs and release unneeded ones, stopping after more than `limit` changes. A service
+    gets no VIP on an exhausted network.
+    """
     ipam = _Ipam(state)
     changes: list[Change] = []
     requeue: set[str] = set()
@@ -243,15 +249,16 @@ def allocate_vips(_now: int, state: ClusterState, service_ids: Iterable[str], li
         new_vips = tuple(vip for vip in vips if vip is not None)
         requeue.add(service_id)
         if new_vips != service.vips:
-            changes.append(Put(replace(service, vips=new_vips), "virtual addresses were allocated"))
+            changes.append(Put(replace(service, vips=new_vips), "VIPs allocated"))
             if len(changes) > limit:
                 break
     return (*changes, *ipam.cursor_changes()), frozenset(requeue)
 
 
 def _vip_keys(state: ClusterState, network_id: str) -> list[tuple[str, int]]:
-    """A virtual address for each IP version of a network. In the ingress network nobody asks for one: the
-    mesh goes by ports, so that Docker's one will do."""
+    """Return a (network ID, IP version) pair for each VIP needed. The ingress network gets only Docker's
+    single IPv4 VIP, because the routing mesh dispatches by port.
+    """
     network = state.networks.get(network_id)
     if network is None or network.view.ingress:
         return [(network_id, 4)]
@@ -272,12 +279,11 @@ def _allocate_vip(ipam: _Ipam, network_id: str, version: int) -> Vip | None:
 
 
 def allocate_tasks(now: int, state: ClusterState, address_queue: AddressQueue, limit: int) -> Plan:
-    """Tasks that wait for their addresses in networks get them, or the reason why they cannot: `most` of them
-    at most."""
+    """Allocate addresses to waiting tasks, or record why that failed, making at most `limit` task changes."""
     ipam = _Ipam(state)
     changes: list[Change] = []
     errors: dict[tuple[str, str], str] = {}
-    """Why tasks of a template and an endpoint wait: those behind them need not try."""
+    """Allocation errors by (template, endpoint), so that identical tasks skip the attempt."""
     heads = [(fifo_key(task := next(queue)), task, queue) for queue in address_queue.queues()]
     heapify(heads)
     while heads and len(changes) < limit:
@@ -289,17 +295,18 @@ def allocate_tasks(now: int, state: ClusterState, address_queue: AddressQueue, l
                 errors[group_key] = result
             task_changes = _mark_pending(now, task, result)
         else:
-            task_changes = [Put(replace(task, networks=tuple(result)), "addresses were allocated")]
+            task_changes = [Put(replace(task, networks=tuple(result)), "addresses allocated")]
         changes += task_changes
-        # Where nothing is new for this one, nothing is for the rest of its queue.
+        # If this task is unchanged, so is the rest of its queue.
         if task_changes and (next_task := next(queue, None)) is not None:
             heappush(heads, (fifo_key(next_task), next_task, queue))
     return Plan((*changes, *ipam.cursor_changes())) if changes else EMPTY_PLAN
 
 
 def _allocate_attachments(ipam: _Ipam, task: Task) -> list[Attachment] | str:
-    """All its attachments, or why it cannot have them: it must not use up addresses in one network while it
-    waits for another."""
+    """Return all of the task's attachments, or an error message. Allocation is all or nothing, so a task does
+    not hold addresses on one network while it waits for another.
+    """
     existing = {attachment.network_id: attachment for attachment in task.networks}
     result: list[Attachment] = []
     undo: list[tuple[_NetworkAllocator, list[Subnet], tuple[str, ...]]] = []
@@ -333,14 +340,15 @@ def _mark_pending(now: int, task: Task, err: str) -> list[Change]:
     return [Put(replace(task, status=pending, state_since=now if is_new else task.state_since), err)]
 
 
-# ---------------------------------------------------------------- guests
+# ---------------------------------------------------------------- standalone containers
 
 
 def allocate_standalone(
     state: ClusterState, requested: Iterable[Attachment]
 ) -> tuple[list[Attachment], list[Change]]:
-    """Those of a container that is no task, and what that changes of the networks. The addresses that are
-    asked for are given, or none. Raises Refusal."""
+    """Allocate a standalone container's attachments and return them with the cursor updates. Raises
+    ClusterError unless all requested addresses are available.
+    """
     ipam = _Ipam(state)
     result: list[Attachment] = []
     for item in requested:
@@ -361,10 +369,12 @@ def allocate_standalone(
 
 
 def allocate_nodes(_now: int, state: ClusterState, node_ids: Iterable[str], limit: int) -> AllocationSteps:
-    """These nodes have their own addresses in the ingress network, and none where there is no such network,
-    until `most` of them were changed. A node whose kernel has no IPv6 gets none of that kind: it takes part
-    with the other. The first is for who is READY: to join takes but a token, and makes a node each time. When
-    it has to give them back is up to plan/liveness."""
+    """Allocate or release the nodes' ingress addresses, stopping after more than `limit` changes.
+
+    A node without kernel IPv6 support gets only an IPv4 address. A node gets its first address only when
+    READY, because a token is enough to join and every join creates a node. `liveness` reclaims the addresses
+    of down nodes.
+    """
     ingress = state.ingress_network()
     ipam = _Ipam(state)
     changes: list[Change] = []
@@ -384,7 +394,7 @@ def allocate_nodes(_now: int, state: ClusterState, node_ids: Iterable[str], limi
         if not complete or addresses != node.ingress:
             requeue.add(node_id)
         if addresses != node.ingress:
-            reason = "it takes part in the routing mesh" if ingress else "the ingress network was removed"
+            reason = "ingress addresses allocated" if ingress else "ingress network removed"
             changes.append(Put(replace(node, ingress=addresses), reason))
             if len(changes) > limit:
                 break
@@ -392,13 +402,14 @@ def allocate_nodes(_now: int, state: ClusterState, node_ids: Iterable[str], limi
 
 
 def ingress_key(ingress: Network | None) -> object:
-    """What of the ingress network the addresses of nodes depend on: equal as long as it is so."""
+    """Return a value that changes whenever node addresses on the ingress network must be recomputed."""
     return ingress and (ingress.id, *(subnet.subnet for subnet in ingress.subnets))
 
 
 def _allocate_node(ipam: _Ipam, ingress: Network, node: Node) -> tuple[tuple[str, ...], bool]:
-    """What it has, and for each version that it lacks the next free address, as before where none is left;
-    and whether it has all that it should have."""
+    """Return the node's ingress addresses, allocating missing ones if possible, and whether it has them
+    all.
+    """
     supported = {4, 6} if IPV6_FEATURE in node.description.features else {4}
     wanted = supported & {_ip_version(subnet) for subnet in ingress.subnets}
     addresses = [
@@ -409,7 +420,7 @@ def _allocate_node(ipam: _Ipam, ingress: Network, node: Node) -> tuple[tuple[str
         allocator = ipam.for_network(ingress.id)
         allocated = allocator.allocate(frozenset({version})) if allocator else None
         if allocated is None and version == 4:
-            return (), False  # there is no taking part without
+            return (), False  # the routing mesh requires IPv4
         complete = complete and allocated is not None
         addresses += allocated or ()
     return tuple(sorted(addresses, key=pools.ip_version)), complete

@@ -1,8 +1,4 @@
-"""Attachments: which networks a service and its tasks ask for in their specs.
-
-What belongs here: reading specs against the networks that exist. What does not: addresses
-(plan/allocator/addresses.py).
-"""
+"""The networks that a service and its tasks are attached to, derived from their specs."""
 
 from __future__ import annotations
 
@@ -14,14 +10,14 @@ from swarmpy.model.specs import EndpointSpec, NetworkAttachment, endpoint_view, 
 from swarmpy.state.snapshot import ClusterState
 
 PREDEFINED = frozenset({"bridge", "host", "none"})
-"""Networks that every Engine has by itself: not the cluster's business."""
+"""Networks built into every Engine, which the cluster does not manage."""
 SERVICE_PREDEFINED = frozenset({"bridge", "host"})
-"""Those of them that a service can ask for."""
+"""The predefined networks that a service can use."""
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkSummary:
-    """What matters of the networks to who waits for a node: ids, that of the ingress network "" for none."""
+    """The network IDs that affect scheduling. `ingress` is "" if there is no ingress network."""
 
     ingress: str = ""
     encrypted: frozenset[str] = frozenset()
@@ -29,7 +25,7 @@ class NetworkSummary:
 
 
 def summarize_networks(state: ClusterState) -> NetworkSummary:
-    """The networks that exist."""
+    """Summarize the existing networks for the scheduler."""
     ingress = state.ingress_network()
     encrypted = frozenset(row.id for row in state.networks.rows.values() if row.view.encrypted)
     node_local = frozenset(row.id for row in state.networks.rows.values() if row.view.node_local)
@@ -37,18 +33,17 @@ def summarize_networks(state: ClusterState) -> NetworkSummary:
 
 
 def uses_ingress(endpoint: EndpointSpec) -> bool:
-    """Whether a port is published through the routing mesh."""
+    """Return whether any port is published through the routing mesh."""
     return any(port.publish_mode != "host" for port in endpoint.ports)
 
 
 def cluster_attachments(attachments: tuple[NetworkAttachment, ...]) -> list[NetworkAttachment]:
-    """The attachments that are the cluster's."""
+    """Return the attachments to cluster-managed networks."""
     return [attachment for attachment in attachments if attachment.target not in PREDEFINED]
 
 
 def vip_networks(service: Service, ingress: Network | None) -> list[str]:
-    """Ids of the networks in which the service has a virtual address, the ingress network last; none with
-    dnsrr."""
+    """Return the IDs of the networks on which the service needs a VIP, ingress last; none in dnsrr mode."""
     view = service.view
     endpoint = view.endpoint_spec or EndpointSpec()
     if endpoint.mode == "dnsrr":
@@ -60,7 +55,7 @@ def vip_networks(service: Service, ingress: Network | None) -> list[str]:
 
 
 def task_attachments(task: Task, ingress: Network | None) -> list[NetworkAttachment]:
-    """The networks in which the task has an address, the ingress network last."""
+    """Return the attachments for which the task needs an address, ingress last."""
     attachments = cluster_attachments(task.view.networks)
     if ingress is not None and uses_ingress(endpoint_view(task.endpoint)):
         attachments.append(NetworkAttachment(target=ingress.id))
@@ -68,7 +63,7 @@ def task_attachments(task: Task, ingress: Network | None) -> list[NetworkAttachm
 
 
 def is_allocated(task: Task, network_ids: tuple[str, ...]) -> bool:
-    """Whether the task is in all its networks (`targets`), so that a node may take it."""
+    """Return whether the task is attached to all of `network_ids` and can therefore be scheduled."""
     return (
         tuple(network.network_id for network in task.networks) == network_ids
         if task.networks
@@ -78,8 +73,9 @@ def is_allocated(task: Task, network_ids: tuple[str, ...]) -> bool:
 
 @lru_cache(maxsize=20_000)
 def task_network_ids(template: str, endpoint: str, ingress: str) -> tuple[str, ...]:
-    """Ids of the networks of `of_task`, by the texts that they depend on. `ingress`: the id of that network,
-    "" for none."""
+    """Return the network IDs of `task_attachments`, cached by spec text. `ingress` is that network's ID, or
+    "".
+    """
     network_ids = tuple(
         attachment.target for attachment in cluster_attachments(template_view(template).networks)
     )

@@ -1,8 +1,4 @@
-"""Address arithmetic: the next free subnet of a pool, the next free address of a subnet.
-
-Pure functions of texts and numbers. What does not belong here: who asks, and what is in use (addresses.py,
-plan/admission/network.py).
-"""
+"""Address arithmetic: finding free subnets in pools and free addresses in subnets."""
 
 from __future__ import annotations
 
@@ -18,13 +14,13 @@ from swarmpy.model.objects import Subnet
 
 MIN_VNI, MAX_VNI = 4096, 2**24 - 1
 MAX_ADDRESSES = (1 << 16) - 1
-"""Addresses of a subnet, or of the range in it, that are given away at most: an IPv6 subnet has more than
-anyone counts. How far a node's address is from the beginning of the ingress network's subnet is its number in
-the mesh, for which kernels have 16 bits."""
+"""Maximum addresses allocated from one subnet or IP range, which bounds scans of IPv6 subnets. A node's
+offset in the ingress subnet is its routing mesh number, for which the kernel has 16 bits.
+"""
 
 
 _RESERVED_RANGES = (
-    ("0.0.0.0/8", "addresses of this network"),
+    ("0.0.0.0/8", "'this network' addresses"),
     ("127.0.0.0/8", "loopback addresses"),
     ("169.254.0.0/16", "link-local addresses"),
     ("224.0.0.0/4", "multicast addresses"),
@@ -36,7 +32,7 @@ _RESERVED_RANGES = (
 
 
 def reserved_overlap(subnet: str) -> str:
-    """What of the subnet no task can have as its address, "" where all is fine."""
+    """Describe the reserved range that `subnet` overlaps, or return "" if there is none."""
     for text, description in _RESERVED_RANGES:
         if overlaps(subnet, text):
             return f"{description} ({text})"
@@ -44,7 +40,7 @@ def reserved_overlap(subnet: str) -> str:
 
 
 def next_subnet(pools: Iterable[str], size: int, taken: Collection[str]) -> str | None:
-    """The first subnet of that prefix length that overlaps none of those taken; None without one."""
+    """Return the first subnet of prefix length `size` that overlaps nothing in `taken`, or None."""
     ranges = [_bounds(parse(item)) for item in taken if parse(item).version == 4]
     for pool in pools:
         net = parse(pool)
@@ -56,7 +52,7 @@ def next_subnet(pools: Iterable[str], size: int, taken: Collection[str]) -> str 
             conflicts = [high for low, high in ranges if low <= start + step - 1 and high >= start]
             if not conflicts:
                 return f"{ip_address(start)}/{size}"
-            # Behind the last one in the way, aligned.
+            # Skip to the next aligned address after the last conflict.
             start = (max(conflicts) // step + 1) * step
     return None
 
@@ -66,21 +62,22 @@ def _bounds(net: AnyNetwork) -> tuple[int, int]:
 
 
 def ula_subnet(network_id: str) -> str:
-    """An IPv6 subnet of our own (RFC 4193) determined by the network's id."""
+    """Derive a unique local IPv6 subnet (RFC 4193) from the network ID."""
     number = int(ids.derive_id("subnet", network_id), 36) & ((1 << 56) - 1)
     return f"{ip_address((0xFD << 120) | (number << 64))}/64"
 
 
 def cluster_ula_subnet(cluster_id: str) -> str:
-    """The IPv6 subnet of the cluster's routing mesh: the first of a unique local prefix of its own, whose
-    global id is made as RFC 4193 (3.2.2) says, of the cluster's random id instead of a time and an EUI-64."""
+    """Return the routing mesh's IPv6 subnet: the first /64 of the cluster's unique local prefix. The global
+    ID follows RFC 4193 section 3.2.2, hashing the random cluster ID instead of a timestamp and EUI-64.
+    """
     digest = hashlib.sha1(cluster_id.encode(), usedforsecurity=False).digest()
     number = (0xFD << 120) | (int.from_bytes(digest[-5:]) << 80)
     return f"{ip_address(number)}/64"
 
 
 def next_vni(taken: Collection[int]) -> int | None:
-    """The first free VXLAN id; None where all are taken."""
+    """Return the lowest free VXLAN ID, or None if all are taken."""
     number = MIN_VNI
     while number in taken:
         number += 1
@@ -88,13 +85,13 @@ def next_vni(taken: Collection[int]) -> int | None:
 
 
 def first_address(subnet: str) -> str:
-    """The usual gateway."""
+    """Return the subnet's first host address, the default gateway."""
     net = parse(subnet)
     return str(net.network_address + 1)
 
 
 def capacity(subnet: Subnet) -> int:
-    """How many addresses can be given away."""
+    """Return the number of allocatable addresses."""
     first, last = _offset_range(subnet)
     excluded = {strip_prefix(item) for item in (subnet.gateway, *subnet.reserved)}
     base = int(parse(subnet.subnet).network_address)
@@ -103,8 +100,9 @@ def capacity(subnet: Subnet) -> int:
 
 
 def next_address(subnet: Subnet, used: Collection[str]) -> tuple[str, Subnet] | None:
-    """The next free address as CIDR, after the one given away last, and the subnet that remembers it; None
-    where all are used. `used`: addresses without prefix length."""
+    """Return the next free address after the cursor (in CIDR form) and the subnet with its cursor advanced,
+    or None if the subnet is exhausted. `used` has no prefix lengths.
+    """
     net = parse(subnet.subnet)
     excluded = {strip_prefix(item) for item in (subnet.gateway, *subnet.reserved)}
     base = int(net.network_address)
@@ -116,7 +114,7 @@ def next_address(subnet: Subnet, used: Collection[str]) -> tuple[str, Subnet] | 
 
 
 def is_allocatable(subnet: Subnet, address: str) -> bool:
-    """Whether an address of the subnet may be somebody's: not the network's own ones nor a reserved one."""
+    """Return whether `address` is assignable: not the network, broadcast, gateway or a reserved address."""
     low, high = _bounds(parse(subnet.subnet))
     excluded = {strip_prefix(item) for item in (subnet.gateway, *subnet.reserved)}
     number = int(ip_address(address))
@@ -125,7 +123,7 @@ def is_allocatable(subnet: Subnet, address: str) -> bool:
 
 
 def canonical(address: str) -> str:
-    """The address in its usual spelling, "" where it is none."""
+    """Return the address in canonical form, or "" if it is invalid."""
     try:
         return str(ip_address(address))
     except ValueError:
@@ -133,19 +131,19 @@ def canonical(address: str) -> str:
 
 
 def ip_version(cidr: str) -> int:
-    """4 or 6."""
+    """Return the IP version of an address or subnet: 4 or 6."""
     return 6 if ":" in cidr else 4
 
 
 def _offsets_after(first: int, last: int, cursor: int) -> Iterator[int]:
-    """All offsets once, beginning behind the cursor."""
+    """Yield every offset once, starting after `cursor` and wrapping around."""
     start = cursor + 1 if first <= cursor < last else first
     yield from range(start, last + 1)
     yield from range(first, start)
 
 
 def _offset_range(subnet: Subnet) -> tuple[int, int]:
-    """First and last offset that may be given away: neither the network's nor the broadcast address."""
+    """Return the first and last allocatable offsets, excluding the network and broadcast addresses."""
     net = parse(subnet.subnet)
     low, high = _bounds(net)
     first, last = 1, high - low - (1 if net.version == 4 else 0)
@@ -156,5 +154,5 @@ def _offset_range(subnet: Subnet) -> tuple[int, int]:
 
 
 def fits_ingress(subnet: Subnet) -> bool:
-    """Whether each address that may be given away is near enough to the beginning to be a node's number."""
+    """Return whether every allocatable offset is small enough to be a routing mesh node number."""
     return _offset_range(subnet)[1] <= MAX_ADDRESSES

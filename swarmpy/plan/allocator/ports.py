@@ -1,8 +1,4 @@
-"""Published ports: one port space per protocol for the routing mesh, and the ports that it chooses itself.
-
-What belongs here: which port a service gets, and why it cannot have one. What does not: form
-(plan/admission/validate.py).
-"""
+"""Published port allocation. The routing mesh has one cluster-wide port space per protocol."""
 
 from __future__ import annotations
 
@@ -18,16 +14,18 @@ from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.state.snapshot import ClusterState
 
 DYNAMIC_PORT_START, DYNAMIC_PORT_END = 30000, 32767
-"""The ports that are given where none is asked for, as in Swarm."""
+"""The range for dynamically assigned ports, as in Swarm."""
 
 
 def resolve(
     state: ClusterState, service_id: str, requested: tuple[Port, ...], previous: tuple[AllocatedPort, ...]
 ) -> tuple[AllocatedPort, ...]:
-    """The service's ports with those left open chosen: what it had `before` is kept. Host-mode ports that are
-    left open stay 0: the node's Engine chooses. Raises InvalidArgument where a port is another's,
-    FailedPrecondition where none is left."""
-    if not requested:  # as most: a thousand services that are made at once need not look at each other
+    """Return the service's ports with dynamic ones assigned, reusing the numbers in `previous`.
+
+    Dynamic host-mode ports stay 0 and are chosen by the Engine. Raises InvalidArgument if a port is in use,
+    and FailedPrecondition if the dynamic range is exhausted.
+    """
+    if not requested:  # common case: avoids a quadratic scan when many services are created at once
         return ()
     taken = {
         (port.protocol, port.published_port): (port.publish_mode, other)
@@ -44,18 +42,24 @@ def resolve(
         if port.publish_mode != "host":
             _check_not_reserved(port, cluster_ports)
     assigned = {(port.protocol, port.published_port) for port in normalized if port.published_port}
-    # All that is kept first: a new port must not take the number of one that was there before.
+    # Reuse previous numbers first, so that a new port cannot take the number of an existing one.
     retained = [
         _assign_port(port, assigned, lambda port: _previous_port(port, previous, assigned))
         for port in normalized
     ]
-    chosen = (_assign_port(port, assigned, lambda port: _next_free_port(port.protocol, assigned | taken.keys() | cluster_ports.keys()))
-              for port in retained)  # fmt: skip
+    chosen = (
+        _assign_port(
+            port,
+            assigned,
+            lambda port: _next_free_port(port.protocol, assigned | taken.keys() | cluster_ports.keys()),
+        )
+        for port in retained
+    )
     return tuple(AllocatedPort(**asdict(port)) for port in chosen)
 
 
 def ingress_ports(state: ClusterState) -> dict[tuple[str, int], Service]:
-    """The services that have a port published on every node, by protocol and port."""
+    """Map each (protocol, port) published through the routing mesh to its service."""
     return {
         (port.protocol, port.published_port): service
         for service in state.services
@@ -64,26 +68,29 @@ def ingress_ports(state: ClusterState) -> dict[tuple[str, int], Service]:
 
 
 def reserved_ports(state: ClusterState) -> dict[tuple[str, int], str]:
-    """What the nodes themselves listen on, by protocol and port, and what for. The mesh takes a port on every
-    node before any program there sees it: one of these would cut the nodes off, from the news that it was
-    withdrawn as well. (A node spares what it listens on itself, see plan/agent/network/reconcile: the port would be no
-    service's there.)"""
-    ports = {("udp", PROBE_PORT): "the nodes' questions to each other"}
+    """Map each (protocol, port) that the cluster itself uses to its purpose.
+
+    The routing mesh intercepts a port on every node before any local listener. Publishing one of these would
+    isolate the nodes, even from the update that unpublishes it. (Agents also exclude their own ports from the
+    mesh, so the service would be unreachable there.)
+    """
+    ports = {("udp", PROBE_PORT): "node probes"}
     if state.cluster is not None:
-        ports["udp", state.cluster.data_path_port] = "the overlay networks"
-        ports["udp", encrypted_port(state.cluster.data_path_port)] = "the encrypted networks"
+        ports["udp", state.cluster.data_path_port] = "overlay networks"
+        ports["udp", encrypted_port(state.cluster.data_path_port)] = "encrypted networks"
     for node in state.nodes:
         number = node.manager_address.rpartition(":")[2]
         if number.isdigit():
-            ports["tcp", int(number)] = "the managers"
+            ports["tcp", int(number)] = "managers"
         if node.listen_port and node.view.role == "manager":
-            ports["tcp", node.listen_port] = "the managers"
+            ports["tcp", node.listen_port] = "managers"
     return ports
 
 
 def shadowed_ports(state: ClusterState) -> tuple[tuple[Service, Port, str], ...]:
-    """Published ports that the mesh leaves to the nodes, each with its user: admission refuses them, but a
-    service may have been there before the user was."""
+    """Return published ports that collide with reserved ones, as (service, port, purpose). Admission rejects
+    these, but a port can become reserved after it was published.
+    """
     cluster_ports = reserved_ports(state)
     return tuple(
         (service, port, cluster_ports[port.protocol, port.published_port])
@@ -97,13 +104,13 @@ def _check_not_reserved(port: Port, cluster_ports: dict[tuple[str, int], str]) -
     owner = cluster_ports.get((port.protocol, port.published_port))
     if owner is not None:
         raise InvalidArgument(
-            f"port '{port.published_port}/{port.protocol}' cannot be published through the routing mesh: "
-            f"{owner} of this cluster use it on the nodes; choose another port, or publish with mode=host"
+            f"port '{port.published_port}/{port.protocol}' cannot be published through the routing "
+            f"mesh: it is reserved for {owner}; choose another port, or publish with mode=host"
         )
 
 
 def _assign_port(port: Port, assigned: set[tuple[str, int]], choose: Callable[[Port], int]) -> Port:
-    """The port with the number chosen for it, 0 for none yet, which then counts among its service's `own`."""
+    """Fill in a dynamic ingress port using `choose` (0 leaves it unset), and record it in `assigned`."""
     if port.published_port or port.publish_mode == "host":
         return port
     number = choose(port)
@@ -115,7 +122,7 @@ def _assign_port(port: Port, assigned: set[tuple[str, int]], choose: Callable[[P
 def _check_conflict(port: Port, taken: dict[tuple[str, int], tuple[str, Service]]) -> None:
     mode, other = taken.get((port.protocol, port.published_port), ("", None))
     if other is None or (mode == "host" and port.publish_mode == "host"):
-        return  # host-mode ports are the nodes' business: different nodes may publish the same one
+        return  # host-mode ports are per node, so services on different nodes can share one
     kind = "a host-published port" if mode == "host" else "an ingress port"
     raise InvalidArgument(
         f"port '{port.published_port}' is already in use by service '{other.name}' ({other.id}) as {kind}"
@@ -137,5 +144,6 @@ def _next_free_port(protocol: str, taken: set[tuple[str, int]]) -> int:
         if (protocol, number) not in taken:
             return number
     raise FailedPrecondition(
-        f"all {protocol} ports from {DYNAMIC_PORT_START} to {DYNAMIC_PORT_END} are published already: name a port, or remove services"
+        f"all {protocol} ports from {DYNAMIC_PORT_START} to {DYNAMIC_PORT_END} are already published: "
+        "specify a port, or remove services"
     )

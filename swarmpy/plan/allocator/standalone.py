@@ -1,8 +1,4 @@
-"""Guests: containers that are no tasks and have places in attachable networks.
-
-Their nodes tell when they come and go (plan/admission/standalone.py). What belongs here: those whose node cannot
-tell any more. What does not: addresses (addresses.py), what the node itself finds (plan/agent/network/attachments.py).
-"""
+"""Cleanup of standalone containers whose node can no longer report that they detached."""
 
 from __future__ import annotations
 
@@ -14,14 +10,15 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """Guests of removed and of long lost nodes give up their places. A node that was lost and comes back asks
-    for those of its containers that still are there."""
+    """Delete the attachments of containers on nodes that were removed or have been down for ORPHAN_TIMEOUT. A
+    node that returns reattaches the containers that still exist.
+    """
     changes: list[Change] = []
     wake_times: list[int] = []
     for standalone in state.standalone_containers:
         node = state.nodes.get(standalone.node_id)
         if node is None:
-            changes.append(Delete("guest", standalone.id, "its node was removed from the cluster"))
+            changes.append(Delete("guest", standalone.id, "node was removed from the cluster"))
         elif node.status.state is NodeState.DOWN:
             expires_at = node.status.since + ORPHAN_TIMEOUT
             if now >= expires_at:

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Leader-side network planning: network tables, connection draining, key rotation and diagnostics."""

@@ -1,7 +1,6 @@
-"""The doctor's judgement: what the nodes report of a network, against what the leader's tables say.
+"""Analysis for `net doctor`: compares node reports with the leader's network tables.
 
-What belongs here: whom a node tries to reach through a network, and the findings, as sentences that say node,
-network, what, and what would help. What does not: asking the nodes (manager/diagnostics), looking (agent/network/diagnostics).
+Selects the overlay probe targets and produces findings, each with a node, network, problem and hint.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from swarmpy.state.snapshot import ClusterState
 PROBLEM, NOTE, REPAIRED = "problem", "note", "mended"
 
 RESTART_HINT = (
-    "the agent mends this by itself; if it stays, restart the daemon on that node and look at its log"
+    "the agent repairs this automatically; if it persists, restart the daemon on that node and check its log"
 )
 
 
 def probe_targets(table: NetworkTable, node_id: str) -> tuple[L2Endpoint | None, dict[str, L2Endpoint]]:
-    """In whose name the node tries the network, and one station on each other node, by node id."""
+    """Return the node's own probe source endpoint and one target on each other node, by node ID."""
     result = _probe_targets(table)
     return result.pop(node_id, None), result
 
 
 def _probe_targets(table: NetworkTable) -> dict[str, L2Endpoint]:
-    """Who surely answers, by node id. IPv4 only: every network has it."""
+    """Return one endpoint per node that is certain to answer. Uses IPv4, which every network has."""
     if table.ingress:
         return {
             node.id: L2Endpoint(node.mac, _first_ipv4(node.addresses))
@@ -54,8 +53,9 @@ def _first_ipv4(addresses: Iterable[str]) -> str:
 
 @dataclass(frozen=True)
 class DiagnosticInput:
-    """All that the doctor knows. `before` and `after`: the world when he asked and when all had answered;
-    `asked`: ids of the networks; `reports` by node id; `silent`: nodes that were asked and did not answer."""
+    """Input to `diagnose`. `before` and `after` are the cluster state at the start and end of the query.
+    `reports` is keyed by node ID; `unresponsive` lists the queried nodes that did not answer.
+    """
 
     before: ClusterState
     after: ClusterState
@@ -65,7 +65,7 @@ class DiagnosticInput:
 
     @cached_property
     def leader_tables(self) -> dict[str, list[NetworkTable]]:
-        """By network id: before and after, as far as the network was there."""
+        """The leader's tables by network ID, from `before` and `after` where the network exists."""
         states = (self.before, self.after)
         return {
             key: [tables.build_table(state, state.networks[key]) for state in states if key in state.networks]
@@ -74,14 +74,14 @@ class DiagnosticInput:
 
 
 def nodes_to_query(state: ClusterState, networks: Collection[str], *, all_nodes: bool) -> tuple[str, ...]:
-    """The nodes to ask: those that carry one of the networks, or all."""
+    """Return the IDs of the nodes on any of `networks`, or of all nodes."""
     return tuple(
         node.id for node in state.nodes if all_nodes or tables.node_networks(state, node.id) & set(networks)
     )
 
 
 def diagnose(data: DiagnosticInput) -> tuple[Finding, ...]:
-    """What there is to say, problems first."""
+    """Run all checks and return the findings, problems first."""
     checks = (
         _check_unresponsive,
         _check_stale_tables,
@@ -97,7 +97,7 @@ def diagnose(data: DiagnosticInput) -> tuple[Finding, ...]:
 
 
 class _DisplayNames:
-    """Ids and addresses as people know them."""
+    """Maps IDs and addresses to display names."""
 
     def __init__(self, state: ClusterState) -> None:
         self._state = state
@@ -126,37 +126,39 @@ def _check_unresponsive(data: DiagnosticInput) -> Iterable[Finding]:
         also_lost_by = sorted(
             names.node(key) for key, one in data.reports.items() if address in one.unreachable
         )
-        detail = f"; nor do {', '.join(also_lost_by)} hear it" if also_lost_by else ""
+        detail = f"; also unreachable from {', '.join(also_lost_by)}" if also_lost_by else ""
         down = node.status.state is NodeState.DOWN
         if node.status.message == MESSAGE_LEFT:
-            yield Finding(NOTE, names.node(node_id), "", "it left the cluster",
-                          f"forget it: swarmpy node rm {names.node(node_id)}")  # fmt: skip
+            yield Finding(NOTE, names.node(node_id), "", "the node left the cluster",
+                          f"remove it: swarmpy node rm {names.node(node_id)}")  # fmt: skip
             continue
         yield Finding(
             NOTE if down else PROBLEM, names.node(node_id), "",
-            f"it did not answer (the leader knows it as {node.status.state.api_name}){detail}",
-            "see that the machine runs, that its swarmpy daemon does, and that it reaches the managers at "
-            "TCP port 2377",
+            "the node did not respond (its state on the leader is "
+            f"{node.status.state.api_name}){detail}",
+            "check that the host and its swarmpy daemon are running, and that it can reach the "
+            "managers on TCP port 2377",
         )  # fmt: skip
 
 
 def _check_unprobed(data: DiagnosticInput) -> Iterable[Finding]:
-    """Nodes that share a network with others and have no station on it: that no trial failed says nothing."""
+    """Report nodes that share a network but have no probe endpoint on it, so their paths are untested."""
     names = _DisplayNames(data.after)
     for network_id in data.network_ids:
         members = {key for key, report in data.reports.items() if network_id in report.digests}
         for table in data.leader_tables[network_id] if len(members) > 1 else ():
             for node_id in members - _probe_targets(table).keys():
-                missing = "an address" if table.ingress else "a task that gets traffic"
+                missing = "address" if table.ingress else "serving task"
                 yield Finding(
                     NOTE, names.node(node_id), table.name,
-                    f"the ways to and from it through the network were not tried: it lacks {missing} there",
-                    "ask again when it has one",
+                    f"overlay paths to and from this node were not probed: it has no {missing} on the "
+                    "network",
+                    "run the check again when it has one",
                 )  # fmt: skip
 
 
 def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
-    """Nodes whose tables are not the leader's."""
+    """Report nodes whose network tables differ from the leader's."""
     names, states = _DisplayNames(data.after), (data.before, data.after)
     node_networks = {
         node_id: [tables.node_networks(state, node_id) for state in states] for node_id in data.reports
@@ -170,16 +172,16 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
                 continue
             changing = len(set(digests)) != 1 or expected[0] != expected[1]
             detail = (
-                f"its table is {held_digest}, the leader's {digests[-1]}"
+                f"its network table is {held_digest}, but the leader's is {digests[-1]}"
                 if held_digest
-                else "it has no table of it"
+                else "the network table is missing"
             )
             if not digests:
-                detail = "it still has a table of it, though the network is gone"
+                detail = "it still has a table for the removed network"
             yield Finding(
                 NOTE if changing else PROBLEM, names.node(node_id), names.network(network_id),
-                f"{detail}; the network was changing just now" if changing else detail,
-                "ask again" if changing else RESTART_HINT,
+                f"{detail}; the network changed during the check" if changing else detail,
+                "run the check again" if changing else RESTART_HINT,
             )  # fmt: skip
 
 
@@ -195,50 +197,50 @@ def _check_reported(data: DiagnosticInput) -> Iterable[Finding]:
         for repair in report.repairs:
             key = (repair.network_id, repair.what)
             if key not in seen and (not repair.network_id or repair.network_id in data.network_ids):
-                seen.add(key)  # newest first: how often it was mended before is in the node's log
+                seen.add(key)  # keep only the newest; earlier repairs are in the node's log
                 network = names.network(repair.network_id) if repair.network_id else ""
                 yield Finding(
-                    REPAIRED, node, network, f"{repair.what}; mended {repair.ago:.0f} s ago",
-                    "find out what changes it: another program that writes nft rules or links?",
+                    REPAIRED, node, network, f"{repair.what}; repaired {repair.ago:.0f} s ago",
+                    "check whether another program modifies nftables rules or links",
                 )  # fmt: skip
         for address in set(report.unreachable) - _down_vteps(data):
             yield Finding(
                 PROBLEM, node, "",
-                f"it does not hear {names.peer(address)} any more: tasks there get no traffic from here",
-                f"see that both machines run, and that UDP port {PORT} passes between them",
+                f"{names.peer(address)} is unreachable: its tasks receive no traffic from this node",
+                f"check that both hosts are running and that UDP port {PORT} is open between them",
             )  # fmt: skip
 
 
 def _down_vteps(data: DiagnosticInput) -> set[str]:
-    """Addresses of nodes that are down: everybody knows, and they are told of once."""
+    """Return the VTEP addresses of down nodes, which are reported once rather than by every peer."""
     return {node.vtep for node in data.after.nodes if node.status.state is NodeState.DOWN}
 
 
 def _check_shadowed_ports(data: DiagnosticInput) -> Iterable[Finding]:
-    """Published ports that are not published where a node needs them itself."""
+    """Report published ports that collide with ports that the cluster itself uses."""
     ingress = data.after.ingress_network()
     if ingress is None or ingress.id not in data.network_ids:
         return
     for service, port, owner in published.shadowed_ports(data.after):
         yield Finding(
             PROBLEM, "all nodes", ingress.name,
-            f"port {port.published_port}/{port.protocol} of service {service.name} is published on no "
-            f"node where {owner} of this cluster use it",
-            "publish the service at another port",
+            f"port {port.published_port}/{port.protocol} of service {service.name} is not published on "
+            f"nodes that use it for {owner}",
+            "publish the service on another port",
         )  # fmt: skip
 
 
 def _check_link_mtu(data: DiagnosticInput) -> Iterable[Finding]:
-    """Nodes whose links are narrower than networks take into account."""
+    """Report nodes whose link MTU is too small to be used for the overlay MTU."""
     for node_id in data.reports:
         node = data.after.nodes.get(node_id)
         if node is not None and 0 < node.description.mtu < tables.MIN_IPV6_MTU:
             yield Finding(
                 PROBLEM, node.hostname, "",
-                f"it says that its link takes packets of {node.description.mtu} bytes at most: no network "
-                "goes by that",
-                f"raise the link's MTU to {tables.MIN_IPV6_MTU} or more, or make networks with a smaller "
-                "com.docker.network.driver.mtu",
+                f"the node reports a link MTU of {node.description.mtu} bytes, which is too small and "
+                "is ignored for overlay networks",
+                f"raise the link MTU to {tables.MIN_IPV6_MTU} or more, or create networks with a "
+                "smaller com.docker.network.driver.mtu",
             )  # fmt: skip
 
 
@@ -257,18 +259,18 @@ def _check_reachability(data: DiagnosticInput) -> Iterable[Finding]:
                 )
     port = data.after.cluster.data_path_port if data.after.cluster else 4789
     ports = f"UDP port {port} (VXLAN) and, for encrypted networks, ESP (IP protocol 50)"
-    firewall_hint = f"let {ports} pass between the nodes, both ways: look at the firewalls"
+    firewall_hint = f"allow {ports} between the nodes in both directions: check the firewalls"
     yield from _overlay_findings(data, names, failed_paths, firewall_hint)
 
 
 def _underlay_finding(node: str, peer: str, path: UnderlayPath) -> Finding:
     if path.small:
         return Finding(PROBLEM, node, "", f"to {peer}: {mtu_error_message(path.peer, path.size)}",
-                       "raise the MTU of what lies between")  # fmt: skip
+                       "raise the MTU of the path between the nodes")  # fmt: skip
     return Finding(
-        PROBLEM, node, "", f"{peer} ({path.peer}) does not answer its probes",
-        f"let UDP port {PORT} pass between the nodes, both ways: without it a machine that dies stays in "
-        "traffic until the leader misses it",
+        PROBLEM, node, "", f"{peer} ({path.peer}) does not answer probes",
+        f"allow UDP port {PORT} between the nodes in both directions: otherwise a failed node keeps "
+        "receiving traffic until the leader detects the failure",
     )  # fmt: skip
 
 
@@ -278,7 +280,7 @@ def _overlay_findings(
     failed_paths: Mapping[tuple[str, str, bool], set[str]],
     firewall_hint: str,
 ) -> Iterable[Finding]:
-    """One finding for each way that fails; a node that is in the middle of all of them is named alone."""
+    """Report each failed path. A node that cannot reach any other gets a single finding."""
     broken_pairs = {frozenset((one, other)) for one, other, small in failed_paths if not small}
     isolated: set[str] = set()
     for node_id in sorted(data.reports):
@@ -287,7 +289,7 @@ def _overlay_findings(
             isolated.add(node_id)
     if len(isolated) > 1 and len(isolated) == len(data.reports):
         yield Finding(PROBLEM, "all nodes", _join_names(*failed_paths.values()),
-                      "no node reaches another one through the network", firewall_hint)  # fmt: skip
+                      "no node can reach any other node over the network", firewall_hint)  # fmt: skip
         return
     for node_id in sorted(isolated):
         affected = [
@@ -297,19 +299,19 @@ def _overlay_findings(
         ]
         yield Finding(
             PROBLEM, names.node(node_id), _join_names(*affected),
-            "nothing passes between it and any other node through the network", firewall_hint,
+            "no traffic passes between this node and any other node over the network", firewall_hint,
         )  # fmt: skip
     for (node_id, other, small), networks in sorted(failed_paths.items(), key=lambda item: item[0]):
         if small:
             yield Finding(
                 PROBLEM, names.node(node_id), _join_names(networks),
-                f"its large packets do not reach {names.node(other)}, small ones do",
-                "raise the MTU of what lies between, or make the network with a smaller "
+                f"large packets do not reach {names.node(other)}, but small ones do",
+                "raise the MTU of the path between the nodes, or create the network with a smaller "
                 "com.docker.network.driver.mtu",
             )  # fmt: skip
         elif not isolated & {node_id, other}:
             yield Finding(PROBLEM, names.node(node_id), _join_names(networks),
-                          f"it does not reach {names.node(other)} through the network", firewall_hint)  # fmt: skip
+                          f"cannot reach {names.node(other)} over the network", firewall_hint)  # fmt: skip
 
 
 def _join_names(*names: set[str]) -> str:

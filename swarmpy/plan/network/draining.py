@@ -1,9 +1,8 @@
-"""Leaving traffic: how long a task that is to stop goes on running, so that no request meets its end.
+"""Connection draining: how long a task keeps running after it is removed from load balancing.
 
-A task that is no longer wanted is out of all tables at once. Its node is told to stop it only when every
-node that may still send it requests has said that its balancers know, or when that takes too long; then the
-drain delay passes, in which requests that were under way come to their end.
-What belongs here: the decision. What does not: who has said so (manager/dispatcher/draining.py).
+A task that is to be shut down is taken out of load balancing immediately. Its node is instructed to stop it
+only after every node that may send it traffic has acknowledged the new table, or ACK_TIMEOUT has passed, and
+after a further drain delay in which in-flight requests can complete.
 """
 
 from __future__ import annotations
@@ -15,34 +14,36 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 
 ACK_TIMEOUT = 10.0
-"""Seconds for which nodes that do not answer are waited for. Slow ones took up to three seconds."""
+"""Seconds to wait for acknowledgements. Slow nodes have been measured at up to 3 s."""
 DOWN_NODE_GRACE = 15.0
-"""Seconds for which a node that is down is taken to come back: of one whose daemon alone is away, and slow to
-start, the kernel goes on balancing."""
+"""Seconds for which a down node is still waited for: if only its daemon is restarting, its kernel keeps load
+balancing.
+"""
 DEFAULT_DRAIN_DELAY = 1.0
-"""Seconds between the last answer and the stop signal, where the service does not say."""
+"""Default seconds between the last acknowledgement and the stop signal."""
 CLOCK_TOLERANCE = 0.001
-"""Seconds that are not waited for any more: timers and clocks do not agree to the last digit."""
+"""Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 MAX_DRAIN_DELAY = 3600.0
 DRAIN_LABEL = "io.swarmpy.drain-delay"
-"""Service label: seconds between leaving traffic and the stop signal."""
+"""Service label: seconds between removal from load balancing and the stop signal."""
 
 
 @dataclass(frozen=True, slots=True)
 class DrainingTask:
-    """A task on its way out. Times in seconds of the leader's monotonic clock; `answered` is when the last
-    node had answered, None while one has not."""
+    """A task being drained. Times are seconds on the leader's monotonic clock; `acked_at` is None until all
+    nodes have acknowledged.
+    """
 
     task_id: str
     version: int
-    """The world's version since which it is not in traffic."""
+    """The cluster state version that removed the task from load balancing."""
     since: float
     delay: float
     acked_at: float | None = None
 
 
 def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
-    """Whether the task is in traffic as its node was last told, and is not to be any more."""
+    """Return whether a running task on a network must stop, and its node has not yet been sent that state."""
     return (
         bool(task.networks)
         and task.desired > TaskState.RUNNING
@@ -53,13 +54,15 @@ def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
 
 
 def drain_delay(labels: dict[str, str]) -> float:
-    """The drain delay that the service's labels ask for, in seconds; what cannot be read is the default."""
+    """Return the drain delay in seconds from the service labels, or the default if it is missing or
+    invalid.
+    """
     seconds = parse_drain_delay(labels.get(DRAIN_LABEL, ""))
     return DEFAULT_DRAIN_DELAY if seconds is None else seconds
 
 
 def parse_drain_delay(text: str) -> float | None:
-    """A drain delay as it is written; None for what is none."""
+    """Parse a drain delay in seconds. Return None if it is invalid or out of range."""
     try:
         seconds = float(text)
     except ValueError:
@@ -68,8 +71,9 @@ def parse_drain_delay(text: str) -> float | None:
 
 
 def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str]) -> float:
-    """Seconds for which the task is to go on; 0: it may be told to stop. `silent`: nodes on its networks
-    that have not said that it is out of their balancers."""
+    """Return the seconds until the task may be stopped. `unacked` lists the nodes on its networks that have
+    not acknowledged its removal from load balancing.
+    """
     if draining.acked_at is not None:
         remaining = draining.acked_at + draining.delay - now
         return remaining if remaining > CLOCK_TOLERANCE else 0.0

@@ -1,17 +1,12 @@
-"""Keys of encrypted networks: a ring of three secrets, turned every twelve hours.
+"""Rotation of the IPsec master keys for encrypted networks, every 12 hours.
 
-The ring holds the secret that was used before, the one that is sent with, and the one that comes next. A turn
-moves each by one place, so that a node that has heard of it and one that has not can always read each other:
-what either sends with is in both rings. That holds for nodes that are one turn apart: a node that no manager
-has reached for more than a turn is out of touch with encrypted networks until one does.
+The key ring holds three keys: previous, current (used for sending) and next. Nodes one rotation apart can
+decrypt each other's traffic, because each one's sending key is in both rings. A node that has missed more
+than one rotation is cut off from encrypted networks until it reaches a manager.
 
-Planners may not draw. Secrets come from a seed that was drawn when the cluster began, which each turn
-replaces by a digest of itself: who sees the ring, or the state as it is now, cannot work out the secrets
-before it. (It is worth what the state is worth: who reads that knows all later ones, and the cluster's CA
-besides.)
-
-What belongs here: when the ring turns and what it holds. What does not: who is told (tables.py), the keys of
-pairs of nodes (adapters/linux/ipsec).
+Planners must be deterministic, so keys derive from a random seed generated at cluster creation. Each rotation
+replaces the seed with a digest of itself, so neither the ring nor the current state reveals earlier keys. The
+state does reveal all future keys, but it also contains the cluster CA.
 """
 
 from __future__ import annotations
@@ -31,7 +26,7 @@ KEY_RING_SIZE = 3
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """Make the ring when the first encrypted network comes, turn it when it is due."""
+    """Create the key ring once an encrypted network exists, and rotate it when due."""
     cluster = state.cluster
     if cluster is None or not cluster.network_keys.seed:
         return Plan()
@@ -42,12 +37,12 @@ def plan(now: int, state: ClusterState) -> Plan:
     if ring.keys and now < due:
         return Plan(wake_at=due)
     rotated = rotate(ring, now)
-    cause = "the keys of encrypted networks were rotated" if ring.keys else "there is an encrypted network"
+    cause = "network keys rotated" if ring.keys else "network keys created for the first encrypted network"
     return Plan((Put(replace(cluster, network_keys=rotated), cause),), now + ROTATION_PERIOD_NS)
 
 
 def rotate(ring: KeyRing, now: int) -> KeyRing:
-    """The next ring: by one secret, however long ago it was due, so that nobody loses touch."""
+    """Advance the ring by exactly one key, however overdue it is, so that nodes stay compatible."""
     seed, keys = bytes.fromhex(ring.seed), list(ring.keys[1:])
     number = ring.keys[-1].number if ring.keys else 0
     while len(keys) < KEY_RING_SIZE:
@@ -58,5 +53,7 @@ def rotate(ring: KeyRing, now: int) -> KeyRing:
 
 
 def _hkdf_expand(seed: bytes, purpose: bytes) -> bytes:
-    """HKDF-Expand (RFC 5869) of one block: the seed was drawn evenly and needs no extraction."""
+    """Compute one block of HKDF-Expand (RFC 5869). The seed is uniformly random, so no extract step is
+    needed.
+    """
     return hmac.new(seed, purpose + b"\x01", hashlib.sha256).digest()

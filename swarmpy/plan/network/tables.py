@@ -1,7 +1,6 @@
-"""Network tables: what the nodes of a network are told of it, worked out from the world.
+"""Network tables: the endpoints, backends and keys sent to nodes, derived from the cluster state.
 
-What belongs here: which endpoints exist, which of them get traffic, which nodes need which table. What does
-not: when it is sent and who has taken it in (manager/dispatcher/dispatcher), how a node carries it out (agent).
+Also determines which tasks receive traffic and which nodes need which table.
 """
 
 from __future__ import annotations
@@ -30,22 +29,26 @@ DEFAULT_MTU = 1500
 VXLAN_OVERHEAD = {4: 50, 6: 70}
 """Bytes that VXLAN adds to a frame, by the IP version of the underlay."""
 ESP_OVERHEAD = 34
-"""Bytes that ESP adds with AES-GCM: header 8, initialization vector 8, trailer 2, check value 16. (Docker's
-networks have 8 bytes more, for a check value of 8.)"""
+"""Bytes that ESP adds with AES-GCM: header 8, IV 8, trailer 2, ICV 16. Docker uses an 8-byte ICV, so its MTU
+is 8 bytes larger.
+"""
 ESP_ALIGNMENT = 4
-"""ESP fills up to a multiple of this: an underlay's odd bytes are lost to it."""
+"""ESP pads to a multiple of this many bytes, so the underlay MTU is rounded down."""
 MIN_MTU = 68
 MIN_IPV6_MTU = 1280
-"""Narrower links carry no IPv6: the ingress network, which has it unasked, does without on such. Others do
-not get narrower, as no node could make their links then; what one cannot carry whole is fragmented.
-A node that reports a narrower link itself is not believed: it would make the networks of all useless. Where
-that is true, the network's own option says so."""
+"""Minimum MTU for IPv6. Below it the ingress network, which has IPv6 by default, falls back to IPv4. Other
+IPv6 networks are clamped to it, because nodes could not create their links otherwise; oversized packets are
+fragmented.
+
+A node that reports a smaller link MTU is ignored, because it would break the networks for all nodes. Such
+links need the network's MTU option.
+"""
 SHORT_ID_LENGTH = 12
-"""Characters of a container's id that are its host name, where it was given none."""
+"""Length of the container ID prefix that is used as the default hostname."""
 
 
 def build_table(state: ClusterState, network: Network) -> NetworkTable:
-    """The table of one network."""
+    """Build the table for one network."""
     spec = network.view
     tasks = [task for _, task in sorted((state.task_map_in(network.id) or {}).items()) if has_container(task)]
     nodes = member_nodes(state, network, tasks)
@@ -54,29 +57,43 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
     ingress = _ingress_nodes(network, nodes, ipv6=ipv6) if spec.ingress else ()
     ring = state.cluster.network_keys if state.cluster and spec.encrypted else KeyRing()
     return NetworkTable(
-        id=network.id, name=network.name, vni=network.vni, mtu=mtu,
+        id=network.id,
+        name=network.name,
+        vni=network.vni,
+        mtu=mtu,
         subnets=tuple(subnet.subnet for subnet in network.subnets),
-        gateways=tuple(f"{subnet.gateway}/{addressing.parse(subnet.subnet).prefixlen}" for subnet in network.subnets),
+        gateways=tuple(
+            f"{subnet.gateway}/{addressing.parse(subnet.subnet).prefixlen}" for subnet in network.subnets
+        ),
         port=state.cluster.data_path_port if state.cluster else 4789,
-        internal=spec.internal, ingress=spec.ingress, encrypted=spec.encrypted, attachable=spec.attachable,
+        internal=spec.internal,
+        ingress=spec.ingress,
+        encrypted=spec.encrypted,
+        attachable=spec.attachable,
         peers=tuple(sorted({node.vtep for node in nodes if node.vtep})),
-        endpoints=_build_endpoints(state, network, tasks, ipv6=ipv6), services=_build_services(state, network, tasks),
-        ports=_published_ports(state) if spec.ingress else (), nodes=ingress, keys=ring.keys, sending=ring.primary_key_number,
-    )  # fmt: skip
+        endpoints=_build_endpoints(state, network, tasks, ipv6=ipv6),
+        services=_build_services(state, network, tasks),
+        ports=_published_ports(state) if spec.ingress else (),
+        nodes=ingress,
+        keys=ring.keys,
+        sending=ring.primary_key_number,
+    )
 
 
 def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
-    """Ids of the networks in whose tables it may show that services or nodes are others in the new world.
-    What else a table is made of is its network's own: its spec, tasks and guests, and the ring of keys."""
+    """Return the IDs of the networks whose tables may be affected by service or node changes.
+
+    A table's other inputs are not checked here: the network's spec, tasks, standalone containers and keys.
+    """
     network_ids: set[str] = set()
-    ingress_affected = old.nodes is not new.nodes  # all nodes carry it
+    ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     for key in changed_ids(old.services, new.services):
         before, after = old.services.get(key), new.services.get(key)
         for service in (before, after) if before is not after else ():
             if service is not None:
                 network_ids.update(vip.network_id for vip in service.vips)
                 ingress_affected = ingress_affected or _uses_ingress(service)
-        # An older task may be in a network that its service has left.
+        # An older task may still be on a network that its service no longer uses.
         network_ids.update(
             network.network_id for task in (new.task_map_of(key) or {}).values() for network in task.networks
         )
@@ -87,12 +104,12 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
 
 
 def node_networks(state: ClusterState, node_id: str) -> frozenset[str]:
-    """Ids of the networks that the node carries."""
+    """Return the IDs of the networks that the node participates in."""
     return workload_networks(state, node_id) | cluster_wide_networks(state)
 
 
 def workload_networks(state: ClusterState, node_id: str) -> frozenset[str]:
-    """Ids of the networks that the node's tasks and guests are on."""
+    """Return the IDs of the overlay networks used by the node's tasks and standalone containers."""
     network_ids = {
         network.network_id
         for task in (state.task_map_on(node_id) or {}).values()
@@ -107,7 +124,7 @@ def workload_networks(state: ClusterState, node_id: str) -> frozenset[str]:
 
 
 def cluster_wide_networks(state: ClusterState) -> frozenset[str]:
-    """Ids of the networks that all nodes carry: the ingress network, once a port is published anywhere."""
+    """Return the IDs of the networks on all nodes: the ingress network, once any port is published on it."""
     ingress = state.ingress_network()
     if ingress is not None and any(_uses_ingress(service) for service in state.services.rows.values()):
         return frozenset({ingress.id})
@@ -115,13 +132,13 @@ def cluster_wide_networks(state: ClusterState) -> frozenset[str]:
 
 
 def has_container(task: Task) -> bool:
-    """Whether the task has, or will have at once, a container on its node."""
+    """Return whether the task has, or is about to have, a container on its node."""
     state = task.status.state
     return bool(task.node_id) and state >= TaskState.ASSIGNED and state not in TERMINAL
 
 
 def member_nodes(state: ClusterState, network: Network, tasks: Iterable[Task]) -> list[Node]:
-    """The nodes that carry the network, by id. `tasks`: its present ones."""
+    """Return the nodes on the network, sorted by ID. `tasks` are its tasks that have containers."""
     if network.view.ingress:
         return list(state.nodes)
     ids = {task.node_id for task in tasks}
@@ -130,7 +147,7 @@ def member_nodes(state: ClusterState, network: Network, tasks: Iterable[Task]) -
 
 
 def _network_mtu(network: Network, nodes: list[Node]) -> int:
-    """One MTU for the whole network: what the narrowest of its nodes can carry, but see LEAST_MTU6."""
+    """Return the network-wide MTU, based on the smallest link MTU of its nodes. See MIN_IPV6_MTU."""
     spec = network.view
     reported = (node.description.mtu for node in nodes if node.description.mtu >= MIN_IPV6_MTU)
     underlay = spec.underlay_mtu or min(reported, default=DEFAULT_MTU)
@@ -182,8 +199,9 @@ def _build_endpoints(
 
 
 def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:
-    """What `hostname` says in the task's container. Without a name of its own that is its short id: told once
-    it runs, with the news that it gets traffic."""
+    """Return the hostname of the task's container. The default, the short container ID, is published only
+    once the task is running, in the same update that adds it to load balancing.
+    """
     hostname = task.view.container.hostname
     if not hostname:
         return task.status.container_id[:SHORT_ID_LENGTH] if task.status.state == TaskState.RUNNING else ""
@@ -198,20 +216,21 @@ def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:
     try:
         return expand_hostname(hostname, context)
     except TemplateError:
-        return ""  # no container comes of it
+        return ""  # the task will fail without creating a container
 
 
 def _reachable_addresses(
     network: Network, node: Node, addresses: Iterable[str], *, ipv6: bool
 ) -> tuple[str, ...]:
-    """Where a task is reached. In the ingress network it has no IPv6 on a node without: it got its addresses
-    before its node was chosen."""
+    """Return the task's usable addresses. Addresses are allocated before scheduling, so an ingress IPv6
+    address is dropped if the node has no IPv6.
+    """
     ipv6 = ipv6 and (not network.view.ingress or any(":" in item for item in node.ingress))
     return tuple(addressing.strip_prefix(address) for address in addresses if ipv6 or ":" not in address)
 
 
 def _standalone_endpoints(state: ClusterState, network: Network) -> Iterable[Endpoint]:
-    """Containers that are no tasks: found by their own names, behind no service's address."""
+    """Yield the endpoints of standalone containers, which resolve by name and are not VIP backends."""
     for standalone in (state.standalones_in(network.id) or {}).values():
         node = state.nodes.get(standalone.node_id)
         if node is None:
@@ -230,11 +249,10 @@ def _standalone_endpoints(state: ClusterState, network: Network) -> Iterable[End
 
 
 def serving_tasks(cluster_state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
-    """Ids of the tasks that are to get traffic: running, wanted, and on a node that is heard.
+    """Return the IDs of the tasks that should receive traffic: running, desired running, on a healthy node.
 
-    A node that a new leader has not heard yet counts as heard: a change of leader takes nothing out of
-    traffic. And where all tasks of a service are on suspect nodes they stay: something may still answer,
-    nothing surely will not.
+    Nodes that have not yet contacted a new leader count as healthy, so a leader change removes no backends.
+    If all of a service's tasks are on suspect nodes they are kept, because they may still respond.
     """
     healthy: dict[str, list[str]] = {}
     suspect: dict[str, list[str]] = {}
@@ -269,13 +287,16 @@ def _build_services(state: ClusterState, network: Network, tasks: list[Task]) ->
 def _service_entry(service: Service, network: Network) -> ServiceEntry:
     attached = [item for item in service.view.task_template.networks if item.target == network.id]
     return ServiceEntry(
-        id=service.id, name=service.name,
+        id=service.id,
+        name=service.name,
         aliases=tuple(sorted({alias for item in attached for alias in item.aliases})),
-        vips=tuple(addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id),
-    )  # fmt: skip
+        vips=tuple(
+            addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
+        ),
+    )
 
 
-# ---------------------------------------------------------------- the routing mesh
+# ---------------------------------------------------------------- routing mesh
 
 
 def _uses_ingress(service: Service) -> bool:
@@ -283,8 +304,9 @@ def _uses_ingress(service: Service) -> bool:
 
 
 def _default_source(protocol: str) -> str:
-    """What a backend sees of a client where the service does not say. An SCTP program answers from the
-    address on the way to whom it answers, and the way to a client outside is not by this network."""
+    """Return the default source mode. SCTP needs SNAT: a server replies from the address of its route to the
+    client, and the route to an external client does not use the ingress network.
+    """
     return "snat" if protocol == "sctp" else "preserve"
 
 

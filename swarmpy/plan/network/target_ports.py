@@ -1,9 +1,7 @@
-"""At which ports of their containers tasks of an earlier spec are reached through the routing mesh.
+"""Routing mesh target ports for tasks created from an older spec.
 
-What belongs here: what the ports that a service publishes now mean for a task that was made before. What does
-not: which ports a service gets (plan/allocator/ports.py), who is told (tables.py).
-
-A task's program listens where the spec of its time says. While an update goes on, or waits, both kinds run.
+A task listens on the ports of the spec it was created from. Old and new tasks run side by side while an
+update is in progress or paused.
 """
 
 from __future__ import annotations
@@ -15,16 +13,16 @@ from swarmpy.model.specs import endpoint_view
 from swarmpy.plan.allocator.ports import DYNAMIC_PORT_END, DYNAMIC_PORT_START
 
 NO_TARGET = 0
-"""The target of a port that the task knows nothing of: it gets none of its traffic."""
+"""Target for a published port that the task does not serve; it receives no traffic on that port."""
 
 
 def target_overrides(endpoint: str, ports: Iterable[AllocatedPort]) -> tuple[tuple[str, int, int], ...]:
-    """(protocol, published port, own target) of the service's ports that lead elsewhere in a task with this
-    endpoint spec than the service says now.
+    """Return (protocol, published port, target) for each of `ports` whose target differs for a task with the
+    given endpoint spec.
 
-    The same published port leads where it led. Another one leads to the target that the service says if the
-    task publishes that too: its program listens there. Else the port's number may be one that was chosen for
-    a port that the task's spec left open: it is not in there, but such numbers are kept or given in order.
+    A published port in the task's spec keeps its old target. Any other port uses the service's current target
+    if the task's spec has that target too. Otherwise, ports in the dynamic range are matched in order with
+    the task's dynamic ports, because those numbers are retained or assigned sequentially.
     """
     task_ports = endpoint_view(endpoint).ports
     ingress_ports = [port for port in ports if port.publish_mode != "host"]

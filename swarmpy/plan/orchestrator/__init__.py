@@ -1,1 +1,1 @@
-"""What becomes of a service's tasks: how many, on which slots, replaced when."""
+"""Orchestration: scaling, restarting, updating and reaping the tasks of a service."""

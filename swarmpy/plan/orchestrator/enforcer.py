@@ -1,10 +1,8 @@
-"""The constraint enforcer: a task leaves a node that no longer fits it (labels, role or size changed).
+"""Constraint enforcer: evicts tasks from nodes whose labels, role or resources no longer fit them.
 
-It is marked here, replaced like all that cannot go on where they are (restart.py), and counts as rejected
-once it has stopped (plan/admission/tasks.py): until then it holds its addresses, ports and reservations.
-What belongs here: judging tasks that run against their node as it is now. What does not: draining and lost
-nodes (plan/orchestrator/restart.py), services whose constraints changed (plan/orchestrator/update.py moves their
-tasks at its own pace), global services (plan/orchestrator/modes/global_.py).
+An evicted task is marked here and replaced by `restart`. It keeps its addresses, ports and reservations until
+it has stopped, and then becomes rejected. Changed service constraints are handled by the rolling update
+instead, and global services by their mode.
 """
 
 from __future__ import annotations
@@ -26,28 +24,28 @@ _UNLIMITED = 1 << 62
 
 
 def enforce_constraints(_now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
-    """Tasks of one slot whose node no longer satisfies the service's constraints have to go."""
+    """Evict the slot's tasks whose node no longer satisfies the service's constraints."""
     expressions = service.view.task_template.placement.constraints
     changes: list[Change] = []
     for task in slot.live if expressions else ():
         node = state.nodes.get(task.node_id)
         if node is None or not _is_evictable(task) or not _is_enforceable(node):
             continue
-        # A task with other constraints is of an older spec: the rolling update takes care of it.
+        # A task with different constraints has an older spec and is left to the rolling update.
         if task.view.placement.constraints == expressions and not constraints.node_matches(expressions, node):
-            changes.append(_evict(task, f"node {node.hostname} no longer meets its constraints"))
+            changes.append(_evict(task, f"node {node.hostname} no longer meets the constraints"))
     return Plan(tuple(changes)) if changes else EMPTY_PLAN
 
 
 def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
-    """The youngest tasks of one node whose reservations exceed what the node has (it shrank)."""
+    """Evict the newest tasks whose reservations exceed the node's reduced capacity."""
     if not _is_enforceable(node):
         return Plan()
     if not any(
         map(has_reservations, {task.template for task in (state.task_map_on(node.id) or {}).values()})
     ):
-        return Plan()  # the usual case, at little cost: many tasks have few templates
-    # A node that says nothing of its size is not judged by it.
+        return Plan()  # common case, cheap to check because tasks share few templates
+    # Resources that the node does not report are treated as unlimited.
     cpus, memory = node.description.nano_cpus or _UNLIMITED, node.description.memory_bytes or _UNLIMITED
     changes: list[Change] = []
     reserving = [
@@ -59,12 +57,12 @@ def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
         if reserved.nano_cpus <= cpus and reserved.memory_bytes <= memory:
             cpus, memory = cpus - reserved.nano_cpus, memory - reserved.memory_bytes
         elif _is_evictable(task):
-            changes.append(_evict(task, f"node {node.hostname} no longer has what it reserves"))
+            changes.append(_evict(task, f"node {node.hostname} no longer has the reserved resources"))
     return Plan(tuple(changes))
 
 
 def has_reservations(template: str) -> bool:
-    """Whether tasks of the template reserve anything of their node."""
+    """Return whether the template reserves CPU or memory."""
     reserved = template_view(template).resources.reservations
     return bool(reserved.nano_cpus or reserved.memory_bytes)
 
@@ -74,7 +72,7 @@ def _is_enforceable(node: Node) -> bool:
 
 
 def is_evicted(task: Task) -> bool:
-    """Whether the task has to go, or went, because its node no longer fits it."""
+    """Return whether the task was marked for eviction by the enforcer."""
     return task.status.message == MESSAGE_ENFORCED
 
 
@@ -84,4 +82,4 @@ def _is_evictable(task: Task) -> bool:
 
 def _evict(task: Task, reason: str) -> Put:
     status = replace(task.status, message=MESSAGE_ENFORCED, err=ERR_EVICTED)
-    return Put(replace(task, status=status), f"task {task.name} must move: {reason}")
+    return Put(replace(task, status=status), f"task {task.name} evicted: {reason}")

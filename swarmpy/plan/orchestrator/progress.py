@@ -1,7 +1,4 @@
-"""Progress: how far a service is, counted from one world. The only definition of *converged*.
-
-What belongs here: counting. What does not: why it is not further (plan/explain.py).
-"""
+"""Service progress counts, and the single definition of convergence."""
 
 from __future__ import annotations
 
@@ -18,19 +15,23 @@ from swarmpy.state.snapshot import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class ServiceProgress:
-    """`running` tasks are wanted and were last seen running: one on a lost node, which is no longer wanted,
-    is not counted (Swarm counts it). `desired`: replicas, or the wanted tasks of a global service.
-    `current`: running and of the present spec. `completed` is for jobs."""
+    """Task counts of a service.
+
+    `running` counts live tasks last seen running; unlike in Swarm, tasks on down nodes are excluded.
+    `desired` is the replica count, or the desired tasks of a global service. `current` counts running tasks
+    with the current spec. `completed` applies to jobs.
+    """
 
     running: int
     desired: int
     completed: int
     current: int
     converged: bool
-    """Every slot has exactly its one task, of the present spec and running, and no update is under way; or
-    the job has completed."""
+    """Whether every slot has exactly one task, running the current spec, with no update in progress; or the
+    job has completed.
+    """
     total: int
-    """The slots that must run, or for a job complete."""
+    """Number of slots that must be running (for a job, complete)."""
 
 
 def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
@@ -58,12 +59,12 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
 
 
 def has_exhausted_restarts(state: ClusterState, service: Service) -> bool:
-    """Whether a task of the current spec has failed, and its restart policy allows no replacement."""
+    """Return whether a task with the current spec has failed and its restart policy allows no replacement."""
     return any(task.status.state != TaskState.COMPLETE for task in _final_tasks(state, service))
 
 
 def count_finished_slots(state: ClusterState, service: Service) -> int:
-    """How many slots have a task of the current spec that exited with 0 and is not restarted."""
+    """Count the slots whose task has the current spec, exited with status 0 and will not be restarted."""
     return sum(task.status.state == TaskState.COMPLETE for task in _final_tasks(state, service))
 
 

@@ -1,7 +1,7 @@
-"""Promotion: when a replacement that was prepared (desired READY) may start (desired RUNNING).
+"""Promotion of replacement tasks from desired state READY to RUNNING.
 
-It starts once its delay is over and nothing else of its slot runs: so a restart and a stop-first update
-never overlap. What does not belong here: making replacements (restart.py, update.py).
+A replacement starts once its delay has elapsed and the slot's other tasks have stopped, so that old and new
+tasks do not overlap in a restart or a stop-first update.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 STOP_TIMEOUT = 60 * SECOND
-"""How long a replacement waits for the old task to stop, beyond its delay (SwarmKit: one minute)."""
+"""How long a replacement waits for the old task to stop, in addition to its delay (as in SwarmKit)."""
 
 
 def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: Slot) -> Plan:
-    """One slot: a waiting replacement starts, or tells when to look again."""
+    """Start the slot's waiting replacements that are due, and set a wake-up time for the others."""
     changes: list[Change] = []
     wake_times: list[int] = []
     for task in slot.live:
@@ -40,21 +40,20 @@ def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: 
 
 
 def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int, str]:
-    """The instant at which the task may start if nothing else happens, and the reason in words."""
+    """Return the time at which the task may start if nothing else changes, and the reason."""
     stopping = stopping_tasks(state, slot, task)
     if not stopping:
-        reason = "its restart delay is over" if task.not_before else "the old task stopped"
+        reason = "the restart delay elapsed" if task.not_before else "the old task stopped"
         return task.not_before, reason
     start_at = max(task.not_before, task.created_at) + stop_timeout(state, stopping)
-    return start_at, "the old task took too long to stop"
+    return start_at, "timed out waiting for the old task to stop"
 
 
 def stop_timeout(state: ClusterState, stopping: Iterable[Task]) -> int:
-    """Nanoseconds for which a replacement waits for these tasks to stop, at most, beyond its delay.
+    """Return the maximum time (ns) that a replacement waits for `stopping`, in addition to its delay.
 
-    What a task may take by its spec comes on top of PATIENCE: a stop grace period beyond Docker's ten
-    seconds, and the time for which it runs on to leave traffic. Starting beside it would run two tasks in one
-    slot.
+    STOP_TIMEOUT is extended by any stop grace period beyond Docker's default of 10 s and by the drain time.
+    Starting earlier would run two tasks in one slot.
     """
     return STOP_TIMEOUT + max(_extra_grace(item) + _drain_time(state, item) for item in stopping)
 
@@ -64,7 +63,7 @@ def _extra_grace(task: Task) -> int:
 
 
 def _drain_time(state: ClusterState, task: Task) -> int:
-    if not task.networks or task.status.state != TaskState.RUNNING:  # it never was in traffic
+    if not task.networks or task.status.state != TaskState.RUNNING:  # not receiving traffic
         return 0
     service = state.services.get(task.service_id)
     drain = draining.drain_delay(service.view.labels if service else {})
@@ -72,7 +71,7 @@ def _drain_time(state: ClusterState, task: Task) -> int:
 
 
 def stopping_tasks(state: ClusterState, slot: Slot, task: Task) -> list[Task]:
-    """The other tasks of the slot that are to stop and may still run."""
+    """Return the slot's other tasks that are being shut down and may still be running."""
     return [
         other for other in (*slot.tasks, *slot.removing)
         if other.id != task.id and other.desired > TaskState.RUNNING and not is_stopped(state, other)

@@ -1,7 +1,4 @@
-"""The reaper: how much history is kept, and when a task that is to be removed is really gone.
-
-What belongs here: deleting tasks. What does not: deciding that a task is to be removed (modes/replicated.py).
-"""
+"""Task reaper: enforces the task history limit and deletes tasks marked for removal."""
 
 from __future__ import annotations
 
@@ -18,23 +15,24 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 SMALL_SERVICE_REPLICAS = 10
-"""Replicas up to which a service has too little history for placement to know the nodes where it fails."""
+"""Up to this many replicas, recent failures are retained so that the scheduler can avoid their nodes."""
 
 
 def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot) -> Plan:
-    """One slot: removed tasks that are gone, unassigned ones that nobody wants, surplus history. Of a removed
-    service (None) there is but what is to be removed."""
+    """Delete the slot's terminated removed tasks and excess history, and shut down unneeded unassigned tasks.
+    `service` is None if it was removed.
+    """
     changes = [change for task in slot.removing for change in _delete_if_ended(task)]
     if service is None or not slot.tasks:
         return Plan(tuple(changes))
     if isinstance(slot.slot_key, str) and slot.slot_key not in state.nodes:
         changes += [
-            Delete("task", task.id, "its node was removed, and with it the place") for task in slot.tasks
+            Delete("task", task.id, "the slot's node was removed") for task in slot.tasks
             if task.desired > TaskState.RUNNING and _has_ended(task)
         ]  # fmt: skip
         return Plan(tuple(changes))
     changes += [
-        Put(retire(task, now), f"task {task.name} is no longer wanted") for task in slot.tasks
+        Put(retire(task, now), f"task {task.name} is no longer needed") for task in slot.tasks
         if task.desired == TaskState.SHUTDOWN and task.status.state < TaskState.ASSIGNED
     ]  # fmt: skip
     limit = state.cluster.view.history_limit if state.cluster else 5
@@ -53,18 +51,18 @@ def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot
 
 
 def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
-    """These tasks without those that tell what others are which stay."""
+    """Filter out of `surplus` the tasks that are needed to interpret the remaining history."""
     if not surplus:
         return surplus
     run, needed = slot.version_run(slot.newest), set[str]()
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
-        # A rollback took up an old version again: what is between keeps its older tasks apart from the run.
+        # A rollback reused an old version: keep a task that separates its older tasks from this run.
         needed.add(slot.tasks[start - 1].id)
     if is_updating(service):
-        # An update is judged, and paced, by the first task that each slot got by it, or by the first that ran
-        # (update_index.py). What the first one replaced tells it from the others; what the newest one replaces says
-        # whether it waits for room that is lost.
+        # Update failures and pacing depend on each slot's first new task, or the first that ran. The first
+        # task's predecessor identifies it as first; the newest task's predecessor shows whether the slot is
+        # stranded by a lost node.
         attempts = update_attempts(service, slot)
         first, deciding = attempts[0], deciding_task(attempts)
         needed.update((first.id, slot.newest.replaces, deciding.id if deciding is not None else ""))
@@ -74,8 +72,9 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
 
 
 def _recent_failure_ids(now: int, service: Service, slot: Slot) -> frozenset[str]:
-    """Ids of the tasks by which placement knows the nodes where a small service fails: without them it would
-    go back to the same ones for ever."""
+    """Return the IDs of a small service's recently failed tasks. Without them, the scheduler would keep
+    choosing the nodes on which it fails.
+    """
     if isinstance(slot.slot_key, str) or (mode_of(service).replicas(service) or 0) > SMALL_SERVICE_REPLICAS:
         return frozenset()
     by_node: dict[str, list[str]] = {}
@@ -87,33 +86,34 @@ def _recent_failure_ids(now: int, service: Service, slot: Slot) -> frozenset[str
 
 
 def min_history(slot: Slot) -> int:
-    """How many tasks the slot keeps whatever the limit: MaxAttempts + 1, because restarts are counted from
-    them."""
+    """Return the minimum history for the slot: MaxAttempts + 1, because restarts are counted from it."""
     max_restarts = max(max_attempts(task) for task in _restart_candidates(slot))
     return max_restarts + 1 if max_restarts else 0
 
 
 def _restart_candidates(slot: Slot) -> list[Task]:
-    """The tasks that a restart may still follow: the last one, and who runs on beside it, as an update may be
-    taken back."""
+    """Return the tasks that may still be restarted: the last one, and any still running alongside it, since
+    an update can be rolled back.
+    """
     last = last_task(slot)
     return [task for task in slot.tasks if task is last or not _has_ended(task)]
 
 
 def _delete_if_ended(task: Task) -> list[Change]:
     if task.desired == TaskState.REMOVE and _has_ended(task):
-        return [Delete("task", task.id, f"task {task.name} was to be removed and has ended")]
+        return [Delete("task", task.id, f"task {task.name} was marked for removal and has terminated")]
     return []
 
 
 def _has_ended(task: Task) -> bool:
-    """Whether the task has ended, or never was on a node."""
+    """Return whether the task has terminated or was never assigned."""
     return task.status.state in TERMINAL or task.status.state < TaskState.ASSIGNED
 
 
 def _excess_history(slot: Slot, limit: int) -> list[Task]:
-    """The oldest ended tasks beyond the limit. The last task of a slot stays whatever the limit: it says
-    whether the slot may be filled again, or renewed where an older one still runs."""
+    """Return the oldest terminated tasks beyond `limit`. The slot's last task is always kept, because it
+    determines whether the slot may be refilled, or updated while an older task still runs.
+    """
     surplus = len(slot.tasks) - limit
     if surplus <= 0:
         return []
@@ -124,7 +124,7 @@ def _excess_history(slot: Slot, limit: int) -> list[Task]:
         if task.desired > TaskState.RUNNING and _has_ended(task) and task.id != last_id
     ]
     for last in _restart_candidates(slot):
-        if attempts := max_attempts(last):  # counted from what crashed, whoever else was there in between
+        if attempts := max_attempts(last):  # keep the crashes that count toward MaxAttempts
             crashed = [task.id for task in slot.version_run(last) if exited_on_its_own(task)]
             ended = [task for task in ended if task.id not in crashed[-attempts - 1 :]]
     return ended[:surplus]

@@ -1,8 +1,4 @@
-"""The restart supervisor: a task that ended, or whose node is lost or drained, is replaced in its slot.
-
-What belongs here: ending the old task and making the new one. What does not: whether the policy allows it
-(restart_policy.py), when the new one may start (promotion.py), updates (update.py).
-"""
+"""Restart supervisor: replaces tasks that have terminated or whose node is down or drained."""
 
 from __future__ import annotations
 
@@ -19,7 +15,7 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
-    """One slot: broken tasks are shut down, and replaced where nothing else lives."""
+    """Shut down the slot's broken tasks, and create a replacement if no live task remains."""
     live = slot.live
     broken = [(task, reason) for task in live if (reason := replacement_reason(state, task))]
     delays = [task.not_before for task, _ in broken if _failed_during_delay(now, task)]
@@ -29,29 +25,29 @@ def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
         return EMPTY_PLAN
     all_broken = len(broken) == len(live)
     frozen = all_broken and isinstance(slot.slot_key, str) and _is_frozen(state, service, slot.slot_key)
-    # On a frozen place the newest stays as it ended. Only that one: an update waits where there are two.
+    # A frozen slot keeps only its newest task live: two live tasks would block an update.
     to_retire = broken[:-1] if frozen else broken
     changes: list[Change] = [
-        Put(retire(task, now), f"task {task.name} is over: {cause}") for task, cause in to_retire
+        Put(retire(task, now), f"task {task.name} shut down: {cause}") for task, cause in to_retire
     ]
-    # The slot's last task decides, as it does on whether the slot counts as filled (policy.occupants).
+    # As in `occupants`, the slot's last task decides.
     if all_broken and not frozen and may_restart(slot, last_task(slot)):
         changes.append(_create_replacement(now, state, service, slot, *broken[-1]))
     return Plan(tuple(changes))
 
 
 def _failed_during_delay(now: int, task: Task) -> bool:
-    """A replacement that was rejected while it waited for its time (its image cannot be pulled, say) is
-    itself replaced only when that time has come: the policy's delay bounds the loop."""
+    """Return whether a replacement failed during its restart delay, for example on an image pull. It is
+    replaced only after the delay, which rate-limits the restart loop.
+    """
     return task.desired == TaskState.READY and task.not_before > now and task.status.state in TERMINAL
 
 
 def replacement_reason(state: ClusterState, task: Task) -> str:
-    """Why the task cannot go on where it is ("" if it can): it has ended, or its node is lost, drained or no
-    longer fit for it."""
+    """Return why the task must be replaced (terminated, evicted, node down, drained or removed), or ""."""
     if task.status.state in TERMINAL:
         detail = f" ({task.status.err})" if task.status.err else ""
-        return f"it is {task.status.state.api_name}{detail}"
+        return f"its state is {task.status.state.api_name}{detail}"
     if is_evicted(task):
         return ERR_EVICTED
     node = state.nodes.get(task.node_id)
@@ -63,7 +59,9 @@ def replacement_reason(state: ClusterState, task: Task) -> str:
 
 
 def _is_frozen(state: ClusterState, service: Service, node_id: str) -> bool:
-    """A paused node keeps what it has and gets nothing new, not even a replacement."""
+    """Return whether the node must get no new task, not even a replacement, for example because it is
+    paused.
+    """
     node = state.nodes.get(node_id)
     return not (is_eligible(service, node) and is_active(node))
 
@@ -74,17 +72,22 @@ def _create_replacement(
     delay = restart_delay(state.nodes.get(old.node_id), old)
     must_wait = delay or not all(is_stopped(state, task) for task in (*slot.tasks, *slot.removing))
     task = new_task(
-        now, state, service, slot, origin="restart", desired=TaskState.READY if must_wait else TaskState.RUNNING,
-        replaces=old.id, not_before=now + delay if delay else 0,
-    )  # fmt: skip
+        now,
+        state,
+        service,
+        slot,
+        origin="restart",
+        desired=TaskState.READY if must_wait else TaskState.RUNNING,
+        replaces=old.id,
+        not_before=now + delay if delay else 0,
+    )
     return Put(task, f"replaces task {old.name}: {reason}")
 
 
 def restart_delay(node: Node | None, old: Task) -> int:
-    """How long, in ns, the replacement of the task waits before it may start.
+    """Return the delay (ns) before the replacement for `old` may start.
 
-    As in Swarm the policy's delay does not apply on a drained node. It does not apply either when the node
-    is down or removed, where Swarm does apply it: the delay is there to slow a crash loop, and this task
-    did not crash; waiting would only lengthen the outage.
+    As in Swarm, there is no delay for a drained node. Unlike in Swarm, there is also none for a down or
+    removed node: the delay exists to slow crash loops, and here it would only lengthen the outage.
     """
     return old.view.restart_policy.delay if node is not None and is_usable(node) else 0

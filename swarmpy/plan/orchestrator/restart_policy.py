@@ -1,7 +1,7 @@
-"""Restart policy: whether an ended task may be replaced, and which tasks therefore still fill their slot.
+"""Restart policy: whether a terminated task may be replaced, and which tasks occupy a slot.
 
-Everything is read from the retained history of the slot (the reaper keeps MaxAttempts + 1 tasks), so a new
-leader decides as the old one would have. What does not belong here: replacing (restart.py).
+Decisions derive from the slot's retained history (the reaper keeps MaxAttempts + 1 tasks), so they are the
+same after a leader change.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot
 
 MAX_COUNTED_ATTEMPTS = 1000
-"""Attempts that are counted at most, as each is a task that is kept. Who allows more sets no limit."""
+"""A larger MaxAttempts is treated as unlimited, because each counted attempt retains a task."""
 
 
 def max_attempts(task: Task) -> int:
-    """How many attempts the policy that the task was made with allows; 0: any number."""
+    """Return the restart attempts that the task's policy allows; 0 means unlimited."""
     limit = task.view.restart_policy.max_attempts
     return limit if 0 < limit <= MAX_COUNTED_ATTEMPTS else 0
 
 
 def may_restart(slot: Slot, task: Task) -> bool:
-    """Whether the policy that the task was made with allows a replacement after it.
+    """Return whether the task's own restart policy allows a replacement.
 
-    `any` always, `on-failure` unless it completed, `none` never; a job's task never once it has completed.
-    MaxAttempts counts replacements of this run of one spec version in this slot; with a Window, only those
-    made within it before the task ended. It is there to end a crash loop: who lost its node, by a failure or
-    a drain, did not crash.
+    `any` always restarts, `on-failure` unless the task completed, `none` never. A completed job task is never
+    restarted. MaxAttempts counts replacements within the slot's run of one spec version; with a Window, only
+    those created within that time before the task ended. It limits crash loops, so tasks lost to a node
+    failure or drain do not count.
     """
     policy = task.view.restart_policy
     if policy.condition == "none":
@@ -46,25 +46,27 @@ def may_restart(slot: Slot, task: Task) -> bool:
 
 
 def exited_on_its_own(task: Task) -> bool:
-    """Whether the task is over though nobody ended it, nor lost its node."""
+    """Return whether the task terminated by itself, rather than by shutdown, eviction or node loss."""
     return task.status.state in SELF_TERMINATED and not is_evicted(task)
 
 
 def last_task(slot: Slot) -> Task:
-    """The task that says whether another one may follow in the slot: the newest, unless an update made it
-    that was taken back, and an older one ran on and ended by itself."""
+    """Return the task that determines whether the slot may be refilled. This is the newest, unless that came
+    from a rolled-back update and an older task kept running and later exited.
+    """
     newest = slot.newest
     if newest.desired <= TaskState.RUNNING:
         return newest
-    # Who was ended takes a while to stop: what counts is when it came to run.
+    # A task that was shut down takes time to stop, so compare with the time it started running.
     since = newest.state_since - (0 if exited_on_its_own(newest) else newest.ran_for)
     later = [task for task in slot.tasks if exited_on_its_own(task) and task.state_since > since]
     return later[-1] if later else newest
 
 
 def occupants(slot: Slot) -> list[Task]:
-    """The tasks that fill the slot: the live ones, else the last one where the policy says that nothing
-    may follow it (until an update). Empty: the slot is free."""
+    """Return the tasks that occupy the slot: the live ones, or else the last one if its policy forbids a
+    restart (until the next update). An empty list means that the slot is free.
+    """
     if live := slot.live:
         return live
     last = last_task(slot)

@@ -1,8 +1,4 @@
-"""Rosters: the slots of one service, kept up to date by the tasks that changed.
-
-What belongs here: which slots there are, what is so of each by its own tasks alone, and which of them are to
-be looked at. What does not: what to do about them (replicas, restart, rollout, promotion, reap).
-"""
+"""Per-service index of slots by status, maintained incrementally from task changes."""
 
 from __future__ import annotations
 
@@ -22,16 +18,16 @@ P = TypeVar("P")
 
 
 class SlotLocations:
-    """Where the tasks of a service are."""
+    """Index of a service's slots by node."""
 
     def __init__(self) -> None:
         self.by_node: dict[str, set[SlotKey]] = {}
-        """Places with but one wanted task, which has a node: by that node."""
+        """Slots with exactly one live task, by the node that it is assigned to."""
         self.not_running: set[SlotKey] = set()
-        """Places without a wanted task that runs."""
+        """Slots with no live task running."""
 
     def update(self, slot_key: SlotKey, old: Slot | None, new: Slot | None) -> None:
-        """Take in what became of a slot."""
+        """Apply a change to one slot."""
         before, after = _sole_node(old), _sole_node(new)
         if before and before != after:
             self.by_node[before].discard(slot_key)
@@ -44,8 +40,9 @@ class SlotLocations:
 
 
 class SlotIndex:
-    """The slots of one service; places without any task have none. `usable`: ids of the nodes on which tasks
-    may stay, as they are at present: shared with whoever keeps them so."""
+    """The non-empty slots of one service. `usable_nodes` is a shared set, kept current by the caller, of the
+    IDs of the nodes on which tasks may remain.
+    """
 
     __slots__ = (
         "_filled_up_to",
@@ -67,33 +64,33 @@ class SlotIndex:
     def __init__(self, usable_nodes: Set[str]) -> None:
         self._usable_nodes = usable_nodes
         self.slots: dict[SlotKey, Slot] = {}
-        """Also those whose tasks are all to be removed."""
+        """All slots, including those whose tasks are all marked for removal."""
         self.filled: set[SlotKey] = set()
-        """Places that something fills (policy.occupants)."""
+        """Occupied slots (see `occupants`)."""
         self.vacant: set[SlotKey] = set()
-        """Places with tasks that do not fill them."""
+        """Slots that have task history but no occupant."""
         self.broken: set[SlotKey] = set()
-        """Places with a wanted task that cannot go on where it is (plan/orchestrator/restart.py)."""
+        """Slots with a live task that must be replaced."""
         self.preparing: set[SlotKey] = set()
-        """Places with a task that may start later (desired READY)."""
+        """Slots with a task waiting for promotion (desired state READY)."""
         self.unwanted: set[SlotKey] = set()
-        """Places with a task that is not wanted."""
+        """Slots with a task that is no longer live."""
         self.failed: dict[str, Task] = {}
-        """Tasks that failed or were rejected."""
+        """Failed and rejected tasks, by ID."""
         self.versions: dict[int, int] = {}
-        """How many tasks there are of each spec version."""
+        """Task count per spec version."""
         self.dirty: set[SlotKey] = set()
-        """Places to look at."""
+        """Slots that need reconciling."""
         self.update_index: UpdateIndex | None = None
-        """Where the slots stand in an update, kept while there is one..."""
+        """Per-slot update state, kept only during an update."""
         self.update_pending: set[SlotKey] | None = None
-        """...and the places that changed since they were surveyed; None: it is to begin anew."""
+        """Slots changed since `update_index` was refreshed; None forces a rebuild."""
         self._locations: SlotLocations | None = None
         self._filled_up_to = 0
-        """All numbers up to this one are filled."""
+        """All slot numbers up to this one are filled."""
 
     def apply(self, changed: TaskChanges) -> Collection[SlotKey]:
-        """Take in what became of tasks. Returns their places."""
+        """Apply task changes and return the affected slot keys."""
         added = {new.slot_key: new for old, new in changed if old is None and new is not None}
         if len(added) == len(changed) and self._try_add_new(added):
             return added
@@ -121,8 +118,9 @@ class SlotIndex:
         return touched
 
     def _try_add_new(self, added: Mapping[SlotKey, Task]) -> bool:
-        """The usual case, at once: places where nothing was have one task each, and it is to run. False: they
-        are others."""
+        """Fast path for adding one task, desired running, to each of several new slots. Return False if it
+        does not apply.
+        """
         running = TaskState.RUNNING
         if not self.slots.keys().isdisjoint(added) or any(
             task.desired is not running or task.status.state in TERMINAL or is_evicted(task)
@@ -144,7 +142,7 @@ class SlotIndex:
         return True
 
     def recheck(self, slot_key: SlotKey) -> None:
-        """The node of a task of the place changed."""
+        """Re-evaluate a slot after the node of one of its tasks changed."""
         slot = self.slots.get(slot_key)
         set_membership(self.broken, slot_key, slot is not None and any(map(self._is_broken, slot.live)))
         self.mark_dirty(slot_key)
@@ -169,7 +167,7 @@ class SlotIndex:
         filled, filled_up_to = self.filled, self._filled_up_to
         old = self.slots.get(slot_key)
         new: Slot | None = None
-        if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING:  # as almost all are
+        if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING:  # common case
             [task] = tasks
             new = self.slots[slot_key] = Slot(slot_key, (task,))
             filled.add(slot_key)
@@ -200,7 +198,7 @@ class SlotIndex:
         self.mark_dirty(slot_key)
 
     def locations(self) -> SlotLocations:
-        """Where the tasks are. Kept up to date until `forget_homes`."""
+        """Return the index by node, which is then maintained until `drop_locations`."""
         if self._locations is None:
             self._locations = locations = SlotLocations()
             for slot_key, slot in self.slots.items():
@@ -208,30 +206,30 @@ class SlotIndex:
                 if len(tasks) != 1 or tasks[0].desired != TaskState.RUNNING or not tasks[0].node_id:
                     locations.update(slot_key, None, slot)
                     continue
-                [task] = tasks  # as almost all are
+                [task] = tasks  # common case
                 locations.by_node.setdefault(task.node_id, set()).add(slot_key)
                 if task.status.state != TaskState.RUNNING:
                     locations.not_running.add(slot_key)
         return self._locations
 
     def drop_locations(self) -> None:
-        """Nobody is going to ask for `homes` for a while."""
+        """Stop maintaining the index by node."""
         self._locations = None
 
     def mark_dirty(self, slot_key: SlotKey) -> None:
-        """Look at the place again."""
+        """Mark a slot for reconciliation."""
         self.dirty.add(slot_key)
         if self.update_pending is not None:
             self.update_pending.add(slot_key)
 
     def mark_all_dirty(self) -> None:
-        """Look at all places again."""
+        """Mark all slots for reconciliation."""
         self.dirty.update(self.slots)
         if self.update_pending is not None:
             self.update_pending.update(self.slots)
 
     def free_slots(self) -> Iterator[int]:
-        """The numbers of free slots, from the lowest."""
+        """Yield free slot numbers in ascending order."""
         while self._filled_up_to + 1 in self.filled:
             self._filled_up_to += 1
         number = self._filled_up_to
@@ -242,7 +240,7 @@ class SlotIndex:
 
 
 def _sole_node(slot: Slot | None) -> str:
-    """The node of the only wanted task, "" where there is no such."""
+    """Return the node ID of the slot's only live task, or "" unless there is exactly one."""
     if slot is None:
         return ""
     live = slot.live
@@ -250,7 +248,7 @@ def _sole_node(slot: Slot | None) -> str:
 
 
 def set_membership(members: set[P], item: P, is_member: bool) -> None:
-    """Make it a member of the set, or none."""
+    """Add `item` to `members` or remove it, according to `is_member`."""
     if is_member:
         members.add(item)
     else:

@@ -1,8 +1,7 @@
-"""Slots: the tasks of a service by the place they fill, and the ways in which a task is made and ended.
+"""Slots, and helpers to create, retire and compare tasks.
 
-A slot is a number for replicated services and a node for global ones; its tasks are a history of which at
-most one should run. What belongs here: reading that history, making and retiring a task.
-What does not: when to do so (replicas, global_, restart, rollout), where it runs (placement).
+A slot is identified by a number for replicated services and by a node for global ones. Its tasks form a
+history, of which at most one should be running.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ from swarmpy.state.snapshot import ClusterState
 MESSAGE_CREATED = "created"
 MESSAGE_SHUTDOWN = "shutdown"
 TASK_SPEC_FIELDS = ("TaskTemplate", "EndpointSpec")
-"""What of a service's spec its tasks are made from."""
+"""The service spec fields that tasks are created from."""
 
 SlotKey = int | str
-"""A slot number, or a node id for global services."""
+"""A slot number, or a node ID for global services."""
 
 
 class Slot(msgspec.Struct, frozen=True, gc=False):
-    """The tasks of one place, oldest first; those that are to be removed are kept apart, in `leaving`."""
+    """The tasks of one slot, oldest first. Tasks marked for removal are kept separately, in `removing`."""
 
     slot_key: SlotKey
     tasks: tuple[Task, ...]
@@ -40,18 +39,20 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def live(self) -> list[Task]:
-        """Tasks that are still wanted."""
+        """Tasks whose desired state is RUNNING or earlier."""
         return [task for task in self.tasks if task.desired <= TaskState.RUNNING]
 
     @property
     def newest(self) -> Task:
-        """The task made last."""
+        """The most recently created task."""
         return self.tasks[-1]
 
     def version_run(self, task: Task) -> list[Task]:
-        """The run of tasks of one spec version that the task belongs to, oldest first. A rollback takes up an
-        old version again: its tasks of long ago are another run, but who outlived the update between is of
-        the same as those that replaced it."""
+        """Return the consecutive tasks that share `task`'s spec version, oldest first.
+
+        After a rollback, earlier tasks of the reused version form a separate run, unless one of them survived
+        the intervening update and was replaced by this run.
+        """
         index = next(slot_key for slot_key, one in enumerate(self.tasks) if one.id == task.id)
         first = last = index
         while first > 0 and self.tasks[first - 1].spec_version == task.spec_version:
@@ -66,17 +67,17 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
 
 
 def service_slots(state: ClusterState, service: Service) -> list[Slot]:
-    """The service's slots, by place."""
+    """Return the service's slots, sorted by key."""
     by_slot: dict[SlotKey, list[Task]] = {}
     for task in (state.task_map_of(service.id) or {}).values():
         by_slot.setdefault(task.slot_key, []).append(task)
-    # All places of a service are of one kind, so they compare.
+    # All slot keys of a service have the same type, so they are comparable.
     slots = (build_slot(slot_key, by_slot[slot_key]) for slot_key in sorted(by_slot))
     return [slot for slot in slots if slot.tasks]
 
 
 def build_slot(slot_key: SlotKey, tasks: list[Task]) -> Slot:
-    """The slot that the tasks make."""
+    """Build a slot from its tasks."""
     if len(tasks) == 1:
         [task] = tasks
         return Slot(slot_key, (task,)) if task.desired < TaskState.REMOVE else Slot(slot_key, (), (task,))
@@ -88,7 +89,7 @@ def build_slot(slot_key: SlotKey, tasks: list[Task]) -> Slot:
 
 
 def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
-    """Whether nothing runs of the task any more, or its node cannot be asked."""
+    """Return whether the task has terminated, was never assigned, or is on an unreachable node."""
     state = task.status.state
     return (
         state in TERMINAL
@@ -99,11 +100,11 @@ def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
 
 @lru_cache(maxsize=20_000)
 def spec_parts(spec: str) -> tuple[str, str]:
-    """The texts of a service spec's TaskTemplate and EndpointSpec, unknown fields included."""
+    """Return the JSON of a service spec's TaskTemplate and EndpointSpec, including unknown fields."""
     try:
         raw = msgspec.json.decode(spec or "{}")
         template, endpoint = (msgspec.json.encode(raw.get(part) or {}) for part in TASK_SPEC_FIELDS)
-    except msgspec.MsgspecError:  # no JSON to be strict, such as NaN, that Python's own codec lets pass
+    except msgspec.MsgspecError:  # non-standard JSON, such as NaN, that only the stdlib accepts
         raw = json.loads(spec)
         return compact_json(raw.get(TASK_SPEC_FIELDS[0]) or {}), compact_json(
             raw.get(TASK_SPEC_FIELDS[1]) or {}
@@ -115,10 +116,10 @@ def new_task(
     now: int, state: ClusterState, service: Service, target: SlotKey | Slot, *, origin: str,
     desired: TaskState = TaskState.RUNNING, replaces: str = "", not_before: int = 0,
 ) -> Task:  # fmt: skip
-    """A fresh task of the service's present spec for a place, or for a slot that had tasks already.
+    """Create a task from the service's current spec, for a slot key or an existing slot.
 
-    Its id follows from where and when it is made and by which planner (`why`), so no two tasks share one.
-    It is younger than all tasks of its slot, also when all happens within one instant.
+    Its unique ID derives from the slot, the time and the calling planner (`origin`). Its creation time is
+    later than that of every other task in the slot, even if they were created at the same instant.
     """
     slot_key, newest_at = (
         (target.slot_key, target.newest.created_at) if isinstance(target, Slot) else (target, now - 1)
@@ -140,14 +141,14 @@ def new_task(
 
 
 def _slot_number(job: str, slot_key: SlotKey) -> int:
-    """The inverse of Task.place."""
+    """Invert `Task.slot_key`."""
     return slot_key - bool(job) if isinstance(slot_key, int) else 0
 
 
 def new_tasks(
     now: int, state: ClusterState, service: Service, numbers: Sequence[int], *, origin: str
 ) -> list[Task]:
-    """Fresh tasks for slots that never had one, as `new_task` makes them: they differ in id and slot only."""
+    """Create tasks for unused slots, like `new_task` but in bulk. They differ only in ID and slot."""
     if not numbers:
         return []
     first, *rest = numbers
@@ -166,14 +167,16 @@ def new_tasks(
 
 
 def with_state(task: Task, now: int, state: TaskState, message: str, err: str = "") -> Task:
-    """The task in an observed state that a manager sets."""
+    """Return the task with an observed state set by the manager."""
     status = msgspec.structs.replace(task.status, state=state, at=now, message=message, err=err)
     ran_for = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
     return msgspec.structs.replace(task, status=status, state_since=now, ran_for=ran_for)
 
 
 def retire(task: Task, now: int, desired: TaskState = TaskState.SHUTDOWN) -> Task:
-    """The task, no longer wanted; one that no node was ever told of has thereby ended."""
+    """Return the task with its desired state raised to `desired`. An unassigned task shuts down
+    immediately.
+    """
     retired = msgspec.structs.replace(task, desired=max(task.desired, desired))
     if task.status.state < TaskState.ASSIGNED:
         retired = with_state(retired, now, TaskState.SHUTDOWN, MESSAGE_SHUTDOWN, task.status.err)
@@ -181,10 +184,10 @@ def retire(task: Task, now: int, desired: TaskState = TaskState.SHUTDOWN) -> Tas
 
 
 def is_dirty(service: Service, task: Task, node: Node | None) -> bool:
-    """Whether the task runs something else than the service's present spec asks for.
+    """Return whether the task differs from the service's current spec.
 
-    Only the template and the endpoint count. A change of placement alone makes nothing dirty while the
-    task's node still satisfies the constraints.
+    Only the template and the endpoint are compared. A placement-only change does not make a task dirty if its
+    node still satisfies the constraints.
     """
     if task.spec_version == service.spec_version:
         return False
@@ -199,7 +202,9 @@ def is_dirty(service: Service, task: Task, node: Node | None) -> bool:
 
 
 def is_template_dirty(service: Service, template: str, endpoint: str) -> bool | None:
-    """`is_dirty` of a task of an older version with that template and endpoint; None: its node decides."""
+    """Return `is_dirty` for an older task with this template and endpoint, or None if it depends on the
+    node.
+    """
     spec_template, spec_endpoint = spec_parts(service.spec)
     same, same_but_placement = _compare_templates(template, spec_template)
     if endpoint_view(endpoint) != endpoint_view(spec_endpoint):
@@ -211,8 +216,9 @@ def is_template_dirty(service: Service, template: str, endpoint: str) -> bool | 
 
 @lru_cache(maxsize=20_000)
 def _compare_templates(old: str, new: str) -> tuple[bool, bool]:
-    """Whether two templates are equal, and whether they are but for their placement. Clients write the same
-    in many ways: Go's leave away what is empty, others send it. What counts is what a task is made from."""
+    """Return whether two templates are equal, and whether they are equal apart from placement. Typed views
+    are compared, because Go clients omit empty fields and other clients send them.
+    """
     if old == new:
         return True, True
     before, after = template_view(old), template_view(new)

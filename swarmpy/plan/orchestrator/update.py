@@ -1,8 +1,6 @@
-"""The rolling update: slots whose task is not what the service asks for are renewed, a few at a time.
+"""Rolling updates: replace outdated tasks at the configured pace and maintain the update status.
 
-Everything is read from the tasks (update_index.py). What belongs here: the pace of an update and its status. What
-does not: waiting for the old task to stop (promotion.py), scaling (modes/replicated.py), judging whether the new
-version fails (update_failures.py).
+Update progress is derived entirely from the tasks (see `update_index`).
 """
 
 from __future__ import annotations
@@ -31,8 +29,9 @@ MESSAGE_COMPLETED = {UPDATING: "update completed", ROLLBACK_STARTED: "rollback c
 def reconcile_update(
     now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
 ) -> Plan:
-    """One service: finish what runs, start as many slots as the parallelism allows, keep the status. `most`:
-    changes of which no more are of use; the next slots follow at once."""
+    """Finish in-flight slots, start as many as the parallelism allows, and update the status. `limit` caps
+    the number of changes; the next plan continues immediately.
+    """
     status = service.update
     active = update_failures.is_updating(service)
     if not active and slot_index.versions.keys() <= {service.spec_version}:
@@ -48,7 +47,7 @@ def reconcile_update(
     changes: list[Change] = []
     for slot_key in sorted(index.replaced):
         old, successor = index.replaced[slot_key]
-        changes += [Put(retire(task, now), f"task {successor.name} runs in its place") for task in old]
+        changes += [Put(retire(task, now), f"replaced by task {successor.name}") for task in old]
     if status is not None and status.state in PAUSED_STATES:
         return Plan(tuple(changes))
     failure_plan = (
@@ -59,8 +58,8 @@ def reconcile_update(
     if failure_plan.changes:
         return Plan((*changes, *failure_plan.changes), failure_plan.wake_at)
     monitor_until = progress.last_done_at + monitor_period(config)
-    # The status comes before the tasks: of a large plan only the first part is committed, and what fails
-    # before an update has a status is no failure of it.
+    # The status must precede the tasks: only a prefix of a large plan is committed, and failures before the
+    # status exists are not attributed to the update.
     changes += _update_status(now, service, progress, monitor_until)
     stranded_until = [until for until in progress.stranded if until > now]
     wake_times = [*progress.delayed, *progress.failed, *stranded_until]
@@ -69,24 +68,25 @@ def reconcile_update(
     busy = progress.in_flight - len(progress.stranded) + len(stranded_until) + len(progress.delayed)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
     batch = progress.dirty[:capacity]
-    if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # each takes two changes at most
+    if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # at most two changes per slot
         batch = batch[:max_batch]
         wake_times.append(now)
     if batch:
-        wake_times.append(now + PLACEMENT_TIMEOUT)  # a new task may wait for room
+        wake_times.append(now + PLACEMENT_TIMEOUT)  # a new task may stay pending
     for slot_key in batch:
         changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order)
     return Plan(tuple(changes), earliest(wake_times))
 
 
 def monitor_period(config: UpdateConfig) -> int:
-    """For how long, in ns, the last slot is watched before the update counts as complete. Whoever waits
-    for the update sees all tasks run by then. Swarm's rule."""
+    """Return how long (ns) the last slot is monitored before the update completes. This is Swarm's rule; a
+    client waiting for the update sees all tasks running by then.
+    """
     return config.monitor if config.delay < config.monitor else config.delay + SECOND
 
 
 def effective_config(service: Service) -> UpdateConfig:
-    """The configuration that applies: a rollback has its own, until it is complete."""
+    """Return the rollback config during a rollback, and the update config otherwise."""
     if service.update is not None and service.update.state in (
         ROLLBACK_STARTED,
         update_failures.ROLLBACK_PAUSED,
@@ -96,8 +96,9 @@ def effective_config(service: Service) -> UpdateConfig:
 
 
 def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, order: str) -> list[Change]:
-    """Make the slot's new task. Stop-first: the old one is shut down, and the new one, prepared meanwhile,
-    is promoted when it has stopped. Start-first: the old one stays until the new one runs."""
+    """Create the slot's new task. With stop-first, the old task is shut down and the new one is prepared,
+    then promoted once the old one has stopped. With start-first, the old task stays until the new one runs.
+    """
     reason = f"service {service.name} was updated ({order})"
     old = occupants(slot)
     primary = max(old, key=lambda task: (task.status.state not in TERMINAL, task.status.state, task.id))
@@ -106,7 +107,7 @@ def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, or
         now, state, service, slot, origin="rollout", replaces=primary.id,
         desired=TaskState.RUNNING if overlap else TaskState.READY,
     )  # fmt: skip
-    # What does not run serves nobody: even start-first need not wait for it.
+    # A task that is not running serves no traffic, so even start-first retires it immediately.
     changes: list[Change] = [
         Put(retire(item, now), reason) for item in old
         if item.desired <= TaskState.RUNNING and not (overlap and item.status.state == TaskState.RUNNING)
@@ -115,13 +116,14 @@ def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, or
 
 
 def _update_status(now: int, service: Service, progress: UpdateProgress, monitor_until: int) -> list[Change]:
-    """The update's status: it appears when something is dirty, and completes when everything was renewed and
-    watched."""
+    """Start the update status when a slot is dirty, and complete it after the last slot's monitor period."""
     status = service.update
     in_progress = update_failures.is_updating(service)
     if not in_progress and progress.dirty:
         started = UpdateStatus(state=UPDATING, started_at=now, message=MESSAGE_UPDATING)
-        return [Put(msgspec.structs.replace(service, update=started), f"the update of {service.name} began")]
+        return [
+            Put(msgspec.structs.replace(service, update=started), f"update of service {service.name} started")
+        ]
     if status is None or not in_progress or monitor_until > now:
         return []
     if progress.dirty or progress.in_flight or progress.failed:
@@ -131,5 +133,5 @@ def _update_status(now: int, service: Service, progress: UpdateProgress, monitor
         status, state=final_state, completed_at=now, message=MESSAGE_COMPLETED[status.state]
     )
     return [
-        Put(msgspec.structs.replace(service, update=completed), f"the update of {service.name} is complete")
+        Put(msgspec.structs.replace(service, update=completed), f"update of service {service.name} completed")
     ]

@@ -1,8 +1,4 @@
-"""What becomes of an update, or of a rollback, whose new tasks fail: it pauses, goes on, or is taken back.
-
-What belongs here: Swarm's rule, read from the tasks (update_index.py). What does not: the pace of what goes on
-(update.py), restarting what failed (restart.py).
-"""
+"""Failure actions for updates and rollbacks: pause, continue or roll back, following Swarm's rules."""
 
 from __future__ import annotations
 
@@ -23,18 +19,19 @@ PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
 
 
 def is_updating(service: Service) -> bool:
-    """Whether an update or a rollback of the service goes on."""
+    """Return whether an update or rollback is in progress."""
     return service.update is not None and service.update.state in (UPDATING, ROLLBACK_STARTED)
 
 
 def apply_failure_action(
     now: int, state: ClusterState, service: Service, config: UpdateConfig, index: UpdateIndex
 ) -> Plan:
-    """The service as it is from now on, where more of its renewed slots failed than `config` allows. What
-    follows from the spec that it has again is planned next.
+    """Pause or roll back the update if its failure ratio exceeds the limit in `config`. After a rollback, the
+    next plan reconciles the tasks with the restored spec.
 
-    A slot failed if the first task that it got by this update ended by itself before it had run for as long
-    as `monitor`: what fails later is the service's own trouble."""
+    A slot has failed if its first task in this update exited by itself within the monitor period. Later
+    failures are not attributed to the update.
+    """
     status = service.update
     if (
         status is None
@@ -42,7 +39,7 @@ def apply_failure_action(
         or config.failure_action == "continue"
     ):
         return EMPTY_PLAN
-    # An update that is taken up again after a pause begins anew, and what crashed long ago is no part of it.
+    # An update resumed after a pause starts over, so earlier failures do not count.
     failed = sorted(
         item.id for item in index.failed.values()
         if item.ran_for < config.monitor and item.created_at >= status.started_at
@@ -55,7 +52,7 @@ def apply_failure_action(
     if config.failure_action == "rollback":
         try:
             rolled_back = _roll_back(now, state, service, f"update rolled back {reason}")
-            return Plan((Put(rolled_back, f"its update failed: {failed[0]}"),), now)
+            return Plan((Put(rolled_back, f"update rolled back: task {failed[0]} failed"),), now)
         except ClusterError as error:
             reason += f"; it cannot be rolled back: {error}"
     return _pause(service, status, PAUSED, f"update paused {reason}")
@@ -67,8 +64,9 @@ def _pause(service: Service, status: UpdateStatus, state: str, message: str) -> 
 
 
 def _roll_back(now: int, state: ClusterState, service: Service, message: str) -> Service:
-    """The service with its previous spec, which is spent by that: two that fail are not exchanged for ever.
-    Raises Refusal where that spec needs what is gone by now."""
+    """Return the service with its previous spec restored and cleared, so that two failing specs cannot
+    alternate indefinitely. Raises ClusterError if that spec needs something that is no longer available.
+    """
     if not service.previous_spec:
         raise FailedPrecondition("there is no previous spec")
     spec = service_view(service.previous_spec)

@@ -1,8 +1,7 @@
-"""The survey: where each slot of a service stands in an update, kept up to date by the slots that changed.
+"""Per-slot state of a rolling update, maintained incrementally.
 
-A slot is *dirty* while its task runs an older template; *in flight* from the birth of its first task of the
-new version until one runs (and for the Delay after); then it is done. What belongs here: that judgement.
-What does not: how many may be in flight, and what is done with them (update.py).
+A slot is *dirty* while its task has an older template. It is *in flight* from the creation of its first new
+task until one runs (and for the update delay after that), and then *done*.
 """
 
 from __future__ import annotations
@@ -23,53 +22,58 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, is_template
 from swarmpy.state.snapshot import ClusterState
 
 PLACEMENT_TIMEOUT = 10 * SECOND
-"""For how long an update waits for room for a task that lost its node."""
+"""How long an update waits for a task that lost its node to be rescheduled."""
 
 
 @dataclass(frozen=True, slots=True)
 class UpdateProgress:
-    """Where the slots of a service stand at an instant. Instants in cluster time, ns."""
+    """A snapshot of an update's progress. Times are cluster time in ns."""
 
     dirty: list[SlotKey]
-    """Not begun. After them come those who failed and may be tried again, last those whom no node has room
-    for: their successors may have to wait, too, and hold up the others."""
+    """Slots to update, in order: not started, failed and due for a retry, then unscheduled. The last group's
+    replacements may stay pending too, which would block the others.
+    """
     in_flight: int
-    """How many there are whose new task has not run yet..."""
+    """Number of slots whose new task has not run yet."""
     stranded: list[int]
-    """...and of those whose node is lost, and whom no other has room for: until when each holds up others."""
+    """For each in-flight slot that lost its node and is pending, the time until which it blocks the
+    update.
+    """
     delayed: list[int]
-    """Done, within the Delay: when each delay ends."""
+    """For each done slot within the update delay, the time at which the delay ends."""
     failed: list[int]
-    """The new task failed beside the old one: when each may be tried again."""
+    """For each slot whose new task failed while the old one kept running, the retry time."""
     last_done_at: int
-    """When the last slot of this update was done; 0: none was."""
+    """When the last slot of this update was done, or 0 if none is."""
 
 
 @dataclass(slots=True)
 class UpdateIndex:
-    """Where the slots of a service stand, by place, whatever the time."""
+    """The time-independent update state of a service's slots, by slot key."""
 
     replaced: dict[SlotKey, tuple[list[Task], Task]] = field(default_factory=dict)
-    """Start-first: tasks that are still wanted, and the one that runs now instead of them."""
+    """For start-first updates: the old tasks that are still live, and their running successor."""
     dirty: dict[SlotKey, int] = field(default_factory=dict)
-    """Not begun: from when on each may be renewed. Later than now is who failed beside the old task."""
+    """Slots to update, with the earliest start time. It is in the future after a failed attempt."""
     unplaced: set[SlotKey] = field(default_factory=set)
-    """Those of them whose task no node has."""
+    """Dirty slots whose task is not assigned to a node."""
     frozen: dict[SlotKey, int] = field(default_factory=dict)
-    """Likewise, but on a node that takes nothing new: these only hold up others, until then."""
+    """Like `dirty`, for nodes that accept no new tasks. These only delay completion until the given time."""
     in_flight: set[SlotKey] = field(default_factory=set)
-    """The new task has not run yet."""
+    """Slots whose new task has not run yet."""
     stranded: dict[SlotKey, int] = field(default_factory=dict)
-    """Those of them who lost their node and wait for room elsewhere: until when they hold up others."""
+    """In-flight slots that lost their node and are pending, with the time until which they block the
+    update.
+    """
     done: dict[SlotKey, int] = field(default_factory=dict)
-    """Slots that this update has renewed: since when."""
+    """Slots that this update has replaced, with the completion time."""
     failed: dict[SlotKey, Task] = field(default_factory=dict)
-    """Slots whose first new task that was put to the test ended by itself, and that task."""
+    """Slots whose deciding task exited by itself, with that task."""
 
     def refresh(
         self, state: ClusterState, service: Service, slots: Iterable[tuple[SlotKey, Slot | None]]
     ) -> None:
-        """Look at these slots anew; None: there is nothing in the place any more."""
+        """Reclassify `slots`; None means that the slot is now empty."""
         dirty_cache: dict[tuple[str, str], bool | None] = {}
         for slot_key, slot in slots:
             self._discard(slot_key)
@@ -81,7 +85,7 @@ class UpdateIndex:
             elif task.spec_version == service.spec_version:
                 if task.replaces:
                     self._classify(state, service, slot)
-            else:  # at the beginning of an update almost all are of this kind, and of one template
+            else:  # common at the start of an update, usually with a single template
                 key = (task.template, task.endpoint)
                 if key not in dirty_cache:
                     dirty_cache[key] = is_template_dirty(service, *key)
@@ -103,7 +107,7 @@ class UpdateIndex:
         self.unplaced.discard(slot_key)
 
     def progress_at(self, now: int, delay: int) -> UpdateProgress:
-        """Where they stand at an instant. A slot that was renewed rests for the delay (ns)."""
+        """Return the progress at `now`. A done slot counts as delayed for `delay` ns."""
         dirty = sorted(one for one, since in self.dirty.items() if since <= now)
         dirty.sort(key=self.dirty.__getitem__)
         if self.unplaced:
@@ -120,13 +124,13 @@ class UpdateIndex:
         )
 
     def count_affected(self) -> int:
-        """How many slots the update has renewed, or has to."""
+        """Count the slots that the update has replaced or still has to replace."""
         return len({*self.dirty, *self.frozen, *self.in_flight, *self.done, *self.failed})
 
     def _classify(self, state: ClusterState, service: Service, slot: Slot) -> None:
         node = state.nodes.get(slot.slot_key) if isinstance(slot.slot_key, str) else None
         if isinstance(slot.slot_key, str) and not is_eligible(service, node):
-            return  # nodes that take nothing new are left alone
+            return  # ineligible nodes are not updated
         attempts = update_attempts(service, slot)
         deciding = deciding_task(attempts)
         updated = attempts[0].replaces and slot.newest.spec_version == service.spec_version
@@ -143,7 +147,7 @@ class UpdateIndex:
             self.replaced[slot.slot_key] = (others, successor)
         if old and not new:
             retry_at = _retry_at(state, slot, service)
-            if retry_at is None:  # nothing follows: the others' turn
+            if retry_at is None:  # no retry: let the other slots proceed
                 self.done[slot.slot_key] = slot.newest.state_since
             elif not isinstance(slot.slot_key, str) or _accepts_tasks(node):
                 self.dirty[slot.slot_key] = retry_at
@@ -152,9 +156,9 @@ class UpdateIndex:
             else:
                 self.frozen[slot.slot_key] = retry_at
             return
-        done_at = _done_at(slot, deciding) if updated else 0  # long ago, where this update touched nothing
+        done_at = _done_at(slot, deciding) if updated else 0  # 0: not touched by this update
         if isinstance(slot.slot_key, str) and not _accepts_tasks(node) and all(map(_cannot_run, new)):
-            return  # its node was paused before the task ran: no reason to hold up all the others
+            return  # the node was paused before the task ran; do not block the other slots
         if done_at is None or (old and successor is None):
             self._mark_in_flight(state, slot)
         elif done_at:
@@ -167,16 +171,17 @@ class UpdateIndex:
 
 
 def build_update_index(state: ClusterState, service: Service, slots: Iterable[Slot]) -> UpdateIndex:
-    """The survey of all slots of a service."""
+    """Build an index from all slots of a service."""
     index = UpdateIndex()
     index.refresh(state, service, ((slot.slot_key, slot) for slot in slots))
     return index
 
 
 def update_attempts(service: Service, slot: Slot) -> list[Task]:
-    """The slot's newest run, from the first task on that the present update made; if it made none, from the
-    last one on that took an older version's place. There may be some of the same version before it: whoever
-    asks for an update again after a pause begins it anew, beside old tasks that run."""
+    """Return the slot's newest version run, starting at the first task created by the current update or, if
+    there is none, at the last task that replaced an older version. The run can have earlier tasks, because an
+    update repeated after a pause starts over while old tasks are still running.
+    """
     run, started = slot.version_run(slot.newest), _update_started_at(service)
     versions = {task.id: task.spec_version for task in slot.tasks}
     first = 0
@@ -190,8 +195,9 @@ def update_attempts(service: Service, slot: Slot) -> list[Task]:
 
 
 def deciding_task(attempts: list[Task]) -> Task | None:
-    """The task by which the slot's part in the update is judged, and paced: the first that ran, or ended by
-    itself. Who lost its node before that says nothing about the new version."""
+    """Return the task that determines the slot's update outcome and timing: the first that ran or exited by
+    itself. A task that lost its node earlier gives no evidence about the new version.
+    """
     return next((task for task in attempts if _has_run(task)), None)
 
 
@@ -200,13 +206,14 @@ def _has_run(task: Task) -> bool:
 
 
 def _update_started_at(service: Service) -> float:
-    """When the present update began; it is yet to begin where there is no word of it."""
+    """Return when the current update started, or infinity if it has no status yet."""
     return service.update.started_at if service.update is not None else inf
 
 
 def _retry_at(state: ClusterState, slot: Slot, service: Service) -> int | None:
-    """When a slot of old tasks may be renewed: now (0), unless this update tried and failed; then the restart
-    policy says whether (None: not by itself) and after which delay."""
+    """Return when a slot with only old tasks may be updated: 0 for now or, if this update already failed
+    there, after the restart delay. Return None if the restart policy forbids a retry.
+    """
     last = slot.newest
     if last.spec_version != service.spec_version or last.status.state not in TERMINAL:
         return 0
@@ -218,23 +225,24 @@ def _retry_at(state: ClusterState, slot: Slot, service: Service) -> int | None:
 
 
 def _accepts_tasks(node: Node | None) -> bool:
-    """Whether the node can be given a task: one that is paused, or whose Engine is away, cannot."""
+    """Return whether the node accepts new tasks: it is active and its Engine reports no problem."""
     return node is not None and is_active(node) and not node.description.problem
 
 
 def _is_unplaced(task: Task) -> bool:
-    """Whether the task was given to no node yet."""
+    """Return whether the task has not been assigned yet."""
     return task.status.state < TaskState.ASSIGNED
 
 
 def _cannot_run(task: Task) -> bool:
-    """Whether the task never ran, and will not before its node takes new ones."""
+    """Return whether the task never ran and cannot run until its node accepts new tasks."""
     return _is_unplaced(task) or (task.status.state in TERMINAL and not _has_run(task))
 
 
 def _is_stranded(state: ClusterState, slot: Slot) -> bool:
-    """Whether the slot has no node because the one that it had is lost, drained or no longer fits. Else the
-    update took its room, and must not go on as if that cost nothing."""
+    """Return whether the slot is pending because its previous node is down, drained or no longer fits.
+    Otherwise the update itself took the replica down, and must not proceed.
+    """
     if not all(map(_is_unplaced, slot.live)):
         return False
     predecessor = next((task for task in slot.tasks if task.id == slot.newest.replaces), None)
@@ -244,8 +252,9 @@ def _is_stranded(state: ClusterState, slot: Slot) -> bool:
 
 
 def _successor(old: list[Task], new: list[Task]) -> Task | None:
-    """The task that may stay alone in its slot: a new one that runs, else the last old one if it runs (the
-    update that made it was itself overtaken by another)."""
+    """Return the task that can take over the slot: a running new task, or else the last old task if it is
+    running (its update was superseded by another).
+    """
     running = [task for task in new if task.status.state == TaskState.RUNNING]
     if not running and old and not new and old[-1].status.state == TaskState.RUNNING:
         running = old[-1:]
@@ -253,7 +262,7 @@ def _successor(old: list[Task], new: list[Task]) -> Task | None:
 
 
 def _done_at(slot: Slot, deciding: Task | None) -> int | None:
-    """When a task of the present version first got to run or ended by itself in the slot; None: not yet."""
+    """Return when a task of the current version first ran or exited by itself in the slot, or None."""
     if deciding is not None:
         return deciding.state_since - deciding.ran_for
-    return None if slot.live else slot.newest.state_since  # by its policy nothing follows
+    return None if slot.live else slot.newest.state_since  # the policy allows no restart

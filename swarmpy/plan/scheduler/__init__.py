@@ -1,1 +1,1 @@
-"""Which node a task goes to."""
+"""Scheduler: assigns tasks to nodes."""

@@ -1,8 +1,4 @@
-"""Placement constraints: `KEY==VALUE` and `KEY!=VALUE`, their grammar and when a node satisfies them.
-
-Used by placement, the global planner, the enforcer and by admission, which refuses what does not parse.
-What does not belong here: the other filters (filters.py), choosing a node (ranking.py).
-"""
+"""Parsing and evaluation of placement constraints: `KEY==VALUE` and `KEY!=VALUE`."""
 
 from __future__ import annotations
 
@@ -15,8 +11,8 @@ from functools import lru_cache
 from swarmpy.model.objects import Node
 
 _OPERATORS = ("==", "!=")
-# The grammar is SwarmKit's (manager/constraint): a key of two or more word characters; a value free of
-# characters that are or may become operators.
+# SwarmKit's grammar (manager/constraint): the key has two or more word characters, and the value has no
+# characters that are, or may become, operators.
 _KEY_PATTERN = re.compile(r"[a-z_][a-z0-9\-_.]+\Z", re.IGNORECASE)
 _VALUE_PATTERN = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+\Z", re.IGNORECASE)
 
@@ -30,23 +26,25 @@ NODE_PROPERTIES = (
     "node.platform.os",
     "node.platform.arch",
 )
-"""Keys beside the labels."""
+"""Valid constraint keys other than labels."""
 
 
 @dataclass(frozen=True, slots=True)
 class Constraint:
-    """`key` must (not, with `equal` False) have `value`; values compare without regard to case."""
+    """A constraint that `key` equals `value`, or differs if `equal` is False. Values are case-insensitive."""
 
     key: str
     equal: bool
     value: str
 
     def __str__(self) -> str:
-        """As a user writes it."""
+        """Format the constraint as an expression."""
         return f"{self.key}{'==' if self.equal else '!='}{self.value}"
 
     def matches(self, node: Node) -> bool:
-        """Whether the node satisfies it. An unknown key or a malformed address is never satisfied."""
+        """Return whether the node satisfies the constraint. An unknown key or malformed address never
+        matches.
+        """
         if self.key.lower() == "node.ip":
             return self._matches_address(node.status.address)
         actual = lookup(self.key, node)
@@ -65,32 +63,33 @@ class Constraint:
 
 
 def suggest_correction(constraint: Constraint) -> str:
-    """What to correct in a constraint that no node can ever satisfy, "" in one that some could."""
+    """Suggest a fix for a constraint that no node can ever satisfy; return "" for any other."""
     lower = constraint.key.lower()
     if lower == "node.ip":
         try:
             ipaddress.ip_network(constraint.value, strict=False)
         except ValueError:
-            return f"correct the address in {constraint}: an IP address or a subnet is expected"
+            return f"correct the address in {constraint}: it must be an IP address or a subnet"
         return ""
     prefix, _, label = lower.rpartition(".")
     if lower in NODE_PROPERTIES or (label and lower.startswith((NODE_LABEL_PREFIX, ENGINE_LABEL_PREFIX))):
         return ""
     if label and prefix in {"node.label", "engine.label"}:
-        return f"write {prefix}s.{constraint.key.rpartition('.')[2]} for {constraint.key}"
+        return f"use {prefix}s.{constraint.key.rpartition('.')[2]} instead of {constraint.key}"
     close_matches = get_close_matches(lower, NODE_PROPERTIES, 1, cutoff=0.8)
     if close_matches:
-        return f"write {close_matches[0]} for {constraint.key}"
+        return f"use {close_matches[0]} instead of {constraint.key}"
     return (
-        f"correct the name {constraint.key}: constraints know {', '.join(NODE_PROPERTIES)}, {NODE_LABEL_PREFIX}NAME or "
-        f"{ENGINE_LABEL_PREFIX}NAME"
+        f"correct the key {constraint.key}: it must be {', '.join(NODE_PROPERTIES)}, "
+        f"{NODE_LABEL_PREFIX}NAME or {ENGINE_LABEL_PREFIX}NAME"
     )
 
 
 def lookup(key: str, node: Node) -> str | None:
-    """What the node has for a constraint's key: "" for a missing label, None for an unknown key.
+    """Return the node's value for a constraint key: "" for a missing label, None for an unknown key.
 
-    Label names are case-sensitive, everything before them is not. The role is the node's actual one.
+    Label names are case-sensitive, but their prefixes are not. The role is the actual role, not the desired
+    one.
     """
     lower = key.lower()
     description = node.description
@@ -113,7 +112,7 @@ def lookup(key: str, node: Node) -> str | None:
 
 @lru_cache(maxsize=10_000)
 def parse(text: str) -> Constraint:
-    """Parse one constraint. Raises ValueError with SwarmKit's sentence."""
+    """Parse one constraint. Raises ValueError with SwarmKit's message."""
     for operator in _OPERATORS:
         key, separator, value = text.partition(operator)
         if not separator:
@@ -129,8 +128,9 @@ def parse(text: str) -> Constraint:
 
 @lru_cache(maxsize=10_000)
 def parse_all(expressions: tuple[str, ...]) -> tuple[Constraint, ...] | None:
-    """The constraints of a template; None where one does not parse (admission refuses it, an older
-    version of the program may not have): then no node satisfies them."""
+    """Parse a template's constraints. Return None, which matches no node, if one is invalid; an older version
+    may have admitted it.
+    """
     try:
         return tuple(parse(text) for text in expressions)
     except ValueError:
@@ -138,7 +138,7 @@ def parse_all(expressions: tuple[str, ...]) -> tuple[Constraint, ...] | None:
 
 
 def node_matches(expressions: tuple[str, ...], node: Node) -> bool:
-    """Whether the node satisfies every constraint."""
+    """Return whether the node satisfies every constraint."""
     if not expressions:
         return True
     parsed = parse_all(expressions)

@@ -1,8 +1,6 @@
-"""Verdicts: every node's full judgement on one task, with numbers and names, and what would change it.
+"""Detailed explanations of why a task does or does not fit each node, with suggested remedies.
 
-Where placement stops at the first filter that fails, this lists all of them. What belongs here: one node, one
-task, in words. What does not: deciding (placement.py), what else a task
-waits for (plan/explain.py).
+The scheduler stops at the first failing filter; this module reports all of them.
 """
 
 from __future__ import annotations
@@ -33,8 +31,9 @@ _UNITS = ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """Why a node cannot take a task, what would change that, and how much that asks for (1: a flag;
-    10: another machine)."""
+    """A reason why a node cannot run a task, with a remedy and its cost (1: change a flag; 10: add a
+    node).
+    """
 
     text: str
     remedy: str
@@ -43,7 +42,7 @@ class Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class NodeVerdict:
-    """A node's judgement: it fits, or all reasons why not and the change that would make it fit."""
+    """Whether a task fits a node and, if not, all reasons and the change that would make it fit."""
 
     node_id: str
     node: str
@@ -54,19 +53,25 @@ class NodeVerdict:
 
 
 def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
-    """Every node on such a task, by host name. A task that is given to a node hears only that node."""
+    """Evaluate every node for the task, sorted by hostname. A preassigned task is checked on its node
+    only.
+    """
     nodes = [node for node in state.nodes if not task.node_id or node.id == task.node_id]
     required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
     results = [
-        evaluate_node(state, required, build_node_info(node, 0, [item for item in state.tasks_on(node.id) if item.id != task.id]),
-              task.service_id)
+        evaluate_node(
+            state,
+            required,
+            build_node_info(node, 0, [item for item in state.tasks_on(node.id) if item.id != task.id]),
+            task.service_id,
+        )
         for node in nodes
-    ]  # fmt: skip
+    ]
     return sorted(results, key=lambda item: (item.node, item.node_id))
 
 
 def cheapest_remedy(results: list[NodeVerdict]) -> str:
-    """The cheapest of the changes that would make one node fit ("" where one fits or nothing would)."""
+    """Return the cheapest change that would make a node fit, or "" if one already fits."""
     if any(result.fits for result in results):
         return ""
     best = min(results, key=lambda item: (item.cost, len(item.reasons), item.node), default=None)
@@ -76,7 +81,7 @@ def cheapest_remedy(results: list[NodeVerdict]) -> str:
 def evaluate_node(
     state: ClusterState, required: Requirements, info: NodeInfo, service_id: str
 ) -> NodeVerdict:
-    """One node's verdict."""
+    """Evaluate one node against a task's requirements."""
     obstacles = [
         *_check_state(info.node), *_check_resources(required, info), *_check_plugins(required, info),
         *_check_encryption(required, info.node), *_check_version(required, info.node),
@@ -86,7 +91,7 @@ def evaluate_node(
     node = info.node
     remedies = {
         obstacle.remedy: obstacle.cost for obstacle in obstacles
-    }  # one change may mend several things
+    }  # one remedy can clear several obstacles
     return NodeVerdict(
         node.id, node.hostname, not obstacles, tuple(obstacle.text for obstacle in obstacles),
         " and ".join(remedies), sum(remedies.values()),
@@ -98,33 +103,51 @@ def _check_state(node: Node) -> list[Obstacle]:
     obstacles: list[Obstacle] = []
     if state == NodeState.DOWN:
         note = f" ({node.status.message})" if node.status.message else ""
-        obstacles.append(Obstacle(f"it is down{note}", f"bring node {name} back", 10))
+        obstacles.append(Obstacle(f"is down{note}", f"bring node {name} back up", 10))
     elif state != NodeState.READY:
-        label = "suspect: its connection broke" if state == NodeState.DISCONNECTED else "not connected yet"
-        obstacles.append(Obstacle(f"it is {label}", f"wait for node {name} to connect", 6))
+        label = "suspect (connection lost)" if state == NodeState.DISCONNECTED else "not connected yet"
+        obstacles.append(Obstacle(f"is {label}", f"wait for node {name} to connect", 6))
     if node.description.problem:
-        obstacles.append(Obstacle(f"it is in trouble: {node.description.problem}", f"mend node {name}", 8))
+        obstacles.append(Obstacle(f"reports a problem: {node.description.problem}", f"repair node {name}", 8))
     node_availability = availability(node)
     if node_availability != Availability.ACTIVE:
         label = "paused" if node_availability == Availability.PAUSE else "drained"
-        obstacles.append(Obstacle(f"it is {label}", f"set node {name} active", 1))
+        obstacles.append(Obstacle(f"is {label}", f"set node {name} to active", 1))
     return obstacles
 
 
 def _check_resources(required: Requirements, info: NodeInfo) -> list[Obstacle]:
     description, obstacles = info.node.description, []
     if required.cpus > max(info.cpus, 0):
-        obstacles.append(_shortage("CPU", format_cpus(required.cpus), format_cpus(max(info.cpus, 0)), format_cpus(description.nano_cpus),
-                            "reserve-cpu", info, info.cpus > 0))  # fmt: skip
+        obstacles.append(
+            _shortage(
+                "CPU",
+                format_cpus(required.cpus),
+                format_cpus(max(info.cpus, 0)),
+                format_cpus(description.nano_cpus),
+                "reserve-cpu",
+                info,
+                info.cpus > 0,
+            )
+        )
     if required.memory > max(info.memory, 0):
-        obstacles.append(_shortage("memory", format_bytes(required.memory), format_bytes(max(info.memory, 0)), format_bytes(description.memory_bytes),
-                            "reserve-memory", info, info.memory > 0))  # fmt: skip
+        obstacles.append(
+            _shortage(
+                "memory",
+                format_bytes(required.memory),
+                format_bytes(max(info.memory, 0)),
+                format_bytes(description.memory_bytes),
+                "reserve-memory",
+                info,
+                info.memory > 0,
+            )
+        )
     for kind, value in required.generic:
         free = max(0, info.generic.get(kind, 0))
         if value > free:
             total = sum(len(item.names) or item.value for item in description.generic if item.kind == kind)
             shortage = _shortage(kind, str(value), str(free), str(total), "generic-resource", info, free > 0)
-            if not free and total < value:  # nothing that ends there would help
+            if not free and total < value:  # stopping other tasks would not help
                 remedy = (
                     f"add {value} {kind} to node-generic-resources of the Engine on node {info.node.hostname}"
                 )
@@ -142,7 +165,7 @@ def _check_resources(required: Requirements, info: NodeInfo) -> list[Obstacle]:
 def _shortage(
     resource: str, requested: str, free: str, total: str, flag: str, info: NodeInfo, any_free: bool
 ) -> Obstacle:
-    text = f"needs {requested} {resource}, free {free} of {total}"
+    text = f"needs {requested} {resource}, has {free} of {total} free"
     if any_free:
         return Obstacle(text, f"lower {flag} to {free}", 2)
     return Obstacle(text, f"free {requested} {resource} on node {info.node.hostname}", 5)
@@ -168,8 +191,8 @@ def _check_plugins(required: Requirements, info: NodeInfo) -> list[Obstacle]:
 def _check_encryption(required: Requirements, node: Node) -> list[Obstacle]:
     if not required.encrypted or "encryption" in node.description.features:
         return []
-    text = "its kernel has no IPsec, which encrypted networks need"
-    return [Obstacle(text, f"load the modules esp4 and xfrm_user on node {node.hostname}", 4)]
+    text = "has no kernel IPsec support, which encrypted networks require"
+    return [Obstacle(text, f"load the esp4 and xfrm_user modules on node {node.hostname}", 4)]
 
 
 def _check_constraints(required: Requirements, info: NodeInfo) -> list[Obstacle]:
@@ -184,7 +207,7 @@ def _check_constraints(required: Requirements, info: NodeInfo) -> list[Obstacle]
             continue
         if not one.matches(info.node):
             value = constraints.lookup(one.key, info.node)
-            actual = "no node has such a property" if value is None else f"it has '{value}'"
+            actual = "unknown node property" if value is None else f"the node has '{value}'"
             obstacles.append(
                 Obstacle(f"does not satisfy {one}: {actual}", *_constraint_remedy(one, info.node))
             )
@@ -203,7 +226,7 @@ def _constraint_remedy(one: Constraint, node: Node) -> tuple[str, int]:
     if one.key.lower() == "node.role":
         verb = "demote" if node.role == Role.MANAGER else "promote"
         return f"{verb} node {node.hostname}", 3
-    return f"drop the constraint {one}", 3
+    return f"remove the constraint {one}", 3
 
 
 def _check_platform(required: Requirements, info: NodeInfo) -> list[Obstacle]:
@@ -214,7 +237,9 @@ def _check_platform(required: Requirements, info: NodeInfo) -> list[Obstacle]:
         f"{platform.os or 'any'}/{platform.architecture or 'any'}" for platform in required.platforms
     )
     actual = f"{description.os}/{description.architecture}"
-    return [Obstacle(f"is {actual}, the image is for {supported}", f"use an image built for {actual}", 5)]
+    return [
+        Obstacle(f"is {actual}, but the image supports {supported}", f"use an image built for {actual}", 5)
+    ]
 
 
 def _check_ports(state: ClusterState, required: Requirements, info: NodeInfo) -> list[Obstacle]:
@@ -222,8 +247,8 @@ def _check_ports(state: ClusterState, required: Requirements, info: NodeInfo) ->
     for protocol, number in required.ports:
         if (protocol, number) in info.ports:
             holder = _port_holder(state, info.node, (protocol, number))
-            obstacles.append(Obstacle(f"host port {number}/{protocol} is taken by task {holder}",
-                                f"publish another port than {number}/{protocol}", 3))  # fmt: skip
+            obstacles.append(Obstacle(f"host port {number}/{protocol} is in use by task {holder}",
+                                f"publish a port other than {number}/{protocol}", 3))  # fmt: skip
     return obstacles
 
 
@@ -238,12 +263,12 @@ def _check_max_replicas(required: Requirements, info: NodeInfo, service_id: str)
     count = info.active_by_service.get(service_id, 0)
     if not required.max_replicas or count < required.max_replicas:
         return []
-    return [Obstacle(f"has {count} tasks of the service already, at most {required.max_replicas} are allowed",
+    return [Obstacle(f"already has {count} tasks of the service, and the limit is {required.max_replicas}",
                    f"raise replicas-max-per-node to {count + 1}", 1)]  # fmt: skip
 
 
 def format_bytes(number: int) -> str:
-    """Bytes for people: 512MiB, 1.5GiB. Rounded down, so that the value can be used as a reservation."""
+    """Format bytes, such as 512MiB or 1.5GiB. Rounds down, so that the value can be used as a reservation."""
     for unit, suffix in _UNITS:
         if number >= unit:
             return f"{number * 100 // unit / 100:g}{suffix}"
@@ -251,5 +276,5 @@ def format_bytes(number: int) -> str:
 
 
 def format_cpus(nano: int) -> str:
-    """Nano-CPUs for people: 0.5. Rounded down."""
+    """Format nano-CPUs as CPUs, such as 0.5, rounding down."""
     return f"{nano // 1_000_000 / 1000:g}"

@@ -1,8 +1,6 @@
-"""Filters: what a task needs of a node, and whether a node has it.
+"""Scheduler filters: a task's requirements, and whether a node meets them.
 
-The filters, their order and their sentences are SwarmKit's, because users read the sentences on pending
-tasks. What belongs here: one node against one task. What does not: choosing among fitting nodes
-(ranking.py), the long explanation (plan/explain.py).
+The filters, their order and their messages follow SwarmKit, because users see the messages on pending tasks.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ _ARCHITECTURE_ALIASES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
-    """What a task asks of its node. CPU in nano-CPUs, memory in bytes; limits do not count."""
+    """A task's requirements for its node. CPU is in nano-CPUs and memory in bytes; limits are ignored."""
 
     cpus: int
     memory: int
@@ -40,15 +38,17 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     volume_drivers: tuple[str, ...]
     log_driver: str
     encrypted: bool
-    """Whether it is in an encrypted network."""
+    """Whether the task is on an encrypted network."""
     spread: tuple[str, ...]
     feature_level: int = 0
     named: tuple[tuple[str, str], ...] = ()
-    """(kind, name) of the generic resources that it asks for by name; `generic` counts them too."""
+    """(kind, name) of the generic resources requested by name; they are also counted in `generic`."""
 
     @property
     def static_key(self) -> tuple[object, ...]:
-        """What does not depend on the node's other tasks: equal keys, equal candidates."""
+        """The requirements that do not depend on a node's other tasks. Equal keys have the same feasible
+        nodes.
+        """
         return (
             self.constraints,
             self.platforms,
@@ -63,40 +63,50 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
 def spec_requirements(
     template: str, endpoint: str, *, encrypted: bool = False, feature_level: int = 0
 ) -> Requirements:
-    """What a task of that template and endpoint (JSON texts) needs; whether it is in an encrypted network,
-    and the feature level that its mode and networks need, are not in them."""
+    """Return the requirements for a template and endpoint (both JSON). `encrypted` and `feature_level` depend
+    on the task's networks and mode, so the caller supplies them.
+    """
     view = template_view(template)
     reserved = view.resources.reservations
     log = view.log_driver.name if view.log_driver else ""
     return Requirements(
-        cpus=reserved.nano_cpus, memory=reserved.memory_bytes, generic=_sum_generic(reserved.generic_resources),
+        cpus=reserved.nano_cpus,
+        memory=reserved.memory_bytes,
+        generic=_sum_generic(reserved.generic_resources),
         ports=tuple(
-            (port.protocol or "tcp", port.published_port) for port in endpoint_view(endpoint).ports
+            (port.protocol or "tcp", port.published_port)
+            for port in endpoint_view(endpoint).ports
             if port.publish_mode == "host" and port.published_port
         ),
-        max_replicas=view.placement.max_replicas, constraints=view.placement.constraints,
-        platforms=view.placement.platforms, volume_drivers=_volume_drivers(view),
-        log_driver="" if log == "none" else log, encrypted=encrypted,
+        max_replicas=view.placement.max_replicas,
+        constraints=view.placement.constraints,
+        platforms=view.placement.platforms,
+        volume_drivers=_volume_drivers(view),
+        log_driver="" if log == "none" else log,
+        encrypted=encrypted,
         feature_level=max([feature_level, *(item.level for item in features.used_by_template(view))]),
         named=tuple(
-            (named.kind, named.value) for resource in reserved.generic_resources if (named := resource.named_resource_spec)
+            (named.kind, named.value)
+            for resource in reserved.generic_resources
+            if (named := resource.named_resource_spec)
         ),
         spread=tuple(
-            preference.spread.spread_descriptor for preference in view.placement.preferences
+            preference.spread.spread_descriptor
+            for preference in view.placement.preferences
             if preference.spread and _is_label(preference.spread.spread_descriptor)
         ),
-    )  # fmt: skip
+    )
 
 
 def task_requirements(task: Task) -> Requirements:
-    """What the task takes up where it is."""
+    """Return the requirements used to account for a task on its node."""
     return spec_requirements(task.template, task.endpoint)
 
 
 def placement_requirements(
     networks: NetworkSummary, template: str, endpoint: str, job: str = ""
 ) -> Requirements:
-    """What a task of that template and endpoint needs of a node, where these networks exist."""
+    """Return the full requirements for scheduling a task, including those of its networks and mode."""
     attached = task_network_ids(template, endpoint, networks.ingress)
     level = max(
         features.JOBS.level if job else 0,
@@ -139,8 +149,7 @@ def _is_label(descriptor: str) -> bool:
 
 @dataclass(slots=True)
 class NodeInfo:
-    """A node as placement fills it: what is left of it and what it holds. Of equals the one with the higher
-    `rank` comes first."""
+    """A node with its remaining resources and task counts. Ties go to the higher `rank`."""
 
     node: Node
     rank: int
@@ -149,16 +158,17 @@ class NodeInfo:
     generic: dict[str, int]
     ready: bool
     active_tasks: int = 0
-    """Active tasks on it."""
+    """Number of active tasks."""
     active_by_service: dict[str, int] = field(default_factory=dict)
-    """Active tasks on it by service."""
+    """Number of active tasks by service ID."""
     ports: set[HostPort] = field(default_factory=set)
     used_names: set[tuple[str, str]] = field(default_factory=set)
-    """(kind, name) of the generic resources that its tasks have."""
+    """(kind, name) of the generic resources in use."""
 
     def add_task(self, task: Task, required: Requirements) -> None:
-        """Account for a task that the node holds (assigned, not ended); it counts as active while it is
-        wanted, and keeps its reservations and ports until it has ended."""
+        """Account for an assigned, non-terminal task. It counts as active until it is asked to shut down, and
+        holds its reservations and ports until it terminates.
+        """
         self.cpus -= required.cpus
         self.memory -= required.memory
         for kind, value in required.generic:
@@ -172,7 +182,7 @@ class NodeInfo:
             self.active_by_service[task.service_id] = self.active_by_service.get(task.service_id, 0) + 1
 
     def remove_task(self, task: Task, required: Requirements) -> None:
-        """Undo `hold`, but for ports and names: which of them others hold too is not kept."""
+        """Undo `add_task`, except for ports and named resources, which are not reference-counted."""
         self.cpus += required.cpus
         self.memory += required.memory
         for kind, value in required.generic:
@@ -184,7 +194,7 @@ class NodeInfo:
                 del self.active_by_service[task.service_id]
 
     def claim_generic(self, required: Requirements) -> tuple[Resource, ...]:
-        """What a task that fits gets of the generic resources: the first free names, or a number of units."""
+        """Choose generic resources for a task that fits: the first free names, or a number of units."""
         counts, claimed = dict(required.generic), list[Resource]()
         for item in self.node.description.generic:
             if count := counts.get(item.kind, 0):
@@ -196,7 +206,7 @@ class NodeInfo:
 
 
 def build_node_info(node: Node, rank: int, tasks: list[Task]) -> NodeInfo:
-    """The node with the tasks that it holds."""
+    """Build a NodeInfo that accounts for `tasks`."""
     description = node.description
     generic: dict[str, int] = {}
     for item in description.generic:
@@ -209,12 +219,12 @@ def build_node_info(node: Node, rank: int, tasks: list[Task]) -> NodeInfo:
 
 
 def is_ready(node: Node) -> bool:
-    """Whether new tasks may be placed on the node: ready (a suspect one is not), active, in no trouble."""
+    """Return whether the node accepts new tasks: ready (not suspect), active and reporting no problem."""
     ready = node.status.state == NodeState.READY and not node.description.problem
     return ready and availability(node) == Availability.ACTIVE
 
 
-# ---- the filters, one node against one task
+# ---- filters
 
 
 def _ready_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
@@ -222,7 +232,7 @@ def _ready_filter(required: Requirements, info: NodeInfo, service_id: str) -> bo
 
 
 def _resource_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
-    # A node that was shrunk may have less than nothing left: that is no matter for who asks for nothing.
+    # Free resources can be negative after a node shrinks; a task without reservations still fits.
     return (
         (not required.cpus or required.cpus <= info.cpus)
         and (not required.memory or required.memory <= info.memory)
@@ -235,7 +245,7 @@ def _resource_filter(required: Requirements, info: NodeInfo, service_id: str) ->
 
 
 def missing_named_resources(required: Requirements, info: NodeInfo) -> list[tuple[str, str]]:
-    """The generic resources that the task asks for by name and the node does not have free."""
+    """Return the generic resources requested by name that are not free on the node."""
     free = {
         (item.kind, name) for item in info.node.description.generic for name in item.names
     } - info.used_names
@@ -251,7 +261,7 @@ def _plugin_filter(required: Requirements, info: NodeInfo, service_id: str) -> b
 
 
 def missing_plugins(required: Requirements, description: NodeDescription) -> list[tuple[str, str]]:
-    """(type, name) of the drivers that the node lacks. Engines that list no log drivers are not asked."""
+    """Return (type, name) of the missing plugins. Log drivers are not checked if the Engine lists none."""
     if not required.volume_drivers and not required.log_driver:
         return []
     installed = {(kind.lower(), name.removesuffix(":latest")) for kind, name in description.plugins}
@@ -278,7 +288,7 @@ def _platform_filter(required: Requirements, info: NodeInfo, service_id: str) ->
 
 
 def supports_platform(platforms: tuple[Platform, ...], description: NodeDescription) -> bool:
-    """Whether the node is one of the platforms (none given: any)."""
+    """Return whether the node matches one of `platforms`. An empty tuple matches any node."""
     return not platforms or any(
         (
             not platform.architecture
@@ -307,7 +317,7 @@ FilterFunc = Callable[[Requirements, NodeInfo, str], bool]
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """A reason for which a node cannot take a task. `one` and `many` are SwarmKit's sentences."""
+    """A scheduler filter. `singular` and `plural` are SwarmKit's failure messages."""
 
     name: str
     check: FilterFunc
@@ -315,36 +325,68 @@ class Filter:
     plural: str
 
     def explain(self, nodes: int) -> str:
-        """The reason, for so many nodes."""
+        """Return the failure message for a number of nodes."""
         return self.singular if nodes == 1 else self.plural.format(nodes)
 
 
 FILTERS = (
-    Filter("ready", _ready_filter, "1 node not available for new tasks", "{} nodes not available for new tasks"),
-    Filter("resources", _resource_filter, "insufficient resources on 1 node", "insufficient resources on {} nodes"),
+    Filter(
+        "ready", _ready_filter, "1 node not available for new tasks", "{} nodes not available for new tasks"
+    ),
+    Filter(
+        "resources",
+        _resource_filter,
+        "insufficient resources on 1 node",
+        "insufficient resources on {} nodes",
+    ),
     Filter("plugins", _plugin_filter, "missing plugin on 1 node", "missing plugin on {} nodes"),
-    Filter("encryption", _encryption_filter, "no IPsec for encrypted networks on 1 node",
-           "no IPsec for encrypted networks on {} nodes"),
+    Filter(
+        "encryption",
+        _encryption_filter,
+        "no IPsec for encrypted networks on 1 node",
+        "no IPsec for encrypted networks on {} nodes",
+    ),
     Filter("version", _version_filter, "swarmpy too old on 1 node", "swarmpy too old on {} nodes"),
-    Filter("constraints", _constraint_filter, "scheduling constraints not satisfied on 1 node",
-           "scheduling constraints not satisfied on {} nodes"),
-    Filter("platforms", _platform_filter, "unsupported platform on 1 node", "unsupported platform on {} nodes"),
-    Filter("host-ports", _host_port_filter, "host-mode port already in use on 1 node",
-           "host-mode port already in use on {} nodes"),
-    Filter("max-replicas", _max_replicas_filter, "max replicas per node limit exceed",
-           "max replicas per node limit exceed"),
-)  # fmt: skip
-"""In SwarmKit's order, plus `encryption` and `version`: a node counts for the first filter that it fails."""
+    Filter(
+        "constraints",
+        _constraint_filter,
+        "scheduling constraints not satisfied on 1 node",
+        "scheduling constraints not satisfied on {} nodes",
+    ),
+    Filter(
+        "platforms", _platform_filter, "unsupported platform on 1 node", "unsupported platform on {} nodes"
+    ),
+    Filter(
+        "host-ports",
+        _host_port_filter,
+        "host-mode port already in use on 1 node",
+        "host-mode port already in use on {} nodes",
+    ),
+    Filter(
+        "max-replicas",
+        _max_replicas_filter,
+        "max replicas per node limit exceed",
+        "max replicas per node limit exceed",
+    ),
+)
+"""SwarmKit's order, plus `encryption` and `version`. A node is counted under the first filter that it
+fails.
+"""
 
 
 def passes_static_filters(required: Requirements, info: NodeInfo) -> bool:
-    """Whether the node may take such a task whenever it is ready, whatever else it holds."""
-    return (_plugin_filter(required, info, "") and _encryption_filter(required, info, "") and _version_filter(required, info, "")
-            and _constraint_filter(required, info, "") and _platform_filter(required, info, ""))  # fmt: skip
+    """Return whether the node passes the filters that do not depend on its readiness or other tasks."""
+    return (
+        _plugin_filter(required, info, "")
+        and _encryption_filter(required, info, "")
+        and _version_filter(required, info, "")
+        and _constraint_filter(required, info, "")
+        and _platform_filter(required, info, "")
+    )
 
 
 def is_filter_equivalent(old: Node, new: Node) -> bool:
-    """Whether only how the node is doing differs: all filters but `ready` judge both alike."""
+    """Return whether two versions of a node differ only in ways that affect the `ready` filter."""
     return (
         old.description == new.description and old.spec == new.spec and old.role is new.role
         and old.status.address == new.status.address
@@ -352,13 +394,13 @@ def is_filter_equivalent(old: Node, new: Node) -> bool:
 
 
 def has_capacity(required: Requirements, info: NodeInfo, service_id: str) -> bool:
-    """Whether the node has room for one more such task now."""
+    """Return whether the node currently has capacity for one more such task."""
     return (_resource_filter(required, info, service_id) and _host_port_filter(required, info, service_id)
             and _max_replicas_filter(required, info, service_id))  # fmt: skip
 
 
 def first_failing_filter(required: Requirements, info: NodeInfo, service_id: str) -> Filter | None:
-    """The first filter that the node fails; None where the task fits."""
+    """Return the first filter that the node fails, or None if the task fits."""
     for item in FILTERS:
         if not item.check(required, info, service_id):
             return item
@@ -366,8 +408,7 @@ def first_failing_filter(required: Requirements, info: NodeInfo, service_id: str
 
 
 def explain_failures(counts: list[int]) -> str:
-    """Why none of the nodes fits, of how many fail each filter first: the filters' sentences, most frequent
-    first ("" without nodes)."""
+    """Join the filters' messages, most frequent first. `counts` is the number of nodes that each rejected."""
     failing = sorted(
         (index for index in range(len(FILTERS)) if counts[index]), key=lambda item: -counts[item]
     )
@@ -375,6 +416,6 @@ def explain_failures(counts: list[int]) -> str:
 
 
 def rejection_reason(required: Requirements, info: NodeInfo, service_id: str) -> str:
-    """Why the one node cannot take the task ("" if it can)."""
+    """Return why the node cannot run the task, or "" if it can."""
     failing = first_failing_filter(required, info, service_id)
     return failing.explain(1) if failing is not None else ""

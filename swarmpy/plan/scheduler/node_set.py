@@ -1,11 +1,9 @@
-"""The nodes as the scheduler sees them: what they have left, and why some kinds of tasks fit on none.
+"""The scheduler's node cache: free resources per node and filter results for pending tasks.
 
-Kept up to date by what changed: a plan fills drafts, and what came of it is read from the next world. Sets of
-nodes are numbers with a bit for each member: thousands of nodes are a few hundred bytes, and what two sets
-have in common is found in one operation. So a task for a large cluster costs little more than one for a small
-one.
-What belongs here: that memory. What does not: what a task needs and whether a node has it (filters.py), which
-node it gets (ranking.py).
+It is maintained incrementally: a plan assumes its assignments, and the next sync reconciles them with the
+cluster state. Node sets are integer bitmasks, so thousands of nodes take a few hundred bytes and an
+intersection is one operation. Scheduling a task therefore costs little more on a large cluster than on a
+small one.
 """
 
 from __future__ import annotations
@@ -37,26 +35,26 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
 NodeMask = int
-"""A set of nodes: bit N is set where the node of rank N is in it."""
+"""A set of nodes: bit N is set if the node with rank N is a member."""
 
 MAX_CACHED_REQUIREMENTS = 500
-"""Kinds of needs for which the nodes that may take them are kept."""
+"""Maximum number of distinct requirements whose feasible nodes are cached."""
 
 YIELD_EVERY = 100
-"""Infos that are made at once."""
+"""NodeInfos built between yields."""
 
 FailedTasksFunc = Callable[[ClusterState, str], Collection[Task]]
-"""The tasks of a service that failed or were rejected."""
+"""Returns a service's failed or rejected tasks."""
 
 
 @lru_cache(maxsize=200_000)
 def tiebreak_key(node_id: str) -> str:
-    """The order of equals is by a hash: neither age nor name of a node attracts tasks."""
+    """Return a hash of the node ID for breaking ties, so that node age and name do not bias placement."""
     return ids.derive_id("rank", node_id)
 
 
 def iter_ranks(mask: NodeMask) -> Iterator[int]:
-    """The ranks in the set, the highest first: taking that one off is cheaper than the lowest."""
+    """Yield the ranks in `mask` in descending order; clearing the highest bit is cheaper than the lowest."""
     while mask:
         rank = mask.bit_length() - 1
         mask ^= 1 << rank
@@ -64,12 +62,12 @@ def iter_ranks(mask: NodeMask) -> Iterator[int]:
 
 
 def failure_candidates(state: ClusterState, service_id: str) -> Collection[Task]:
-    """The tasks that may have failed, where nobody remembers which did."""
+    """Return all of the service's tasks, as a fallback when there is no index of failed tasks."""
     return (state.task_map_of(service_id) or {}).values()
 
 
 class FilterResults:
-    """For one kind of tasks, the first filter that each node fails."""
+    """The first failing filter on each node, for one FitKey."""
 
     __slots__ = ("_counts", "_failing", "_requirements", "_service_id")
 
@@ -83,7 +81,7 @@ class FilterResults:
         return len(FILTERS) if failing is None else FILTERS.index(failing)
 
     def refresh(self, infos: list[NodeInfo], ranks: Iterable[int]) -> bool:
-        """Judge these nodes anew. Whether anything is different now."""
+        """Re-evaluate the nodes in `ranks` and return whether the counts per filter changed."""
         before = list(self._counts)
         for rank in ranks:
             self._counts[self._failing[rank]] -= 1
@@ -93,60 +91,63 @@ class FilterResults:
 
     @property
     def fits(self) -> bool:
-        """Whether any node could take such a task."""
+        """Whether any node passes all filters."""
         return self._counts[-1] > 0
 
     def explain(self) -> str:
-        """Why none of the nodes fits ("" without nodes)."""
+        """Return why no node fits, or "" if there are no nodes."""
         return explain_failures(self._counts[:-1])
 
 
 class NodeSet:
-    """The infos of all nodes, by rank, and who waits for one."""
+    """The NodeInfo of every node, indexed by rank, and the pending tasks."""
 
     def __init__(self, failed: FailedTasksFunc = failure_candidates) -> None:
         self.infos: list[NodeInfo] = []
         self.ranks: dict[str, int] = {}
-        """By node id."""
+        """Rank by node ID."""
         self.pending = PendingTasks(NetworkSummary())
         self.failed_tasks = failed
         self._table: Table[Node] | None = None
         self._changed: list[TaskChange] = []
-        """What became of tasks since the infos were settled."""
+        """Task changes since the last `sync`."""
         self.assumed: dict[str, Task] = {}
-        """Tasks that the last plan put on nodes, by id..."""
+        """Tasks that the last plan assigned, by ID."""
         self.assumed_ranks: set[int] = set()
-        """...and the ranks of those nodes."""
+        """Ranks of the nodes in `assumed`."""
         self._ready: NodeMask = 0
-        """Nodes that take new tasks."""
+        """Nodes that accept new tasks."""
         self._nodes_by_load: dict[int, NodeMask] = {}
-        """Nodes by how many tasks they have."""
+        """Nodes by number of active tasks."""
         self._feasible: dict[tuple[object, ...], tuple[Requirements, NodeMask]] = {}
-        """Nodes that may take such tasks whenever they are ready."""
+        """Nodes that pass the static filters, by `Requirements.static_key`."""
         self._full: dict[FitKey, NodeMask] = {}
-        """Nodes without room for such tasks, as this plan has found: they only fill up in it."""
+        """Nodes found to have no capacity in this plan. Capacity only decreases within a plan."""
         self._nodes_by_label: dict[str, dict[str, NodeMask]] = {}
-        """Nodes by their value of a label."""
+        """Nodes by label and label value."""
         self._filter_results: dict[FitKey, FilterResults] = {}
 
     def prepare(self, state: ClusterState) -> Iterator[None]:
-        """Make all infos, in portions: for a world whose tasks were all noted."""
+        """Build all NodeInfos incrementally. All of `state`'s task changes must already have been
+        recorded.
+        """
         self._table, self._changed, self.infos = state.nodes, [], []
         yield from self._rebuild(state, set())
 
-    # ---- one plan
+    # ---- per-plan accounting
 
     def record_changes(self, changed: TaskChanges) -> None:
-        """Take in what became of tasks."""
+        """Buffer task changes for the next `sync`."""
         self._changed += changed
 
     def sync(self, state: ClusterState) -> set[int]:
-        """Bring the infos from what the last plan made of them to the world. Returns the ranks of those that
-        may be others than before that plan."""
+        """Reconcile the last plan's assumptions with `state`. Return the ranks of the nodes that may have
+        changed since before that plan.
+        """
         assumed, changed, stale = self.assumed, self.assumed_ranks, set[str]()
         for before, after in self._changed:
             accounted = assumed.pop(after.id, before) if assumed and after is not None else before
-            if _has_same_footprint(accounted, after):  # as is all that became what the plan had made of it
+            if _has_same_footprint(accounted, after):  # includes tasks committed as assumed
                 continue
             self._remove_task(accounted, stale)
             self._add_task(after)
@@ -169,7 +170,9 @@ class NodeSet:
             self._update_load(info, load)
 
     def _remove_task(self, task: Task | None, stale: set[str]) -> None:
-        """Undo `_hold`. Which ports and names others hold too is not kept: such infos are made anew."""
+        """Undo `_add_task`. Ports and named resources are not reference-counted, so such nodes go into
+        `stale`.
+        """
         if task is not None and task.node_id in self.ranks and holds_resources(task.status.state):
             required, info = task_requirements(task), self.infos[self.ranks[task.node_id]]
             load = info.active_tasks
@@ -179,22 +182,22 @@ class NodeSet:
                 stale.add(task.node_id)
 
     def assume(self, task: Task, info: NodeInfo, required: Requirements) -> None:
-        """Put a task on its node, in this plan."""
+        """Account for an assignment that is not committed yet."""
         self.assumed[task.id] = task
         self.assumed_ranks.add(info.rank)
         load = info.active_tasks
         info.add_task(task, required)
         self._update_load(info, load)
 
-    # ---- sets of nodes
+    # ---- node masks
 
     @property
     def all_nodes(self) -> NodeMask:
-        """All nodes."""
+        """The mask of all nodes."""
         return (1 << len(self.infos)) - 1
 
     def candidates(self, fit_key: FitKey) -> NodeMask:
-        """The nodes that may take such a task if they have room, without those known to have none."""
+        """Return the ready nodes that pass the static filters and are not known to be full."""
         required = fit_key[0]
         cached = self._feasible.get(required.static_key)
         if cached is None:
@@ -205,14 +208,16 @@ class NodeSet:
         return cached[1] & self._ready & ~self._full.get(fit_key, 0)
 
     def check_capacity(self, fit_key: FitKey, info: NodeInfo, service_id: str) -> bool:
-        """Whether the node has room for one more such task."""
+        """Return whether the node has capacity for one more such task, and cache a negative result."""
         if has_capacity(fit_key[0], info, service_id):
             return True
         self._full[fit_key] = self._full.get(fit_key, 0) | 1 << info.rank
         return False
 
     def by_load(self, mask: NodeMask) -> Iterator[NodeInfo]:
-        """These nodes, those with the fewest tasks first. They may get more when they have come up."""
+        """Yield the nodes in `mask`, least loaded first. The caller may add tasks to nodes already
+        yielded.
+        """
         for load in sorted(self._nodes_by_load):
             at_load = mask & self._nodes_by_load.get(load, 0)
             mask ^= at_load
@@ -221,7 +226,7 @@ class NodeSet:
                 return
 
     def by_label(self, descriptor: str) -> Iterable[NodeMask]:
-        """All nodes, apart by their value of a label."""
+        """Partition all nodes by their value of a label."""
         if descriptor not in self._nodes_by_label:
             masks = self._nodes_by_label[descriptor] = {}
             for info in self.infos:
@@ -230,7 +235,7 @@ class NodeSet:
         return self._nodes_by_label[descriptor].values()
 
     def _update_load(self, info: NodeInfo, old_load: int) -> None:
-        """The node had so many tasks."""
+        """Move the node from the `old_load` bucket to that of its current load."""
         if info.active_tasks != old_load:
             bit = 1 << info.rank
             rest = self._nodes_by_load.pop(old_load) ^ bit
@@ -238,28 +243,30 @@ class NodeSet:
                 self._nodes_by_load[old_load] = rest
             self._nodes_by_load[info.active_tasks] = self._nodes_by_load.get(info.active_tasks, 0) | bit
 
-    # ---- why tasks wait
+    # ---- filter results
 
     def fits(self, fit_key: FitKey) -> bool | None:
-        """Whether a node could take such a task; None where nobody has looked."""
+        """Return whether any node fits, or None if no result is cached."""
         results = self._filter_results.get(fit_key)
         return None if results is None else results.fits
 
     def refresh_results(self, ranks: Iterable[int]) -> set[FitKey]:
-        """Judge these nodes anew for all kinds that were asked for; returns those with other reasons now."""
+        """Re-evaluate these nodes in all cached results, and return the keys whose results changed."""
         return {
             fit_key for fit_key, results in self._filter_results.items() if results.refresh(self.infos, ranks)
         }
 
     def filter_results(self, fit_key: FitKey) -> FilterResults:
-        """Why no node fits. From now on it is kept while such tasks wait, and `revise` tells of changes."""
+        """Return the filter results for `fit_key`. They stay cached while such tasks are pending, and
+        `refresh_results` reports changes.
+        """
         results = self._filter_results.get(fit_key)
         if results is None:
             results = self._filter_results[fit_key] = FilterResults(fit_key, self.infos)
         return results
 
     def prune_results(self) -> None:
-        """Forget why tasks wait that do not wait any more, or only for their turn."""
+        """Drop the results that have no pending tasks or for which a node now fits."""
         fit_keys = self.pending.by_fit_key
         self._filter_results = {
             fit_key: one
@@ -267,7 +274,7 @@ class NodeSet:
             if fit_key in fit_keys and not one.fits
         }
 
-    # ---- following the world
+    # ---- syncing with the cluster state
 
     def _sync_nodes(self, state: ClusterState, ranks: set[int]) -> set[int]:
         table, before = state.nodes, self._table
@@ -277,13 +284,13 @@ class NodeSet:
             for _ in self._rebuild(state, changed):
                 pass
             return set(range(len(self.infos)))
-        for node_id in changed & self.ranks.keys():  # one that came or went in a draft may be in neither
+        for node_id in changed & self.ranks.keys():  # a node added or removed in a draft may be in neither
             ranks.add(self.ranks[node_id])
             self._update_node(state, self.infos[self.ranks[node_id]], table[node_id])
         return ranks
 
     def _update_node(self, state: ClusterState, info: NodeInfo, node: Node) -> None:
-        """The node is another one now. Usually but its state is, and the filters need not judge it anew."""
+        """Apply a node change. Usually only its status changed, and the static filters need not run again."""
         bit = 1 << info.rank
         if is_filter_equivalent(info.node, node):
             info.node, info.ready = node, is_ready(node)
@@ -299,12 +306,12 @@ class NodeSet:
         self._ready = self._ready | bit if info.ready else self._ready & ~bit
 
     def _replace_info(self, info: NodeInfo) -> None:
-        """An info that was made anew."""
+        """Install a rebuilt NodeInfo."""
         load, self.infos[info.rank] = self.infos[info.rank].active_tasks, info
         self._update_load(info, load)
 
     def _rebuild(self, state: ClusterState, changed: Collection[str]) -> Iterator[None]:
-        """Nodes came or went: the order is another."""
+        """Recompute all ranks and masks after nodes were added or removed."""
         reusable = {info.node.id: info for info in self.infos if info.node.id not in changed}
         self.infos, self.ranks, self._ready, self._nodes_by_load = [], {}, 0, {}
         self._feasible, self._full, self._nodes_by_label, self._filter_results = {}, {}, {}, {}
@@ -322,7 +329,7 @@ class NodeSet:
 
 
 def _has_same_footprint(old: Task | None, new: Task | None) -> bool:
-    """Whether the task is the same to its info."""
+    """Return whether two versions of a task are accounted identically in a NodeInfo."""
     if (
         old is not None and new is not None and old.node_id == new.node_id
         and old.desired is new.desired and old.status.state is new.status.state
@@ -333,7 +340,7 @@ def _has_same_footprint(old: Task | None, new: Task | None) -> bool:
 
 
 def _footprint(task: Task | None) -> object:
-    """What of a task matters to infos: equal weights, no difference."""
+    """Return the task attributes that affect NodeInfo accounting."""
     if task is None or not task.node_id or not holds_resources(task.status.state):
         return None
     return (task.node_id, task.desired <= TaskState.COMPLETE, task.generic)

@@ -1,8 +1,4 @@
-"""Waiting: the tasks that no node has yet, in groups that are alike, kept up to date by those that changed.
-
-What belongs here: who waits, and who of them is to be looked at. What does not: where they go (placement.py),
-what nodes have left (node_set.py).
-"""
+"""Pending tasks, grouped by identical scheduling requirements and maintained incrementally."""
 
 from __future__ import annotations
 
@@ -21,25 +17,25 @@ from swarmpy.plan.types import TaskChanges
 MESSAGE_PENDING = "pending task scheduling"
 
 GroupKey = tuple[str, int, str, str, str]
-"""(service id, spec version, template, endpoint): tasks that are alike for placement."""
+"""(service ID, spec version, template, endpoint, job): tasks that the scheduler treats as identical."""
 FitKey = tuple[Requirements, str]
-"""What tasks need, and their service where that matters to whether they fit ("" if not)."""
+"""The requirements, plus the service ID if it affects the fit (otherwise "")."""
 
 
 group_key: Callable[[Task], GroupKey] = attrgetter(
     "service_id", "spec_version", "template", "endpoint", "job"
 )
-"""The group of a task."""
+"""Returns a task's GroupKey."""
 
 
 def pending_reason(task: Task) -> str | None:
-    """Why the task was told that no node takes it; None: it was not told yet."""
+    """Return the scheduling error recorded on the task, or None if there is none yet."""
     status = task.status
     return status.err if status.state == TaskState.PENDING and status.message == MESSAGE_PENDING else None
 
 
 class TaskGroup:
-    """The waiting tasks of a group."""
+    """The pending tasks that share a GroupKey."""
 
     __slots__ = ("_by_reason", "_priority", "_sorted", "fit_key", "requirements", "tasks")
 
@@ -48,19 +44,19 @@ class TaskGroup:
         self.fit_key: FitKey = (self.requirements, group[0] if self.requirements.max_replicas else "")
         self.tasks: dict[str, Task] = {}
         self._by_reason: dict[str | None, dict[str, Task]] | None = None
-        """The same by the reason that they were told, once somebody has asked: most never wait so long."""
+        """Tasks by recorded pending reason. Built lazily, because most tasks are scheduled immediately."""
         self._priority: int | None = None
         self._sorted = True
 
     def add(self, tasks: Mapping[str, Task]) -> None:
-        """Tasks that begin to wait, by id."""
+        """Add pending tasks, keyed by ID."""
         self.tasks.update(tasks)
         if self._by_reason is not None:
             _index_by_reason(self._by_reason, tasks.values())
         self._priority, self._sorted = None, len(self.tasks) == 1
 
     def remove(self, task_ids: Collection[str]) -> None:
-        """They do not wait any more, or not as they were."""
+        """Remove tasks that changed or are no longer pending."""
         for task_id in task_ids:
             task = self.tasks.pop(task_id, None)
             if task is not None and self._by_reason is not None:
@@ -71,23 +67,27 @@ class TaskGroup:
         self._priority = None
 
     def priority(self) -> int:
-        """Lower is sooner. First come, first served: who waits for room is not overtaken for ever by what is
-        made later. But successors go before all others, the youngest first: the room that a task just gave up
-        is its successor's, or each crash or update would cost a service a replica."""
+        """Return the group's priority; lower is scheduled first.
+
+        The order is FIFO, to prevent starvation, except that replacements go first, newest first. They must
+        get the capacity that their predecessor released, or each crash or update could cost a replica.
+        """
         if self._priority is None:
             tasks = self.tasks.values()
             self._priority = min([-task.created_at if task.replaces else task.created_at for task in tasks])
         return self._priority
 
     def in_order(self) -> Iterable[Task]:
-        """Successors first, the youngest first; else by slot. Those who leave do not disturb the order."""
+        """Return the tasks in scheduling order: replacements (newest first), then by slot."""
         if not self._sorted:
             self.tasks = {task.id: task for task in sorted(self.tasks.values(), key=_sort_key)}
             self._sorted = True
         return self.tasks.values()
 
     def without_reason(self, reason: str, exclude: Collection[str]) -> tuple[list[Task], list[Task]]:
-        """Who was not told this reason, but for some ids: those with none, and those with another."""
+        """Return the tasks with no pending reason and those with one other than `reason`, skipping
+        `exclude`.
+        """
         if self._by_reason is None:
             self._by_reason = {}
             _index_by_reason(self._by_reason, self.tasks.values())
@@ -111,27 +111,27 @@ def _sort_key(task: Task) -> tuple[int, int, str]:
 
 
 class PendingTasks:
-    """All tasks that wait, where these networks exist; at first those of `tasks` that no node has."""
+    """All pending tasks, for a fixed set of networks. `tasks` are the initial unassigned tasks."""
 
     def __init__(self, networks: attachments.NetworkSummary, tasks: Iterable[Task] = ()) -> None:
         task_groups: dict[GroupKey, TaskGroup] = {}
         self.networks = networks
         self.task_groups = task_groups
-        """Tasks that need a node, by their groups..."""
+        """Tasks that need a node, by group."""
         self.group_queues: SchedulingQueues[GroupKey] = SchedulingQueues(
             lambda group: task_groups[group].priority()
         )
-        """...and the groups to look at."""
+        """Groups queued for scheduling or for a reason update."""
         self.explain_at: dict[GroupKey, int] = {}
-        """Groups whose reason to wait is another than they were told: when they are told of it."""
+        """When to update each group whose recorded pending reason is stale."""
         self.preassigned: dict[str, Task] = {}
-        """Tasks whose node is given, by id..."""
+        """Pending tasks with a preassigned node, by ID."""
         self.preassigned_queues: SchedulingQueues[str] = SchedulingQueues(lambda _: 0)
-        """...and those to look at."""
+        """Preassigned tasks queued for confirmation or for a reason update."""
         self.unallocated = AddressQueue()
-        """Tasks without their addresses."""
+        """Tasks waiting for addresses."""
         self.by_fit_key: dict[FitKey, set[GroupKey]] = {}
-        """The groups of each kind."""
+        """Groups by FitKey."""
         self._preassigned_by_node: dict[str, set[str]] = {}
         self.add(tasks)
 
@@ -139,24 +139,24 @@ class PendingTasks:
         return bool(self.task_groups or self.preassigned)
 
     def apply(self, changed: TaskChanges) -> None:
-        """Take in what became of tasks."""
+        """Apply task changes."""
         assigned = TaskState.ASSIGNED
         self.remove(old for old, _ in changed if old is not None and old.status.state < assigned)
         self.add((new for _, new in changed if new is not None and new.status.state < assigned))
 
     def retry_all(self) -> None:
-        """Anybody may fit now."""
+        """Queue all pending tasks for another scheduling attempt."""
         self.group_queues.untried.add_all(self.task_groups.keys())
         self.preassigned_queues.untried.add_all(self.preassigned.keys())
 
     def preassigned_on(self, nodes: Iterable[str]) -> set[str]:
-        """Ids of the waiting tasks for which one of these nodes is given."""
+        """Return the IDs of the pending tasks preassigned to any of `nodes`."""
         if not self._preassigned_by_node:
             return set()
         return {task_id for node_id in nodes for task_id in self._preassigned_by_node.get(node_id, ())}
 
     def add(self, tasks: Iterable[Task]) -> None:
-        """Tasks that no node has. Those that are not wanted do not wait for one."""
+        """Add unassigned tasks, ignoring those that are being shut down."""
         for group, members in groupby(tasks, group_key):
             network_ids = attachments.task_network_ids(group[2], group[3], self.networks.ingress)
             ready: dict[str, Task] = {}
@@ -185,7 +185,7 @@ class PendingTasks:
         return task_group
 
     def remove(self, tasks: Iterable[Task]) -> None:
-        """They do not wait any more, or not as they were."""
+        """Remove tasks that changed or are no longer pending."""
         any_unallocated = bool(self.unallocated)
         for group, members in groupby(tasks, group_key):
             ready: list[str] = []
@@ -207,7 +207,7 @@ class PendingTasks:
                 self.by_fit_key[task_group.fit_key].discard(group)
                 if not self.by_fit_key[task_group.fit_key]:
                     del self.by_fit_key[task_group.fit_key]
-            else:  # its turn, and when it is told, depend on who they are
+            else:  # the group's priority and reason update time depend on its members
                 self.group_queues.requeue(group)
 
     def _remove_preassigned(self, task: Task) -> None:

@@ -1,8 +1,4 @@
-"""Placement: tasks that wait for a node get one, or the reason why none fits.
-
-What belongs here: whose turn it is, and what is written down of it. What does not: what a node must have
-(filters.py), which of those that have it is the best one (ranking.py), why none has it (plan/explain.py).
-"""
+"""The scheduling loop: assigns pending tasks to nodes, or records why no node fits."""
 
 from __future__ import annotations
 
@@ -37,26 +33,29 @@ MESSAGE_ASSIGNED = "scheduler assigned task to node"
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 
 YIELD_EVERY = 100
-"""Groups, or tasks whose node is given, that are looked at in one go."""
+"""Groups or preassigned tasks processed between yields."""
 REASON_UPDATE_INTERVAL = 5 * SECOND
-"""For how long a group's reason to wait stands at least. It counts nodes: when all of a large cluster come
-back to a new leader, each of them changes it, for thousands of tasks."""
+"""Minimum time between updates of a group's pending reason. Reasons contain node counts, so after a leader
+change each reconnecting node would otherwise rewrite thousands of tasks.
+"""
 FAILURE_STATES = (TaskState.FAILED, TaskState.REJECTED)
 MAX_FAILURES = 5
 FAILURE_WINDOW = 300 * SECOND
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """Every task that waits for a node gets one, or the reason why none fits. Tasks without their addresses
-    are not looked at: they have their reason already (plan/allocator/addresses.py)."""
+    """Assign each pending task to a node, or record why none fits. Tasks without addresses are skipped; the
+    allocator records their reason.
+    """
     node_set = NodeSet()
     node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
     return run_to_completion(plan_steps(now, state, node_set, len(state.tasks)))
 
 
 def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> Generator[None, None, Plan]:
-    """The first `most` changes of `plan`, in portions. Only those who wait are looked at for whom something
-    changed since their last turn: it must have been told of all tasks that changed."""
+    """Compute the first `limit` changes of `plan` incrementally. Only tasks affected by a change since their
+    last attempt are considered, so `node_set` must have received all task changes.
+    """
     pending, changed = node_set.pending, node_set.sync(state)
     node_set.prune_results()
     if not pending:
@@ -75,7 +74,7 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
     yield from scheduler.process(preassigned.untried, scheduler.confirm_preassigned)
     yield from scheduler.process(groups.untried, scheduler.schedule_group)
     yield
-    # Reasons are given when all is placed: one task's node may be another task's reason.
+    # Record reasons after all assignments, because one assignment can change another task's reason.
     for fit_key in node_set.refresh_results(node_set.assumed_ranks):
         groups.unexplained.add_all(pending.by_fit_key[fit_key])
     groups.unexplained.add_all({group for group, due in pending.explain_at.items() if due <= now})
@@ -88,7 +87,7 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
 
 
 class SchedulingPass:
-    """All nodes with what they hold; filled up task by task within one plan, of `most` changes at most."""
+    """One scheduling pass over a NodeSet, producing at most `limit` changes."""
 
     def __init__(self, now: int, state: ClusterState, node_set: NodeSet, limit: int) -> None:
         self.now, self.state = now, state
@@ -99,16 +98,16 @@ class SchedulingPass:
             for message in (MESSAGE_ASSIGNED, MESSAGE_CONFIRMED)
         }
         self._placed: dict[str, list[Put]] = {}
-        """What was placed in this plan, by service."""
+        """Assignments made in this pass, by service ID."""
 
     def process(self, queue: PriorityQueue[K], handle: Callable[[K], list[Put]]) -> Iterator[None]:
-        """Look at those in the line, in portions, until the plan is full."""
+        """Call `handle` on the queued items, yielding periodically, until the change limit is reached."""
         if not self._budget:
             return
         yield from queue.sort()
         for count, one in enumerate(queue, 1):
             if changes := handle(one):
-                queue.put(one)  # nothing may come of this plan
+                queue.put(one)  # the plan may not be committed
                 self.changes += changes
                 self._budget -= len(changes)
             if not self._budget:
@@ -116,10 +115,10 @@ class SchedulingPass:
             if count % YIELD_EVERY == 0:
                 yield
 
-    # ---- tasks whose node is given
+    # ---- preassigned tasks
 
     def confirm_preassigned(self, task_id: str) -> list[Put]:
-        """A task of a global service: its node takes it, or it waits there."""
+        """Assign a global service's task to its node if it fits; otherwise it stays pending."""
         task = self._pending_tasks.preassigned[task_id]
         if task.node_id not in self._node_set.ranks:
             return []
@@ -130,7 +129,7 @@ class SchedulingPass:
         return [self._assign(task, info, required, MESSAGE_CONFIRMED)]
 
     def explain_preassigned(self, task_id: str) -> list[Put]:
-        """Why its node does not take it, unless it knows."""
+        """Record why the task does not fit its node, if the reason has changed."""
         task = self._pending_tasks.preassigned[task_id]
         if task.node_id not in self._node_set.ranks or task_id in self._node_set.assumed:
             return []
@@ -143,15 +142,15 @@ class SchedulingPass:
         )
         return required, self._node_set.infos[self._node_set.ranks[task.node_id]]
 
-    # ---- tasks that need one
+    # ---- task groups
 
     def schedule_group(self, group: GroupKey) -> list[Put]:
-        """Place as many of the group's tasks as fit."""
+        """Assign as many of the group's tasks as fit."""
         task_group = self._pending_tasks.task_groups[group]
         changes: list[Put] = []
         self._pending_tasks.explain_at.pop(group, None)
         if self._node_set.fits(task_group.fit_key) is not False:
-            # Each is put on its node before the next node is looked for.
+            # Each task is accounted on its node before the next node is chosen.
             tasks = islice(self._in_order(task_group), self._budget)
             for task, info in zip(tasks, self._ranked_nodes(group, task_group), strict=False):
                 changes.append(self._assign(task, info, task_group.requirements, MESSAGE_ASSIGNED))
@@ -159,12 +158,14 @@ class SchedulingPass:
         if len(changes) < min(len(task_group.tasks), self._budget):
             self._node_set.filter_results(
                 task_group.fit_key
-            )  # by these it is woken, also if this plan does not come to tell it
+            )  # cached results requeue the group, even if this plan records no reason
             self._pending_tasks.group_queues.unexplained.put(group)
         return changes
 
     def _in_order(self, task_group: TaskGroup) -> Iterator[Task]:
-        """Whose old task lost its node comes after other successors: that one gave up no room."""
+        """Yield the tasks in order. Replacements for tasks on lost nodes follow the other replacements,
+        because their predecessors released no capacity.
+        """
         deferred: list[Task] = []
         for task in task_group.in_order():
             if task.replaces and self._is_on_lost_node(task.replaces):
@@ -193,7 +194,7 @@ class SchedulingPass:
         )
 
     def _service_nodes(self, service_id: str) -> NodeMask:
-        """The nodes that have tasks of the service, by now."""
+        """Return the nodes that have tasks of the service, including those assigned in this pass."""
         nodes = {task.node_id for task in (self.state.task_map_of(service_id) or {}).values()}
         nodes.update(
             put.item.node_id for put in self._placed.get(service_id, ()) if isinstance(put.item, Task)
@@ -201,9 +202,9 @@ class SchedulingPass:
         return sum(1 << self._node_set.ranks[node_id] for node_id in nodes if node_id in self._node_set.ranks)
 
     def _recent_failures(self, service_id: str, spec_version: int) -> dict[str, int]:
-        """Recent failures of this version of the service, of the nodes with many of them."""
+        """Count this spec version's recent failures per node, for the nodes with at least MAX_FAILURES."""
         failed = self._node_set.failed_tasks(self.state, service_id)
-        if not failed:  # the usual case
+        if not failed:  # common case
             return {}
         counts: dict[str, int] = {}
         since = self.now - FAILURE_WINDOW
@@ -213,10 +214,10 @@ class SchedulingPass:
                 counts[task.node_id] = counts.get(task.node_id, 0) + 1
         return {node_id: count for node_id, count in counts.items() if count >= MAX_FAILURES}
 
-    # ---- who has none
+    # ---- pending reasons
 
     def explain_group(self, group: GroupKey) -> list[Put]:
-        """Why no node takes the rest of the group, for those who are to be told now."""
+        """Record why no node fits on those of the group's remaining tasks that are due for an update."""
         task_group, explain_at, placed = (
             self._pending_tasks.task_groups[group],
             self._pending_tasks.explain_at,
@@ -231,12 +232,12 @@ class SchedulingPass:
         due = (
             max([task.status.at for task in stale], default=-REASON_UPDATE_INTERVAL) + REASON_UPDATE_INTERVAL
         )
-        if due > self.now:  # who has no reason yet is told at once
+        if due > self.now:  # tasks without a reason get one immediately
             explain_at[group], stale = due, []
         to_update = nsmallest(self._budget, unexplained + stale, key=attrgetter("slot", "id"))
         return [self._mark_pending(task, err) for task in to_update]
 
-    # ---- the changes
+    # ---- changes
 
     def _assign(self, task: Task, info: NodeInfo, required: Requirements, message: str) -> Put:
         placed = msgspec.structs.replace(
@@ -246,7 +247,7 @@ class SchedulingPass:
         cause = f"placed on node {info.node.hostname}"
         if message == MESSAGE_ASSIGNED:
             service_tasks = info.active_by_service.get(task.service_id, 0)
-            cause += f", which had {service_tasks} tasks of the service and {info.active_tasks} in all"
+            cause += f", which had {service_tasks} tasks of the service and {info.active_tasks} in total"
         self._node_set.assume(placed, info, required)
         return Put(placed, cause)
 

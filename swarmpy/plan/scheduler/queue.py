@@ -1,7 +1,4 @@
-"""A line: who is to be looked at, in order. Whom one plan does not come to keeps his place at no cost.
-
-What belongs here: keeping the order. What does not: who stands in which line (pending.py, placement.py).
-"""
+"""Priority queues for the scheduler. Items that one plan does not reach stay queued at no cost."""
 
 from __future__ import annotations
 
@@ -12,12 +9,13 @@ from typing import Generic, TypeVar
 K = TypeVar("K", bound=Hashable)
 
 YIELD_EVERY = 1000
-"""Members that are given their places in one go."""
+"""Items pushed onto the heap between yields."""
 
 
 class PriorityQueue(Generic[K]):
-    """Members by their `turn`, the lowest first, and equals by themselves. Turns are asked for when the line
-    is arranged: to join it costs no more than to join a set."""
+    """A set of keys ordered by ascending `priority`, then by key. Priorities are computed lazily in `sort`,
+    so insertion costs the same as for a set.
+    """
 
     __slots__ = ("_heap", "_priority", "_unsorted", "members")
 
@@ -25,30 +23,30 @@ class PriorityQueue(Generic[K]):
         self.members: set[K] = set()
         self._priority = priority
         self._unsorted: set[K] = set()
-        """Members without a place yet."""
+        """Members not yet on the heap."""
         self._heap: list[tuple[int, K]] = []
-        """Also the places of those who have left, or have another one since."""
+        """May contain stale entries for removed or reprioritized members."""
 
     def put(self, key: K) -> None:
-        """One who is new, or whose turn may be another now."""
+        """Add a key, or mark its priority as changed."""
         self.members.add(key)
         self._unsorted.add(key)
 
     def add_all(self, keys: Set[K]) -> None:
-        """Those who are members already keep their places."""
+        """Add keys. Existing members keep their positions."""
         new = keys - self.members
         self.members |= new
         self._unsorted |= new
 
     def discard(self, key: K) -> None:
-        """He leaves, if he is there."""
+        """Remove a key if it is present."""
         self.members.discard(key)
         self._unsorted.discard(key)
         if not self.members:
             self._heap.clear()
 
     def sort(self) -> Iterator[None]:
-        """Give all members their places, in portions."""
+        """Push all unsorted members onto the heap, yielding periodically."""
         unsorted, self._unsorted = self._unsorted, set()
         for count, key in enumerate(unsorted, 1):
             heappush(self._heap, (self._priority(key), key))
@@ -56,7 +54,7 @@ class PriorityQueue(Generic[K]):
                 yield
 
     def __iter__(self) -> Iterator[K]:
-        """Take out, one by one, those who were arranged; not who came or came back since."""
+        """Pop members in order, skipping those added or re-added since the last `sort`."""
         while self._heap:
             priority, key = heappop(self._heap)
             if key in self.members and key not in self._unsorted and priority == self._priority(key):
@@ -65,23 +63,22 @@ class PriorityQueue(Generic[K]):
 
 
 class SchedulingQueues(Generic[K]):
-    """The two things that one who waits for a node may be owed. Who is in neither line fits nowhere and has
-    been told why."""
+    """The scheduler's two queues. A pending item that is in neither fits no node and has a current reason."""
 
     __slots__ = ("unexplained", "untried")
 
     def __init__(self, priority: Callable[[K], int]) -> None:
         self.untried = PriorityQueue(priority)
-        """Who may fit somewhere."""
+        """Items that may fit a node."""
         self.unexplained = PriorityQueue(priority)
-        """Who may have another reason to wait than he was told."""
+        """Items whose recorded pending reason may be stale."""
 
     def requeue(self, key: K) -> None:
-        """He is new, or not as he was: all begins again."""
+        """Queue a new or changed item for a scheduling attempt."""
         self.unexplained.discard(key)
         self.untried.put(key)
 
     def discard(self, key: K) -> None:
-        """He waits no more."""
+        """Remove an item from both queues."""
         self.untried.discard(key)
         self.unexplained.discard(key)

@@ -1,9 +1,8 @@
-"""Choice: the nodes that a group's tasks are offered, best first.
+"""Node ranking for a group of tasks.
 
-Order (SwarmKit's): nodes on which this version of the service failed five times in five minutes go last, then
-fewest active tasks of the service, then fewest tasks in all, then a fixed order that no user chose. With
-spread preferences, branches of the label tree are evened out first. Reservations are checked, never weighed.
-What does not belong here: what a node must have (filters.py), whose turn it is (placement.py).
+The order is SwarmKit's: nodes on which this spec version failed five times in five minutes go last; then
+fewest active tasks of the service, fewest tasks in total, and a fixed pseudo-random order. Spread preferences
+first balance the branches of the label tree. Reservations filter nodes but do not affect rank.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ from swarmpy.plan.scheduler.node_set import NodeMask, NodeSet, iter_ranks
 from swarmpy.plan.scheduler.pending import FitKey
 
 NodeScore = tuple[int, int, int, int]
-"""(failures if many, tasks of the service, tasks, less its rank): smaller is better."""
+"""(recent failures, tasks of the service, total tasks, negated rank); lower is better."""
 
 
 def score_node(info: NodeInfo, service_id: str, failures: Mapping[str, int]) -> NodeScore:
-    """How good the node is for one more task of the service. `failures`: of the nodes with many of them."""
+    """Score the node for one more task of the service. `failures` lists only nodes with many failures."""
     return (
         failures.get(info.node.id, 0),
         info.active_by_service.get(service_id, 0),
@@ -30,7 +29,7 @@ def score_node(info: NodeInfo, service_id: str, failures: Mapping[str, int]) -> 
 
 
 class NodeRanker:
-    """Nodes for the tasks of one group. Who takes an offer puts a task on it before the next one is made."""
+    """Yields nodes for one task group. The caller must assign a task to each node before taking the next."""
 
     def __init__(
         self, node_set: NodeSet, fit_key: FitKey, service_id: str, failures: Mapping[str, int]
@@ -43,10 +42,10 @@ class NodeRanker:
         )
 
     def best_nodes(self, mask: NodeMask) -> Iterator[NodeInfo]:
-        """These nodes, best first, each as often as it has room.
+        """Yield the nodes in `mask`, best first, each repeatedly while it has capacity.
 
-        They are gone through in turns: first those without a task of the service, then those with one, and
-        so on. Which turn is a node's own is seen when it comes up: few tasks cost a look at few nodes.
+        Nodes are visited in tiers: those with no task of the service, then those with one, and so on. A
+        node's tier is determined lazily, so scheduling a few tasks examines only a few nodes.
         """
         tiers = {(0, 0): mask}
         while tiers:
@@ -61,8 +60,9 @@ class NodeRanker:
                 tiers[failures, tasks] = tiers.get((failures, tasks), 0) | 1 << info.rank
 
     def spread_nodes(self, mask: NodeMask, service_nodes: NodeMask) -> Iterator[NodeInfo]:
-        """Likewise, but so that branches of the label tree get equally many. `homes`: the nodes that have
-        tasks of the service, also those that can take no more."""
+        """Like `best_nodes`, but balance tasks across the branches of the label tree. `service_nodes` are the
+        nodes with tasks of the service, including those that cannot take more.
+        """
         root = self._build_tree(self._node_set.all_nodes, self._fit_key[0].spread, mask, service_nodes)
         while root.best_score is not None:
             path = [root]
@@ -73,14 +73,14 @@ class NodeRanker:
                 yield leaf.candidate
             leaf.count += 1
             self._advance(leaf)
-            for branch in reversed(path):  # nothing else is another than before
+            for branch in reversed(path):  # only this path changed
                 branch.count += 1
                 branch.reorder()
 
     def _build_tree(
         self, subtree: NodeMask, labels: tuple[str, ...], mask: NodeMask, service_nodes: NodeMask
     ) -> _SpreadTree:
-        """The branch of the nodes that are `inside`; of it those branches that have something to offer."""
+        """Build the spread tree for the nodes in `subtree`, omitting branches without candidates."""
         infos = (self._node_set.infos[rank] for rank in iter_ranks(subtree & service_nodes))
         count = sum(info.active_by_service.get(self._service_id, 0) for info in infos)
         if not labels:
@@ -93,7 +93,7 @@ class NodeRanker:
         )
 
     def _advance(self, leaf: _SpreadTree) -> None:
-        """Its last offer was taken."""
+        """Move a leaf to its next candidate node."""
         leaf.candidate = candidate = next(leaf.candidates, None)
         leaf.best_score = (
             None if candidate is None else score_node(candidate, self._service_id, self._failures)
@@ -101,7 +101,9 @@ class NodeRanker:
 
 
 class _SpreadTree:
-    """Nodes with the same values of the first labels: branches by the next one, or what the nodes offer."""
+    """Nodes that share a prefix of label values. Inner branches have children; leaves have candidate
+    nodes.
+    """
 
     __slots__ = ("best_score", "candidate", "candidates", "children", "count")
 
@@ -109,19 +111,19 @@ class _SpreadTree:
         self, count: int, children: Iterable[_SpreadTree] = (), candidates: Iterable[NodeInfo] = ()
     ) -> None:
         self.count = count
-        """Tasks of the service on all its nodes."""
+        """Number of the service's tasks in this subtree."""
         self.candidates = iter(candidates)
         self.candidate: NodeInfo | None = None
         self.children = [
             (item.count, item.best_score, item) for item in children if item.best_score is not None
         ]
-        """A heap: among branches with equally many tasks the one with the better node comes first."""
+        """Min-heap by task count, then by the score of the best node."""
         heapify(self.children)
         self.best_score: NodeScore | None = self.children[0][1] if self.children else None
-        """How good the node is that it would offer next; None: nothing fits."""
+        """Score of the next candidate node, or None if no node fits."""
 
     def reorder(self) -> None:
-        """Its first branch is another than it was."""
+        """Restore the heap order after the first child changed."""
         first = self.children[0][2]
         if first.best_score is None:
             heappop(self.children)

@@ -1,4 +1,4 @@
-"""A node that says another address, among very many."""
+"""Cost of a node address change in a very large cluster."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from swarmpy.plan.allocator import pools
 from tests.plan.harness import START, PlanHarness, make_node
 
 
-def test_the_addresses_of_all_others_are_not_parsed_for_it(monkeypatch):
-    """5,000 that did so at once kept their leader busy for two minutes."""
+def test_address_change_does_not_parse_all_other_addresses(monkeypatch):
+    """Parsing them all would block the leader for two minutes when 5,000 nodes change address at once."""
     state = PlanHarness(*(make_node(f"n{number}") for number in range(100))).state
     parsed, canonical = [], pools.canonical
     monkeypatch.setattr(pools, "canonical", lambda text: parsed.append(text) or canonical(text))

@@ -1,4 +1,4 @@
-"""Admission of networks and published ports: what is settled, what is refused and in which words."""
+"""Admission of networks and published ports: allocation, validation and error messages."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ CLUSTER = Cluster(id="c" * 25, address_pools=("10.0.0.0/8",), subnet_size=24)
 
 
 def begin(about: Cluster = CLUSTER, *features: str, nodes: int = 1) -> ClusterState:
-    """A cluster with its ingress network and nodes of these features."""
+    """Build a cluster with an ingress network and nodes that have `features`."""
     machines = [
         Node(id=f"n{number}", description=NodeDescription(hostname=f"host{number}", features=features))
         for number in range(nodes)
@@ -87,7 +87,7 @@ def subnets(state: ClusterState, name: str = "back") -> list[str]:
 # ------------------------------------------------------------ subnets
 
 
-def test_subnets_are_taken_in_order_and_given_back() -> None:
+def test_subnets_are_allocated_in_order_and_released() -> None:
     state = begin()
     assert subnets(state, "ingress") == ["10.0.0.0/24", pools.cluster_ula_subnet(CLUSTER.id)]
     for number in (1, 2, 3):
@@ -99,8 +99,8 @@ def test_subnets_are_taken_in_order_and_given_back() -> None:
     assert subnets(state, "again") == ["10.0.2.0/24"]
 
 
-def test_the_mesh_has_a_unique_local_subnet_of_the_clusters_own() -> None:
-    """RFC 4193: fd, the last 40 bits of a SHA-1, then our own numbers; worked out by hand."""
+def test_ingress_ula_subnet_derives_from_cluster_id() -> None:
+    """RFC 4193: fd, the last 40 bits of a SHA-1, then the subnet ID. The expected value is precomputed."""
     assert pools.cluster_ula_subnet("c" * 25) == "fd5a:c796:888::/64"
     state = begin()
     assert the(state, "ingress").view.enable_ipv6
@@ -118,7 +118,7 @@ def test_the_mesh_has_a_unique_local_subnet_of_the_clusters_own() -> None:
     )
 
 
-def test_an_ipv6_address_is_published_where_the_mesh_has_ipv6() -> None:
+def test_ipv6_host_ip_requires_ipv6_ingress() -> None:
     asked = endpoint({"TargetPort": 80, "PublishedPort": 8080, "HostIP": "2001:db8::1"})
     assert ports(serve(begin(), "web", **asked), "web") == [("tcp", 80, 8080)]
     state = begin()
@@ -127,19 +127,19 @@ def test_an_ipv6_address_is_published_where_the_mesh_has_ipv6() -> None:
     with pytest.raises(FailedPrecondition) as refused:
         serve(old, "web", **asked)
     assert refused.value.message == (
-        "host_ip 2001:db8::1: the ingress network has no IPv6; once no service needs it, make it anew with "
+        "host_ip 2001:db8::1: the ingress network has no IPv6; once no service uses it, recreate it with "
         "'swarmpy network create --ingress --ipv6', or publish with mode=host"
     )
     host = {"TargetPort": 80, "PublishedPort": 8080, "HostIP": "2001:db8::1", "PublishMode": "host"}
     serve(old, "web", **endpoint(host))
 
 
-def test_a_named_subnet_is_stepped_over() -> None:
+def test_allocation_skips_explicit_subnets() -> None:
     state = create(begin(), "mine", **ipam({"Subnet": "10.0.1.128/25"}))
     assert subnets(create(state)) == ["10.0.2.0/24"]
 
 
-def test_the_second_pool_is_used_when_the_first_is_full_and_then_nothing_is() -> None:
+def test_pools_are_used_in_order_until_exhausted() -> None:
     small = replace(CLUSTER, address_pools=("10.1.0.0/29", "10.2.0.0/28"), subnet_size=29)
     state = begin(small)
     assert subnets(state, "ingress")[0] == "10.1.0.0/29"
@@ -148,8 +148,8 @@ def test_the_second_pool_is_used_when_the_first_is_full_and_then_nothing_is() ->
     with pytest.raises(FailedPrecondition) as refused:
         create(state)
     assert refused.value.message == (
-        "no subnet /29 is free in the cluster's address pools (10.1.0.0/29, 10.2.0.0/28): remove networks that "
-        "are not needed, or name one with --subnet"
+        "no free /29 subnet in the cluster's address pools (10.1.0.0/29, 10.2.0.0/28): remove unused "
+        "networks, or specify --subnet"
     )
     changes, _ = cluster.add_pools(NOW, state, AddPools(pools=("10.3.0.0/24",)))
     state = create(state.with_changes(changes, 9, NOW))
@@ -166,14 +166,14 @@ def test_several_subnets_ranges_gateways_and_reserved_addresses() -> None:
          "AuxiliaryAddresses": {"router": "10.8.0.70", "a": "10.8.0.65/24"}},
         {"Subnet": "10.9.0.0/24"},
     ))  # fmt: skip
-    four, other, ipv6 = the(state).subnets  # IPv4 first, whatever the order in which they were named
+    four, other, ipv6 = the(state).subnets  # IPv4 first, regardless of the given order
     assert (four.subnet, four.gateway, four.ip_range) == ("10.8.0.0/24", "10.8.0.254", "10.8.0.64/26")
     assert four.reserved == ("10.8.0.65", "10.8.0.70")
     assert (other.subnet, other.gateway) == ("10.9.0.0/24", "10.9.0.1")
     assert (ipv6.subnet, ipv6.gateway) == ("2001:db8::/64", "2001:db8::5")
 
 
-def test_ipv6_is_unique_local_and_beside_ipv4() -> None:
+def test_ipv6_network_is_dual_stack_with_ula_subnet() -> None:
     state = create(create(begin(), "a", EnableIPv6=True), "b", EnableIPv6=True)
     (four, ipv6), (_, other) = the(state, "a").subnets, the(state, "b").subnets
     assert four.subnet == "10.0.1.0/24"
@@ -185,10 +185,10 @@ def test_ipv6_is_unique_local_and_beside_ipv4() -> None:
     assert subnets(only) == ["10.0.1.0/24", "fd00:1::/64"]
 
 
-# ------------------------------------------------------------ VXLAN ids and options
+# ------------------------------------------------------------ VXLAN IDs and options
 
 
-def test_vxlan_ids_are_the_first_free_ones() -> None:
+def test_lowest_free_vxlan_id_is_allocated() -> None:
     state = create(create(begin(), "a"), "b", Options={VNI_OPTION: "4098"})
     assert [the(state, name).vni for name in ("ingress", "a", "b")] == [4096, 4097, 4098]
     state = create(state, "c")
@@ -200,21 +200,21 @@ def test_vxlan_ids_are_the_first_free_ones() -> None:
 def test_all_vxlan_ids_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "MAX_VNI", 4097)
     state = create(begin(), "a")
-    with pytest.raises(FailedPrecondition, match="all VXLAN ids are in use"):
+    with pytest.raises(FailedPrecondition, match="all VXLAN IDs are in use"):
         create(state)
 
 
-def test_an_option_without_effect_is_said_so() -> None:
+def test_unknown_option_causes_warning() -> None:
     command = CreateNetwork(
         id="x",
         spec=json.dumps({"Name": "x", "Options": {"odd": "1", MTU_OPTION: "9000"}}),
     )
     changes, result = network.create(NOW, begin(), command)
     assert len(changes) == 1
-    assert result.warnings == ("the overlay driver does not know the option odd: it has no effect",)
+    assert result.warnings == ("unknown overlay driver option odd is ignored",)
 
 
-def test_encryption_needs_every_nodes_kernel() -> None:
+def test_encryption_requires_ipsec_on_every_node() -> None:
     able = begin(CLUSTER, "encryption", nodes=2)
     assert the(create(able, Options={"encrypted": ""})).view.encrypted
     assert not the(create(begin(), Options={"encrypted": "false"})).view.encrypted
@@ -227,8 +227,8 @@ def test_encryption_needs_every_nodes_kernel() -> None:
         create(begin(nodes=5), Options={"encrypted": "true"})
 
 
-def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() -> None:
-    """A node's number in the mesh is how far it is from there, and kernels have 16 bits for it."""
+def test_ingress_ip_range_must_be_near_subnet_start() -> None:
+    """A node's routing mesh number is its offset in the subnet, for which the kernel has 16 bits."""
     bare = ClusterState().with_changes([Put(CLUSTER)], 1, NOW)
     for good in ("20.0.0.0/12", "20.0.255.0/24"):
         create(bare, "mesh", Ingress=True, **ipam({"Subnet": "20.0.0.0/8", "IPRange": good}))
@@ -237,14 +237,14 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
     with pytest.raises(InvalidArgument) as refused:
         create(bare, "mesh", Ingress=True, **far)
     assert refused.value.message == (
-        "invalid ip-range 20.1.0.0/24: the ingress network's addresses are among the first 65535 of 20.0.0.0/8; "
-        "choose a range there"
+        "invalid ip-range 20.1.0.0/24: the range of the ingress network must be within the first 65535 "
+        "addresses of 20.0.0.0/8"
     )
     ipv6 = {"Subnet": "2001:db8::/64", "IPRange": "2001:db8::5:0:0:0/80"}
     create(bare, "mesh", Ingress=True, EnableIPv6=True, **ipam(ipv6))
 
 
-# ------------------------------------------------------------ refusals
+# ------------------------------------------------------------ validation errors
 
 
 @pytest.mark.parametrize(
@@ -258,8 +258,8 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         *(({"Name": name}, PermissionDenied, f"operation is not permitted on predefined {name} network")
           for name in ("bridge", "host", "none", "default", "docker_gwbridge")),
         ({"Name": "INGRESS"}, AlreadyExists, "network with name INGRESS already exists"),
-        ({"Driver": "macvlan", "Ingress": True}, InvalidArgument, "neither the ingress network nor config-only"),
-        ({"ConfigOnly": True}, Unimplemented, "config-only networks are for drivers of a single node"),
+        ({"Driver": "macvlan", "Ingress": True}, InvalidArgument, "cannot be the ingress network or config-only"),
+        ({"ConfigOnly": True}, Unimplemented, "config-only networks are only supported with node-local drivers"),
         ({"ConfigFrom": {"Network": "x"}}, Unimplemented, "config-only networks"),
         ({"EnableIPv4": False}, Unimplemented, "overlay networks without IPv4"),
         ({"IPAM": {"Driver": "dhcp"}}, Unimplemented, "IPAM driver 'dhcp' is not supported"),
@@ -270,33 +270,34 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         (
             {"Ingress": True, **ipam({"Subnet": "10.77.0.0/24"}, {"Subnet": "10.78.0.0/24"})},
             InvalidArgument,
-            "the ingress network has one subnet of each IP version: name one large enough",
+            "the ingress network can have only one subnet per IP version: choose one with enough addresses",
         ),
         ({"Options": {MTU_OPTION: "575"}}, InvalidArgument, "invalid MTU '575'"),
         ({"Options": {MTU_OPTION: "65536"}}, InvalidArgument, "invalid MTU '65536'"),
         ({"EnableIPv6": True, "Options": {MTU_OPTION: "1349"}}, InvalidArgument,
-         "invalid MTU '1349': IPv6 needs 1280 bytes in the network, so 1350 between the nodes"),
+         "invalid MTU '1349': IPv6 needs 1280 bytes on the overlay, which requires 1350 on the underlay"),
         ({"Options": {MTU_OPTION: "big"}}, InvalidArgument, "invalid MTU 'big'"),
-        ({"Options": {VNI_OPTION: "4096"}}, InvalidArgument, "VXLAN id 4096 is in use by another network"),
-        ({"Options": {VNI_OPTION: "0"}}, InvalidArgument, "invalid VXLAN id '0'"),
-        ({"Options": {VNI_OPTION: str(2**24)}}, InvalidArgument, "invalid VXLAN id '16777216'"),
-        ({"Options": {VNI_OPTION: "1,2"}}, InvalidArgument, "invalid VXLAN id '1,2'"),
+        ({"Options": {VNI_OPTION: "4096"}}, InvalidArgument, "VXLAN ID 4096 is in use by another network"),
+        ({"Options": {VNI_OPTION: "0"}}, InvalidArgument, "invalid VXLAN ID '0'"),
+        ({"Options": {VNI_OPTION: str(2**24)}}, InvalidArgument, "invalid VXLAN ID '16777216'"),
+        ({"Options": {VNI_OPTION: "1,2"}}, InvalidArgument, "invalid VXLAN ID '1,2'"),
         (
             ipam({"Subnet": "10.1.0.0/24", "AuxiliaryAddresses": {"router": "10.1.0.1"}}),
             InvalidArgument,
-            "aux-address 10.1.0.1 is the gateway's: name another --gateway",
+            "aux-address 10.1.0.1 conflicts with the gateway: specify a different --gateway",
         ),
-        (ipam({"Subnet": "nope"}), InvalidArgument, "invalid subnet nope: it should be an address and a length, like"),
-        (ipam({"Subnet": "10.1.0.5/24"}), InvalidArgument, "inside of 10.1.0.0/24; write that"),
-        (ipam({"Subnet": "10.1.0.0/31"}), InvalidArgument, "has no room for a gateway and a task"),
+        (ipam({"Subnet": "nope"}), InvalidArgument, "invalid subnet nope: expected CIDR notation, such as"),
+        (ipam({"Subnet": "10.1.0.5/24"}), InvalidArgument, "has host bits set; use 10.1.0.0/24"),
+        (ipam({"Subnet": "10.1.0.0/31"}), InvalidArgument, "too small for a gateway and a task"),
         *((ipam({"Subnet": one}), InvalidArgument,
-           f"invalid subnet {one}: {reason} cannot be given to tasks; choose another one, such as 10.20.0.0/24")
+           f"invalid subnet {one}: {reason} cannot be assigned to tasks; choose another subnet, such as "
+           "10.20.0.0/24")
           for one, reason in (
               ("224.0.0.0/24", "multicast addresses (224.0.0.0/4)"),
               ("240.0.0.0/4", "reserved addresses (240.0.0.0/4)"),
               ("255.255.255.0/24", "reserved addresses (240.0.0.0/4)"),
               ("126.0.0.0/7", "loopback addresses (127.0.0.0/8)"),
-              ("0.0.0.0/0", "addresses of this network (0.0.0.0/8)"),
+              ("0.0.0.0/0", "'this network' addresses (0.0.0.0/8)"),
               ("169.254.7.0/24", "link-local addresses (169.254.0.0/16)"),
               ("fe80::/64", "link-local addresses (fe80::/10)"),
               ("ff02::/64", "multicast addresses (ff00::/8)"),
@@ -304,9 +305,9 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
               ("::ffff:0:0/96", "reserved addresses (::/8)"),
           )),
         ({"Scope": "local"}, InvalidArgument,
-         "cannot downgrade network scope for overlay networks: they span the cluster; leave --scope away, or "
-         "use --driver bridge for a network of one node"),
-        ({"Scope": "foo"}, InvalidArgument, "invalid network scope 'foo': it is swarm for overlay networks"),
+         "cannot downgrade network scope for overlay networks: omit --scope, or "
+         "use --driver bridge for a node-local network"),
+        ({"Scope": "foo"}, InvalidArgument, "invalid network scope 'foo': overlay networks must have swarm scope"),
         ({"Scope": "Swarm"}, InvalidArgument, "invalid network scope 'Swarm'"),
         (ipam({"Subnet": "10.0.0.0/16"}), InvalidArgument,
          "subnet 10.0.0.0/16 overlaps 10.0.0.0/24, which is in use"),
@@ -315,32 +316,32 @@ def test_a_range_of_the_ingress_network_is_near_the_beginning_of_its_subnet() ->
         (ipam({"Subnet": "fd00::/64"}), InvalidArgument, "needs IPv6 to be enabled: add --ipv6"),
         (ipam({"Subnet": "10.1.0.0/24", "IPRange": "x"}), InvalidArgument, "invalid ip-range x"),
         (ipam({"Subnet": "10.1.0.0/24", "IPRange": "10.1.0.5/25"}), InvalidArgument,
-         "invalid ip-range 10.1.0.5/25: it should be in CIDR notation with no host bits, like 10.1.0.0/25"),
+         "invalid ip-range 10.1.0.5/25: use CIDR notation with no host bits, such as 10.1.0.0/25"),
         (ipam({"Subnet": "10.1.0.0/24", "IPRange": "10.2.0.0/25"}), InvalidArgument,
-         "no matching subnet for range 10.2.0.0/25: it must lie in 10.1.0.0/24"),
+         "no matching subnet for range 10.2.0.0/25: it must be within 10.1.0.0/24"),
         (ipam({"Subnet": "10.1.0.0/24", "IPRange": "10.0.0.0/8"}), InvalidArgument, "no matching subnet for range"),
         (ipam({"Subnet": "10.1.0.0/24", "IPRange": "fd00::/80"}), InvalidArgument, "no matching subnet for range"),
         (ipam({"Subnet": "10.1.0.0/24", "Gateway": "10.2.0.1"}), InvalidArgument,
-         "no matching subnet for gateway 10.2.0.1: it must lie in 10.1.0.0/24"),
+         "no matching subnet for gateway 10.2.0.1: it must be within 10.1.0.0/24"),
         (ipam({"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.0"}), InvalidArgument,
          "invalid gateway 10.1.0.0: it is the first or last address of 10.1.0.0/24"),
         (ipam({"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.255"}), InvalidArgument, "invalid gateway 10.1.0.255"),
         (ipam({"Subnet": "10.1.0.0/24", "Gateway": "x"}), InvalidArgument, "invalid address 'x' for gateway"),
         (ipam({"Subnet": "10.1.0.0/24", "AuxiliaryAddresses": {"r": "10.2.0.1"}}), InvalidArgument,
          "no matching subnet for r 10.2.0.1"),
-        (ipam({"Gateway": "10.1.0.1"}), InvalidArgument, "needs a subnet"),
-        (ipam({"IPRange": "10.1.0.0/25"}), InvalidArgument, "needs a subnet"),
-        (ipam({"AuxiliaryAddresses": {"r": "10.1.0.1"}}), InvalidArgument, "needs a subnet"),
+        (ipam({"Gateway": "10.1.0.1"}), InvalidArgument, "requires a subnet"),
+        (ipam({"IPRange": "10.1.0.0/25"}), InvalidArgument, "requires a subnet"),
+        (ipam({"AuxiliaryAddresses": {"r": "10.1.0.1"}}), InvalidArgument, "requires a subnet"),
     ],
 )  # fmt: skip
-def test_refused(raw: dict[str, Any], kind: type[ClusterError], text: str) -> None:
+def test_invalid_network_is_rejected(raw: dict[str, Any], kind: type[ClusterError], text: str) -> None:
     with pytest.raises(kind) as refused:
         create(begin(), raw.get("Name", "back"), **raw)
     assert text in refused.value.message
 
 
 def addressed(*addresses: tuple[str, str]) -> ClusterState:
-    """A cluster whose nodes have these addresses (the node's, that of its data path)."""
+    """Build a cluster whose nodes have these (advertise, data path) addresses."""
     nodes = [
         Node(id=f"a{number}", description=NodeDescription(hostname=f"host{number}"),
              status=NodeStatus(state=NodeState.READY, address=address, since=NOW), data_address=data)
@@ -356,18 +357,18 @@ def addressed(*addresses: tuple[str, str]) -> ClusterState:
     [("192.0.2.0/24", "host0", "192.0.2.7"), ("10.9.0.0/16", "host1", "10.9.0.2"),
      ("2001:db8::/64", "host2", "2001:db8::1"), ("192.0.2.0/25", "host0", "192.0.2.7")],
 )  # fmt: skip
-def test_a_subnet_that_holds_a_nodes_address_is_refused(subnet: str, node: str, address: str) -> None:
+def test_subnet_containing_node_address_is_rejected(subnet: str, node: str, address: str) -> None:
     state = addressed(("192.0.2.7", ""), ("192.168.0.1", "10.9.0.2"), ("2001:db8::1", ""))
     with pytest.raises(InvalidArgument) as refused:
         create(state, EnableIPv6=True, **ipam({"Subnet": subnet}))
     assert refused.value.message == (
-        f"subnet {subnet} holds {address}, the address of node {node}: the network's tasks could not reach "
-        "that machine, nor it them; choose another subnet"
+        f"subnet {subnet} contains {address}, the address of node {node}: tasks on the network and that node "
+        "could not reach each other; choose another subnet"
     )
     create(state, EnableIPv6=True, **ipam({"Subnet": "192.0.2.128/25"}))
 
 
-def test_subnets_of_the_pools_step_over_the_nodes_addresses() -> None:
+def test_pool_allocation_skips_node_addresses() -> None:
     state = addressed(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
     assert subnets(state, "ingress")[0] == "10.0.1.0/24"
     assert subnets(create(state)) == ["10.0.0.0/24"]
@@ -375,7 +376,7 @@ def test_subnets_of_the_pools_step_over_the_nodes_addresses() -> None:
     assert subnets(state, "b") == ["10.0.4.0/24"]
 
 
-def test_the_first_nodes_address_is_not_in_the_meshs_network() -> None:
+def test_initial_ingress_avoids_first_node_address() -> None:
     command = InitCluster(
         cluster=CLUSTER, node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377", certificate="",
         description=NodeDescription(hostname="one"), data_address="10.0.1.1",
@@ -395,7 +396,7 @@ def test_names_and_ids_are_unique() -> None:
 # ------------------------------------------------------------ removal
 
 
-def test_removal_is_refused_while_anything_needs_it() -> None:
+def test_removal_is_rejected_while_in_use() -> None:
     with pytest.raises(NotFound, match="network nope not found"):
         network.remove(NOW, begin(), RemoveNetwork(network="nope"))
     remove = RemoveNetwork(network="id-back")
@@ -415,19 +416,19 @@ def test_removal_is_refused_while_anything_needs_it() -> None:
             assert len(network.remove(NOW, with_task, remove)[0]) == 1
 
 
-def test_who_keeps_a_network_is_named_with_what_helps() -> None:
+def test_in_use_error_names_the_user_and_a_remedy() -> None:
     remove = RemoveNetwork(network="id-back")
     lost = Node(id="n9", description=NodeDescription(hostname="w1"), status=NodeStatus(state=NodeState.DOWN))
     task = Task(id="t", service_id="gone", service_name="web", status=TaskStatus(state=TaskState.RUNNING),
                 node_id=lost.id, networks=(Attachment(network_id="id-back", addresses=("10.0.1.3/24",)),))  # fmt: skip
     state = create(begin()).with_changes([Put(lost), Put(task)], 21, NOW)
     with pytest.raises(
-        FailedPrecondition, match=r"task t on node w1, which is down.*'swarmpy node rm --force w1' frees"
+        FailedPrecondition, match=r"task t on node w1, which is down.*'swarmpy node rm --force w1' to release"
     ):
         network.remove(NOW, state, remove)
 
 
-def test_the_mesh_can_go_when_nothing_is_published_and_come_back() -> None:
+def test_unused_ingress_can_be_removed_and_recreated() -> None:
     state = begin()
     key = the(state, "ingress").id
     meshed = serve(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80}]})
@@ -464,7 +465,7 @@ def update(state: ClusterState, name: str, **parts: Any) -> ClusterState:
     return state.with_changes(service.update(NOW, state, command)[0], state.version + 1, NOW)
 
 
-def test_targets_are_stored_as_ids_in_one_place() -> None:
+def test_targets_are_stored_as_ids_in_task_template() -> None:
     state = create(create(begin(), "back"), "front")
     for sent in (
         {"TaskTemplate": {"Networks": [{"Target": "back", "Aliases": ["a"]}, {"Target": "id-f"}]}},
@@ -488,10 +489,10 @@ def test_targets_are_stored_as_ids_in_one_place() -> None:
         (["ingress"], InvalidArgument,
          'Service cannot be explicitly attached to the ingress network "ingress"'),
         (["none"], InvalidArgument, "cannot be attached to the network 'none'"),
-        (["bridge", "back"], InvalidArgument, "can be on no other"),
+        (["bridge", "back"], InvalidArgument, "cannot be combined with other networks"),
     ],
 )  # fmt: skip
-def test_targets_that_are_refused(targets: list[str], kind: type[ClusterError], text: str) -> None:
+def test_invalid_targets_are_rejected(targets: list[str], kind: type[ClusterError], text: str) -> None:
     state = create(create(begin(), "back"), "front")
     with pytest.raises(kind) as refused:
         serve(state, "web", TaskTemplate={"Networks": [{"Target": target} for target in targets]})
@@ -511,15 +512,15 @@ def endpoint(*published_ports: dict[str, Any]) -> dict[str, Any]:
     return {"EndpointSpec": {"Ports": list(published_ports)}}
 
 
-def test_ports_left_open_are_chosen_from_30000_and_kept() -> None:
+def test_dynamic_ports_start_at_30000_and_are_retained() -> None:
     state = serve(begin(), "a", **endpoint({"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))
-    assert ports(state, "a") == [("tcp", 80, 30000), ("udp", 80, 30000)]  # a space of its own per protocol
+    assert ports(state, "a") == [("tcp", 80, 30000), ("udp", 80, 30000)]  # one port space per protocol
     state = serve(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 30001}, {"TargetPort": 81}))
     assert ports(state, "b") == [("tcp", 80, 30001), ("tcp", 81, 30002)]
     first = state.services["id-a"].spec
     assert (
         "PublishedPort" not in json.loads(first)["EndpointSpec"]["Ports"][0]
-    )  # the spec stays as it was sent
+    )  # the stored spec is unchanged
     state = update(state, "a", Labels={"x": "y"}, **endpoint(
         {"TargetPort": 90}, {"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))  # fmt: skip
     assert ports(state, "a") == [("tcp", 90, 30003), ("tcp", 80, 30000), ("udp", 80, 30000)]
@@ -530,7 +531,7 @@ def test_ports_left_open_are_chosen_from_30000_and_kept() -> None:
     assert ports(state, "c") == [("tcp", 1, 30000)]
 
 
-def test_a_rollback_takes_its_ports_back_or_is_refused() -> None:
+def test_rollback_restores_ports_or_is_rejected() -> None:
     state = serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
     state = update(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
     back = update(state, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
@@ -568,7 +569,7 @@ def test_ports_in_use(mine: dict[str, Any], theirs: dict[str, Any], text: str) -
     assert refused.value.message == text
 
 
-def test_host_ports_left_open_are_the_engines_to_choose() -> None:
+def test_dynamic_host_ports_are_left_to_the_engine() -> None:
     assert ports(serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishMode": "host"})), "a") == [
         ("tcp", 80, 0)
     ]
@@ -586,20 +587,20 @@ def with_managers(*addresses: str, data_path_port: int = 4789) -> ClusterState:
 @pytest.mark.parametrize(
     ("protocol", "number", "user"),
     [
-        ("tcp", 2377, "the managers"),
-        ("tcp", 9377, "the managers"),
-        ("tcp", 2400, "the managers"),
-        ("udp", 5789, "the overlay networks"),
-        ("udp", 5790, "the encrypted networks"),
-        ("udp", 7946, "the nodes' questions to each other"),
+        ("tcp", 2377, "managers"),
+        ("tcp", 9377, "managers"),
+        ("tcp", 2400, "managers"),
+        ("udp", 5789, "overlay networks"),
+        ("udp", 5790, "encrypted networks"),
+        ("udp", 7946, "node probes"),
     ],
 )
-def test_the_mesh_never_takes_a_port_that_the_nodes_need(protocol: str, number: int, user: str) -> None:
+def test_reserved_port_cannot_be_published(protocol: str, number: int, user: str) -> None:
     state = with_managers("192.0.2.1:2377", "[2001:db8::2]:9377", "", data_path_port=5789)
     port = {"TargetPort": 80, "PublishedPort": number, "Protocol": protocol}
     text = (
-        f"port '{number}/{protocol}' cannot be published through the routing mesh: {user} of this cluster use "
-        "it on the nodes; choose another port, or publish with mode=host"
+        f"port '{number}/{protocol}' cannot be published through the routing mesh: it is reserved for "
+        f"{user}; choose another port, or publish with mode=host"
     )
     with pytest.raises(InvalidArgument) as refused:
         serve(state, "a", **endpoint(port))
@@ -613,14 +614,14 @@ def test_the_mesh_never_takes_a_port_that_the_nodes_need(protocol: str, number: 
         assert ports(serve(state, "a", **endpoint(harmless)), "a") == [(harmless["Protocol"], 80, number)]
 
 
-def test_a_worker_listens_nowhere() -> None:
+def test_worker_listen_port_is_not_reserved() -> None:
     state = begin().with_changes([Put(Node(id="w", spec='{"Role":"worker"}', listen_port=2400))], 2, NOW)
     assert ports(serve(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 2400})), "a") == [
         ("tcp", 80, 2400)
     ]
 
 
-def test_a_port_left_open_is_none_that_the_nodes_need() -> None:
+def test_dynamic_ports_skip_reserved_ports() -> None:
     state = with_managers("192.0.2.1:30000", data_path_port=30001)
     state = serve(state, "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2},
                                          {"TargetPort": 1, "Protocol": "udp"}, {"TargetPort": 2, "Protocol": "udp"}))  # fmt: skip
@@ -630,7 +631,7 @@ def test_a_port_left_open_is_none_that_the_nodes_need() -> None:
 def test_all_ports_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(published, "DYNAMIC_PORT_END", 30001)
     state = serve(begin(), "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2}))
-    with pytest.raises(FailedPrecondition, match="all tcp ports from 30000 to 30001 are published already"):
+    with pytest.raises(FailedPrecondition, match="all tcp ports from 30000 to 30001 are already published"):
         serve(state, "b", **endpoint({"TargetPort": 1}))
     serve(state, "b", **endpoint({"TargetPort": 1, "Protocol": "udp"}))
 
@@ -645,20 +646,20 @@ PORT = st.builds(
 
 
 @given(st.lists(st.lists(PORT, max_size=4), max_size=4))
-def test_no_two_services_ever_share_a_port_of_the_mesh(asked: list[list[Port]]) -> None:
+def test_services_never_share_an_ingress_port(asked: list[list[Port]]) -> None:
     state = begin()
     for number, wanted in enumerate(asked):
         explicit = [
             (entry.protocol or "tcp", entry.published_port) for entry in wanted if entry.published_port
         ]
         if len(set(explicit)) < len(explicit):
-            continue  # refused by form
+            continue  # rejected by spec validation
         try:
             found = published.resolve(state, f"s{number}", tuple(wanted), ())
         except InvalidArgument:
             continue
         item = Service(id=f"s{number}", name=f"s{number}", spec="{}", ports=found)
-        # What was chosen stays chosen.
+        # Assigned ports are stable.
         after = state.with_changes([Put(item)], state.version + 1, NOW)
         assert published.resolve(after, item.id, tuple(wanted), found) == found
         state = after
@@ -673,10 +674,10 @@ def test_no_two_services_ever_share_a_port_of_the_mesh(asked: list[list[Port]]) 
         assert all(number for _, number in mesh)
 
 
-# ------------------------------------------------------------ the cluster's pools
+# ------------------------------------------------------------ address pools
 
 
-def test_pools_are_kept_in_plain_form() -> None:
+def test_pools_are_stored_in_canonical_form() -> None:
     assert cluster.validate_pools(("10.1.2.3/16", " 172.16.0.0/12"), 24) == ("10.1.0.0/16", "172.16.0.0/12")
     assert cluster.validate_pools(("10.0.0.0/29",), 29) == ("10.0.0.0/29",)
 
@@ -684,7 +685,7 @@ def test_pools_are_kept_in_plain_form() -> None:
 @pytest.mark.parametrize(
     ("given_pools", "size", "text"),
     [
-        (("10.0.0.0/8",), 30, "invalid subnet size 30: subnets of networks have a mask length of 1 to 29"),
+        (("10.0.0.0/8",), 30, "invalid subnet size 30: the mask length must be from 1 to 29"),
         (("10.0.0.0/8",), 0, "invalid subnet size 0"),
         (("10.0.0.0/8",), -1, "invalid subnet size -1"),
         (
@@ -692,15 +693,15 @@ def test_pools_are_kept_in_plain_form() -> None:
             24,
             "invalid address pool 10.0.0.0/25: it is smaller than one subnet of mask length 24",
         ),
-        (("nope",), 24, "invalid address pool 'nope': it should be in CIDR notation"),
+        (("nope",), 24, "invalid address pool 'nope': use CIDR notation"),
         (("",), 24, "invalid address pool ''"),
-        (("fd00::/8",), 24, "pools are IPv4"),
-        (("126.0.0.0/7",), 24, "loopback addresses (127.0.0.0/8) cannot be given to tasks"),
-        (("240.0.0.0/8",), 24, "reserved addresses (240.0.0.0/4) cannot be given to tasks"),
+        (("fd00::/8",), 24, "pools must be IPv4"),
+        (("126.0.0.0/7",), 24, "loopback addresses (127.0.0.0/8) cannot be assigned to tasks"),
+        (("240.0.0.0/8",), 24, "reserved addresses (240.0.0.0/4) cannot be assigned to tasks"),
         (("10.0.0.0/8", "10.9.0.0/16"), 24, "address pool 10.9.0.0/16 overlaps 10.0.0.0/8"),
     ],
 )
-def test_pools_that_are_refused(given_pools: tuple[str, ...], size: int, text: str) -> None:
+def test_invalid_pools_are_rejected(given_pools: tuple[str, ...], size: int, text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         cluster.validate_pools(given_pools, size)
     assert text in refused.value.message
@@ -712,14 +713,14 @@ def test_pools_that_are_refused(given_pools: tuple[str, ...], size: int, text: s
         cluster.init(NOW, ClusterState(), command)
 
 
-def test_pools_are_added_behind_the_old_ones() -> None:
+def test_new_pools_are_appended() -> None:
     changes, _ = cluster.add_pools(NOW, begin(), AddPools(pools=("172.16.9.9/12", "192.168.0.0/16")))
     (change,) = changes
     assert isinstance(change, Put)
     assert isinstance(change.item, Cluster)
     assert change.item.address_pools == ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
     for given_pools, text in (
-        ((), "no address pool is named"),
+        ((), "no address pool specified"),
         (("10.0.0.0/8",), "overlaps"),
         (("192.168.0.0/16", "192.168.1.0/24"), "overlaps"),
     ):

@@ -1,4 +1,4 @@
-"""Admission of what happens to nodes and to the cluster itself."""
+"""Admission of node and cluster commands."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def published(*numbers: int, mode: str = "ingress") -> Service:
         ("node-9.example", "", ""),
     ],
 )
-def test_a_node_inside_a_networks_subnet_is_not_let_in(address: str, data: str, named: str) -> None:
+def test_join_from_inside_a_network_subnet_is_rejected(address: str, data: str, named: str) -> None:
     subnets = (
         Subnet(subnet="10.20.0.0/24", gateway="10.20.0.1"),
         Subnet(subnet="fd12::/64", gateway="fd12::1"),
@@ -90,21 +90,22 @@ def test_a_node_inside_a_networks_subnet_is_not_let_in(address: str, data: str, 
     held = data or address
     subnet = "fd12::/64" if ":" in held else "10.20.0.0/24"
     assert refused.value.message == (
-        f"this node's address {held} lies in {subnet}, the subnet of network back: its tasks could not reach this "
-        f"machine, nor it them; join with {named} and an address outside of it, or make the network anew with "
-        "another subnet"
+        f"this node's address {held} is in {subnet}, the subnet of network back: tasks on that network and "
+        f"this node could not reach each other; join with {named} set to an address outside the subnet, or "
+        "recreate the network with another subnet"
     )
 
 
-def test_a_manager_whose_port_is_published_is_not_let_in() -> None:
+def test_manager_join_is_rejected_if_its_port_is_published() -> None:
     join = c.JoinNode(
         id="m2", role=Role.MANAGER, address="10.0.0.2", certificate="PEM", hostname="two", listen_port=2400
     )
     with pytest.raises(FailedPrecondition) as refused:
         do(cluster_state(published(2400)), join)
     assert refused.value.message == (
-        "node two cannot be a manager: it listens on port 2400, which service 'web' (s) has published through "
-        "the routing mesh on every node; join with another --listen-addr, or publish the service at another port"
+        "node two cannot be a manager: it listens on port 2400, which service 'web' (s) publishes on every "
+        "node through the routing mesh; join with a different --listen-addr, or publish the service on "
+        "another port"
     )
     for harmless in (published(2401), published(2400, mode="host")):
         assert do(cluster_state(harmless), join).nodes["m2"].listen_port == 2400
@@ -112,21 +113,21 @@ def test_a_manager_whose_port_is_published_is_not_let_in() -> None:
     assert as_worker.nodes["m2"].listen_port == 2400
 
 
-def test_a_worker_whose_port_is_published_is_not_promoted() -> None:
+def test_promotion_is_rejected_if_the_port_is_published() -> None:
     before = cluster_state(replace(worker("w1"), listen_port=2400), published(2400), manager("m1"))
     promote = c.UpdateNode(node="w1", version=7, spec='{"Role":"manager","Availability":"active"}')
     with pytest.raises(FailedPrecondition) as refused:
         do(before, promote)
-    assert "let the node join again with another --listen-addr" in refused.value.message
+    assert "rejoin the node with a different --listen-addr" in refused.value.message
     drain = replace(promote, spec='{"Role":"worker","Availability":"drain"}')
     assert do(before, drain).nodes["w1"].view.availability == "drain"
     unknown = cluster_state(
         worker("w1"), published(2400), manager("m1")
-    )  # it joined before nodes said where they listen
+    )  # joined with a version that does not report its listen port
     assert do(unknown, promote).nodes["w1"].view.role == "manager"
 
 
-def test_init_makes_the_cluster_and_its_first_manager() -> None:
+def test_init_creates_cluster_and_first_manager() -> None:
     command = c.InitCluster(
         cluster=Cluster(id="c"), node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377",
         certificate="PEM", description=NodeDescription(hostname="one"), availability="drain",
@@ -141,20 +142,20 @@ def test_init_makes_the_cluster_and_its_first_manager() -> None:
 @pytest.mark.parametrize(
     ("spec", "sentence"),
     [
-        ('{"Name":"other"}', "the cluster's name is fixed"),
+        ('{"Name":"other"}', "the name cannot be changed"),
         ('{"CAConfig":{"NodeCertExpiry":1000}}', "minimum certificate expiry time is: 1h0m0s"),
         ('{"CAConfig":{"ExternalCAs":[{"URL":"x"}]}}', "ExternalCAs is not supported"),
         ('{"Dispatcher":{"HeartbeatPeriod":-1}}', "negative"),
         (
             '{"Dispatcher":{"HeartbeatPeriod":99999999}}',
-            "invalid heartbeat period 0.099999999 s: nodes would count as "
-            "dead between two beats; choose 100ms at least, such as the usual 5s",
+            "invalid heartbeat period 0.099999999 s: nodes would be marked down between heartbeats; use at "
+            "least 100ms (the default is 5s)",
         ),
         ('{"EncryptionConfig":{"AutoLockManagers":true}}', "autolock is not supported"),
         ('{"Dispatcher":{"HeartbeatPeriod":"soon"}}', "$.Dispatcher.HeartbeatPeriod"),
     ],
 )
-def test_cluster_specs_that_cannot_be(spec: str, sentence: str) -> None:
+def test_invalid_cluster_spec_is_rejected(spec: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         do(cluster_state(), c.UpdateCluster(version=7, spec=spec))
     assert sentence in refused.value.message
@@ -173,7 +174,7 @@ def test_updating_the_cluster_keeps_tokens_that_are_not_rotated() -> None:
         cluster.require_cluster(ClusterState())
 
 
-def test_joining() -> None:
+def test_join() -> None:
     after = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
     assert after.nodes["w1"].status.state is NodeState.UNKNOWN
     assert after.nodes["w1"].view.role == "worker"
@@ -184,7 +185,7 @@ def test_joining() -> None:
         )
 
 
-def test_all_nodes_carry_networks_over_one_ip_version() -> None:
+def test_all_nodes_must_use_one_underlay_ip_version() -> None:
     def joins(before: ClusterState, key: str, address: str, **more: str) -> ClusterState:
         return do(before, c.JoinNode(id=key, role=Role.WORKER, address=address, certificate="PEM", **more))
 
@@ -192,13 +193,13 @@ def test_all_nodes_carry_networks_over_one_ip_version() -> None:
     with pytest.raises(InvalidArgument) as refused:
         joins(old, "w2", "2001:db8::2")
     assert refused.value.message == (
-        "this node would carry overlay networks over IPv6 (2001:db8::2), but node w1 does over IPv4 (10.0.0.2), and "
-        "no network can use both: join with --data-path-addr and an IPv4 address of this node"
+        "this node's data path uses IPv6 (2001:db8::2), but node w1 uses IPv4 (10.0.0.2), and overlay "
+        "networks cannot mix the two: join with --data-path-addr set to an IPv4 address of this node"
     )
     assert joins(old, "w2", "2001:db8::2", data_address="10.0.0.3").nodes["w2"].vtep == "10.0.0.3"
     ipv6 = joins(ClusterState(cluster=cluster_state().cluster), "w1", "2001:db8::1")
     assert joins(ipv6, "w2", "2001:db8::2").nodes["w2"].vtep == "2001:db8::2"
-    with pytest.raises(InvalidArgument, match=r"over IPv4 \(10\.0\.0\.2\), but node w1 does over IPv6"):
+    with pytest.raises(InvalidArgument, match=r"uses IPv4 \(10\.0\.0\.2\), but node w1 uses IPv6"):
         joins(ipv6, "w2", "10.0.0.2")
 
 
@@ -217,7 +218,7 @@ def test_all_nodes_carry_networks_over_one_ip_version() -> None:
         (c.RemoveNode(node="m1", force=True), FailedPrecondition, "must be demoted"),
     ],
 )
-def test_refusals(command: c.AnyCommand, kind: type[ClusterError], sentence: str) -> None:
+def test_invalid_command_is_rejected(command: c.AnyCommand, kind: type[ClusterError], sentence: str) -> None:
     with pytest.raises(kind) as refused:
         do(cluster_state(manager("m1"), worker("w1")), command, m1=True)
     assert sentence in refused.value.message
@@ -226,7 +227,7 @@ def test_refusals(command: c.AnyCommand, kind: type[ClusterError], sentence: str
 DEMOTED = '{"Role":"worker","Availability":"active"}'
 
 
-def test_demotions_that_would_cost_the_quorum_are_refused() -> None:
+def test_demotion_that_would_lose_quorum_is_rejected() -> None:
     alone = cluster_state(manager("m1"))
     with pytest.raises(FailedPrecondition, match="last manager"):
         do(alone, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
@@ -238,7 +239,7 @@ def test_demotions_that_would_cost_the_quorum_are_refused() -> None:
     assert after.nodes["m3"].role is Role.MANAGER
 
 
-def test_of_two_demotions_the_second_does_not_count_on_the_first() -> None:
+def test_quorum_check_accounts_for_pending_demotion() -> None:
     four = cluster_state(manager("m1"), manager("m2"), manager("m3"), manager("m4"))
     member_ids = {"m1": True, "m2": True, "m3": True, "m4": False}
     after = do(four, c.UpdateNode(node="m2", version=7, spec=DEMOTED), **member_ids)
@@ -246,8 +247,8 @@ def test_of_two_demotions_the_second_does_not_count_on_the_first() -> None:
         do(after, c.UpdateNode(node="m3", version=7, spec=DEMOTED), **member_ids)
 
 
-def test_a_manager_that_lost_its_seat_can_be_demoted() -> None:
-    """After --force-new-cluster one manager has all the votes; the others are still recorded with their seats."""
+def test_non_voting_manager_can_be_demoted() -> None:
+    """After --force-new-cluster there is one voter, but the other managers are still recorded as members."""
     three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
     after = do(three, c.UpdateNode(node="m2", version=7, spec=DEMOTED), m1=True)
     assert node.desired_role(after.nodes["m2"]) is Role.WORKER
@@ -262,8 +263,8 @@ def test_a_removed_node_is_revoked() -> None:
     assert [entry.node_id for entry in after.cluster.revoked] == ["w1"]
 
 
-def test_a_removed_node_is_refused_for_as_long_as_its_certificate_may_live() -> None:
-    """It had one of 90 days, the cluster gives them for an hour since, and after a week the node was a stranger."""
+def test_revocation_outlasts_the_longest_certificate() -> None:
+    """A 90-day certificate must stay revoked even if the configured lifetime was since cut to one hour."""
     before = cluster_state(manager("m1"), worker("w1", NodeState.DOWN))
     assert before.cluster is not None
     spec = '{"CAConfig": {"NodeCertExpiry": 3600000000000}}'
@@ -273,8 +274,8 @@ def test_a_removed_node_is_refused_for_as_long_as_its_certificate_may_live() -> 
     assert after.cluster.revoked[0].until > NOW + 90 * 24 * 3600 * 10**9
 
 
-def test_roles_are_told_apart_by_the_word_that_gave_them() -> None:
-    """And not by when it is carried out: a wish that was taken back before is no word at all."""
+def test_role_version_is_the_time_of_the_request() -> None:
+    """It is not the time the change is applied, and a request withdrawn before then has no effect."""
     now, words = NOW, list[int]()
     after = cluster_state(manager("m1"))
 
@@ -299,7 +300,7 @@ def test_roles_are_told_apart_by_the_word_that_gave_them() -> None:
     assert words == [1, 1, 2, 2, 2, 2, 2, 2, 8]
 
 
-def test_a_node_that_is_down_stays_down_until_it_is_ready() -> None:
+def test_down_node_stays_down_until_ready() -> None:
     down = cluster_state(worker("w1", NodeState.DOWN))
     same = do(down, c.ObserveNode(node="w1", state=NodeState.DISCONNECTED))
     assert same.nodes["w1"].status.state is NodeState.DOWN
@@ -308,8 +309,8 @@ def test_a_node_that_is_down_stays_down_until_it_is_ready() -> None:
     assert (status.state, status.since, status.address) == (NodeState.READY, NOW, "10.0.0.9")
 
 
-def test_a_node_that_moves_is_not_believed_the_other_ip_version() -> None:
-    """Its address is every node's business: with such a one no networks could be made anywhere."""
+def test_address_change_to_other_ip_version_is_ignored() -> None:
+    """Every node uses that address, so accepting it would break overlay networks cluster-wide."""
     join = c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM")
     before = do(cluster_state(manager("m1")), join)
 
@@ -321,13 +322,13 @@ def test_a_node_that_moves_is_not_believed_the_other_ip_version() -> None:
     assert seen("2001:db8::9") == (NodeState.READY, "10.0.0.2")
 
 
-def test_a_node_alone_may_move_to_the_other_ip_version() -> None:
+def test_single_node_may_change_ip_version() -> None:
     before = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
     after = do(before, c.ObserveNode(node="w1", state=NodeState.READY, address="2001:db8::9"))
     assert after.nodes["w1"].vtep == "2001:db8::9"
 
 
-def test_roles_certificates_and_goodbyes() -> None:
+def test_set_role_renew_certificate_and_leave() -> None:
     before = cluster_state(manager("m1"), worker("w1"))
     after = do(before, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))
     assert after.nodes["w1"].manager_address == "w1:2377"
@@ -344,7 +345,7 @@ def report(before: ClusterState, state: TaskState, by: str = "w1") -> TaskState:
     return before.with_changes(changes).tasks["t"].status.state
 
 
-def test_reports_only_move_the_nodes_own_tasks_and_only_forward() -> None:
+def test_reports_only_advance_the_nodes_own_tasks() -> None:
     running = Task(
         id="t", service_id="s", service_name="web", node_id="w1", status=TaskStatus(state=TaskState.RUNNING)
     )
@@ -355,8 +356,8 @@ def test_reports_only_move_the_nodes_own_tasks_and_only_forward() -> None:
     assert report(before, TaskState.FAILED, by="w2") is TaskState.RUNNING
 
 
-def test_what_is_no_containers_id_is_not_taken_for_one() -> None:
-    """Its beginning is a name in the task's networks, on all nodes."""
+def test_invalid_container_id_is_dropped() -> None:
+    """The ID's prefix becomes a DNS name on all nodes of the task's networks."""
     starting = Task(
         id="t", service_id="s", service_name="web", node_id="w1", status=TaskStatus(state=TaskState.STARTING)
     )

@@ -1,4 +1,6 @@
-"""Patterns that meet others' text cost no more than its length: a name of thirty letters once stopped a leader."""
+"""Parsing of untrusted text must take linear time: with backtracking, a 30-character name blocks the
+leader.
+"""
 
 from __future__ import annotations
 
@@ -64,15 +66,15 @@ CASES: list[tuple[Callable[[str], object], str, str, str]] = [
 ]
 
 
-@pytest.mark.timeout(60)  # what costs the square of such a length takes many minutes
+@pytest.mark.timeout(60)  # quadratic parsing would take many minutes
 @pytest.mark.parametrize(("read", "head", "part", "tail"), CASES)
-def test_long_texts_are_read_in_time(read: Callable[[str], object], head: str, part: str, tail: str) -> None:
+def test_long_input_is_parsed_in_time(read: Callable[[str], object], head: str, part: str, tail: str) -> None:
     read(head + part * (SIZE // len(part)) + tail)
 
 
 @pytest.mark.parametrize("depth", [MAX_DEPTH, 5000])
-def test_templates_that_nest_without_end_are_refused(depth: int) -> None:
-    """They ended in an error of the machine's stack, which is deeper or not so deep elsewhere."""
+def test_deeply_nested_templates_are_rejected(depth: int) -> None:
+    """The limit must be explicit, because the depth at which the stack overflows differs between hosts."""
     groups = "{{" + "(" * depth + ".Task.Name" + ")" * depth + "}}"
     branches = "{{if .Task}}" * depth + "web.1.t" + "{{end}}" * depth
     for begin in (

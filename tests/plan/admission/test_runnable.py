@@ -1,5 +1,4 @@
-"""What no Engine could run is refused when the service is created, with its sentence; what depends on the node
-is not."""
+"""Specs that no Engine could run are rejected at creation; node-dependent settings are admitted."""
 
 from __future__ import annotations
 
@@ -18,64 +17,65 @@ def check(container: dict[str, Any], **template: Any) -> None:
 
 
 REFUSED: list[tuple[dict[str, Any], str]] = [
-    ({"StopSignal": "SIGFOO"}, "invalid stop signal 'SIGFOO': name one, such as SIGTERM, or its number"),
+    ({"StopSignal": "SIGFOO"}, "invalid stop signal 'SIGFOO': must be a signal name, such as SIGTERM, or a number"),
     ({"StopSignal": "0"}, "invalid stop signal '0'"),
     ({"StopSignal": "65"}, "invalid stop signal '65'"),
     ({"StopSignal": "-9"}, "invalid stop signal '-9'"),
     ({"StopSignal": "٩"}, "invalid stop signal"),
     ({"StopSignal": "SIGRTMIN+16"}, "invalid stop signal 'SIGRTMIN+16'"),
-    ({"CapabilityAdd": ["foo"]}, "unknown capability 'foo' in --cap-add: name one of Linux's, such as "
+    ({"CapabilityAdd": ["foo"]}, "unknown capability 'foo' in --cap-add: must be a Linux capability, such as "
                                  "CAP_NET_ADMIN, or ALL"),
     ({"CapabilityDrop": ["NET_ADMIN", "CAP_ALL"]}, "unknown capability 'CAP_ALL' in --cap-drop"),
     ({"CapabilityAdd": [""]}, "unknown capability ''"),
-    ({"User": "a:b:c"}, "invalid user 'a:b:c': it is USER or USER:GROUP"),
-    ({"User": "2147483648"}, "invalid user '2147483648': numbers of users and groups go from 0 to 2147483647"),
+    ({"User": "a:b:c"}, "invalid user 'a:b:c': must be USER or USER:GROUP"),
+    ({"User": "2147483648"}, "invalid user '2147483648': user and group IDs must be from 0 to 2147483647"),
     ({"User": "www:99999999999"}, "invalid user"),
     ({"Groups": ["4294967296"]}, "invalid group '4294967296'"),
     ({"Groups": [""]}, "invalid group ''"),
-    ({"Sysctls": {"foo": ""}}, "invalid sysctl 'foo': it is NAME=VALUE, as in net.core.somaxconn=1024"),
+    ({"Sysctls": {"foo": ""}}, "invalid sysctl 'foo': must be NAME=VALUE, such as net.core.somaxconn=1024"),
     ({"Sysctls": {"foo": "1"}}, "invalid sysctl 'foo=1'"),
     ({"Sysctls": {"net.core.somaxconn": ""}}, "invalid sysctl 'net.core.somaxconn'"),
     ({"Sysctls": {"net..core": "1"}}, "invalid sysctl"),
     ({"Sysctls": {"net.core/../../x": "1"}}, "invalid sysctl"),
     ({"OomScoreAdj": 5000}, "invalid value 5000, range for oom score adj is [-1000, 1000]"),
     ({"OomScoreAdj": -1001}, "invalid value -1001"),
-    ({"Hostname": "a b"}, "invalid hostname 'a b': it can have no blanks and control characters"),
+    ({"Hostname": "a b"}, "invalid hostname 'a b': must not contain whitespace or control characters"),
     ({"Hostname": "a\nb"}, "invalid hostname"),
-    ({"Hostname": "h" * 65}, "invalid hostname 'hhhhhhhhhhhh…': it can have 64 characters at most"),
-    ({"DNSConfig": {"Nameservers": ["notanip"]}}, "invalid DNS server 'notanip': an IP address is expected"),
+    ({"Hostname": "h" * 65}, "invalid hostname 'hhhhhhhhhhhh…': must be at most 64 characters"),
+    ({"DNSConfig": {"Nameservers": ["notanip"]}}, "invalid DNS server 'notanip': must be an IP address"),
     ({"DNSConfig": {"Search": ["a b"]}}, "invalid DNS search domain 'a b'"),
     ({"DNSConfig": {"Options": ["ndots:1\nnameserver 1.2.3.4"]}}, "invalid DNS option"),
-    ({"Hosts": ["badmapping"]}, "invalid host entry 'badmapping': it is an IP address and a name"),
+    ({"Hosts": ["badmapping"]}, "invalid host entry 'badmapping': must be an IP address followed by a name"),
     ({"Hosts": ["x web"]}, "invalid host entry 'x web'"),
     ({"Ulimits": [{"Name": "foo", "Soft": 1, "Hard": 1}]}, "invalid ulimit type 'foo'"),
     ({"Ulimits": [{"Name": "nofile", "Soft": 5, "Hard": 3}]},
-     "invalid ulimit nofile: its soft limit 5 is above its hard limit 3"),
+     "invalid ulimit nofile: soft limit 5 exceeds hard limit 3"),
     ({"Ulimits": [{"Name": "nofile", "Soft": -1, "Hard": 3}]},
-     "invalid ulimit nofile: its soft limit unlimited is above its hard limit 3"),
+     "invalid ulimit nofile: soft limit unlimited exceeds hard limit 3"),
     ({"Ulimits": [{"Name": "nofile", "Soft": -5, "Hard": -5}]}, "invalid ulimit nofile: -5"),
-    ({"Ulimits": [{"Name": "core", "Soft": 1, "Hard": 1}] * 2}, "ulimit core is given twice"),
+    ({"Ulimits": [{"Name": "core", "Soft": 1, "Hard": 1}] * 2}, "duplicate ulimit core"),
     ({"Env": ["=x"]}, "invalid environment variable: =x"),
     ({"Env": [""]}, "invalid environment variable: "),
     ({"Dir": "srv"}, "the working directory 'srv' is invalid: it needs to be an absolute path"),
-    ({"Args": ["a\x00b"]}, "'a\\x00b' holds a zero byte, which no program can be given"),
-    ({"Env": ["A=\x00"]}, "holds a zero byte"),
-    ({"Mounts": [{"Target": "/a\x00"}]}, "holds a zero byte"),
-    ({"Mounts": [{"Target": "/"}]}, "invalid mount target '/': it is the container's own root"),
+    ({"Args": ["a\x00b"]}, "'a\\x00b': must not contain a NUL byte"),
+    ({"Env": ["A=\x00"]}, "must not contain a NUL byte"),
+    ({"Mounts": [{"Target": "/a\x00"}]}, "must not contain a NUL byte"),
+    ({"Mounts": [{"Target": "/"}]}, "invalid mount target '/': cannot mount over the container's root"),
     ({"Mounts": [{"Target": "/a/.."}]}, "invalid mount target '/a/..'"),
     ({"Mounts": [{"Target": "/a"}, {"Target": "/b/../a/"}]}, "duplicate mount point: /b/../a/"),
     ({"Mounts": [{"Type": "bind", "Source": "/a", "Target": "/a", "BindOptions": {"Propagation": "x"}}]},
-     "invalid bind propagation 'x': it is private, rprivate, slave, rslave, shared or rshared"),
+     "invalid bind propagation 'x': must be private, rprivate, slave, rslave, shared or rshared"),
     ({"Mounts": [{"Target": "/a", "Source": "no/name"}]},
-     "invalid volume name 'no/name': it is of letters, digits, _ . - and at least two of them"),
+     "invalid volume name 'no/name': must be at least two characters and contain only letters, digits, _ . "
+     "and -"),
     ({"Mounts": [{"Target": "/a", "Source": "v"}]}, "invalid volume name 'v'"),
-    ({"Healthcheck": {"Test": ["RUN", "x"]}}, "unknown health check type 'RUN': it is NONE, CMD or CMD-SHELL"),
+    ({"Healthcheck": {"Test": ["RUN", "x"]}}, "unknown health check type 'RUN': must be NONE, CMD or CMD-SHELL"),
     ({"Healthcheck": {"Test": ["CMD-SHELL"]}}, "a health check of type CMD-SHELL needs a command"),
 ]  # fmt: skip
 
 
 @pytest.mark.parametrize(("container", "text"), REFUSED)
-def test_what_no_node_could_run_is_refused(container: dict[str, Any], text: str) -> None:
+def test_unrunnable_spec_is_rejected(container: dict[str, Any], text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         check(container)
     assert text in refused.value.message
@@ -105,27 +105,27 @@ ADMITTED: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("container", ADMITTED)
-def test_what_some_node_could_run_is_admitted(container: dict[str, Any]) -> None:
+def test_node_dependent_spec_is_admitted(container: dict[str, Any]) -> None:
     check(container)
 
 
-def test_a_log_driver_that_this_manager_does_not_know_is_admitted() -> None:
+def test_unknown_log_driver_is_admitted() -> None:
     check({}, LogDriver={"Name": "zz", "Options": {"a": "b"}})
 
 
-def test_the_nodes_own_network_has_its_own_sysctls_and_names() -> None:
+def test_host_network_rejects_net_sysctls_and_aliases() -> None:
     host = [{"Target": "host"}]
     check({"Sysctls": {"net.core.somaxconn": "1"}}, Networks=[{"Target": "n1"}])
     with pytest.raises(InvalidArgument) as refused:
         check({"Sysctls": {"net.core.somaxconn": "1"}}, Networks=host)
     assert refused.value.message == (
-        "sysctl 'net.core.somaxconn' cannot be set in the host network, which is the node's own: leave it "
-        "away, or use another network"
+        "sysctl 'net.core.somaxconn' cannot be set in the host network namespace: remove it, or use "
+        "another network"
     )
-    with pytest.raises(InvalidArgument, match="aliases are for overlay networks: the node's host network"):
+    with pytest.raises(InvalidArgument, match="aliases require an overlay network: the host network"):
         check({}, Networks=[{"Target": "host", "Aliases": ["a"]}])
     with pytest.raises(InvalidArgument, match="invalid alias 'a b'"):
         check({}, Networks=[{"Target": "n1", "Aliases": ["a b"]}])
-    with pytest.raises(InvalidArgument, match=r"driver option io\.swarmpy\.mac is swarmpy's own"):
+    with pytest.raises(InvalidArgument, match=r"driver option io\.swarmpy\.mac is reserved for swarmpy"):
         check({}, Networks=[{"Target": "n1", "DriverOpts": {"io.swarmpy.mac": "x"}}])
     check({}, Networks=[{"Target": "n1", "Aliases": ["db", "db.example", "_x"], "DriverOpts": {"a": "b"}}])

@@ -1,4 +1,4 @@
-"""Admission of services: what is stored, what moves, what is refused and in which words."""
+"""Admission of services: stored form, spec versions, validation and error messages."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ def the(state: ClusterState) -> Service:
     return state.services[KEY]
 
 
-def test_what_has_no_effect_is_warned_of() -> None:
-    """Swarm admits both, and ignores the one and waits for ever on the other."""
+def test_ineffective_placement_causes_warnings() -> None:
+    """Swarm admits both: it ignores the preference, and the constraint leaves tasks pending indefinitely."""
     placement = {
         "Constraints": ["node.label.zone==b", "node.role==worker", "node.ip!=x", "node.labels.a==b"],
         "Preferences": [{"Spread": {"SpreadDescriptor": item}} for item in ("rack", "node.labels.rack", "engine.labels.x")],
@@ -75,9 +75,10 @@ def test_what_has_no_effect_is_warned_of() -> None:
     made = CreateService(id="s", spec=json.dumps({"Name": "web", "TaskTemplate": task}))
     changes, result = service.create(1, ClusterState(), made)
     assert result.warnings == (
-        "no node will ever satisfy the constraint node.label.zone==b: write node.labels.zone for node.label.zone",
-        "no node will ever satisfy the constraint node.ip!=x: correct the address in node.ip!=x: an IP address or a "
-        "subnet is expected",
+        "no node will ever satisfy the constraint node.label.zone==b: use node.labels.zone instead of "
+        "node.label.zone",
+        "no node will ever satisfy the constraint node.ip!=x: correct the address in node.ip!=x: it must "
+        "be an IP address or a subnet",
         "the placement preference spread=rack has no effect: tasks are spread over node.labels.NAME or "
         "engine.labels.NAME only",
     )
@@ -102,12 +103,12 @@ def test_stored_form() -> None:
     }
 
 
-def test_storing_what_was_stored_changes_nothing() -> None:
+def test_normalisation_is_idempotent() -> None:
     once = the(create(ClusterState(), spec(Mode={"Global": {}}))).spec
     assert the(create(ClusterState(), json.loads(once))).spec == once
 
 
-def test_scaling_and_labels_keep_the_tasks_version() -> None:
+def test_scaling_and_labels_keep_spec_version() -> None:
     state = create(ClusterState(), spec())
     first = the(state).spec_version
     for parts in (
@@ -124,8 +125,8 @@ def test_scaling_and_labels_keep_the_tasks_version() -> None:
     assert the(state).spec_version > second
 
 
-def test_what_dockers_clients_do_not_know_of_a_port_stays_when_they_scale() -> None:
-    """A database that was published on an internal address was open on all of them afterwards."""
+def test_port_extensions_survive_scaling_by_docker_clients() -> None:
+    """Otherwise a database published on an internal address would be exposed on all addresses."""
     known = port(PublishedPort=5432, HostIP="10.1.0.5")
     state = create(ClusterState(), spec(EndpointSpec={"Ports": [known, port(PublishedPort=80)]}))
     sent = [port(PublishedPort=5432), port(PublishedPort=80)]
@@ -146,7 +147,7 @@ def test_two_updates_in_one_batch_have_different_versions() -> None:
         command = UpdateService(
             service=KEY, version=the(state).version, spec=json.dumps(container(User=value))
         )
-        state = state.with_changes(service.update(NOW, state, command)[0])  # a draft: the version stays
+        state = state.with_changes(service.update(NOW, state, command)[0])  # a draft keeps its version
         versions.add(the(state).spec_version)
     assert len(versions) == 4
 
@@ -164,7 +165,7 @@ def test_manual_rollback_swaps_and_swaps_back() -> None:
     assert the(again).spec == the(new).spec
 
 
-def test_who_scales_during_an_update_can_still_take_it_back() -> None:
+def test_scaling_during_update_keeps_rollback_target() -> None:
     old = create(ClusterState(), spec(), auth="one")
     new = update(old, container(User="x"))
     status = UpdateStatus(state="updating", started_at=NOW)
@@ -186,7 +187,7 @@ def test_auth_is_kept_unless_given() -> None:
         update(create(ClusterState(), spec()), spec(), auth_from="previous-spec")
 
 
-def test_what_the_world_forbids() -> None:
+def test_conflicts_with_cluster_state_are_rejected() -> None:
     state = create(ClusterState(), spec())
     with pytest.raises(
         AlreadyExists, match="name conflicts with an existing object: service WEB already exists"
@@ -228,37 +229,45 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
         (
             task(Resources={"Reservations": {"GenericResources": [{}]}}),
             InvalidArgument,
-            "is either a Discrete",
+            "must be either a Discrete",
         ),
         (
             task(
                 Resources={"Reservations": {"GenericResources": [{"NamedResourceSpec": GPU | {"Value": ""}}]}}
             ),
             InvalidArgument,
-            "is either a Discrete",
+            "must be either a Discrete",
         ),
         (task(RestartPolicy={"Condition": "x"}), InvalidArgument, 'invalid RestartCondition: "x"'),
         (task(RestartPolicy={"Delay": -1}), InvalidArgument, "restart-delay cannot be negative"),
         (task(Placement={"Constraints": ["node.role"]}), Unknown, "constraint expected one operator"),
         (task(Placement={"Constraints": ["?==x"]}), Unknown, "key '?' is invalid"),
         (task(Placement={"Preferences": [{}]}), InvalidArgument, "must be spread=LABEL"),
-        (task(Runtime="plugin"), Unimplemented, "plugins are not supported"),
+        (task(Runtime="plugin"), Unimplemented, "plugin services are not supported"),
         (task(Runtime="attachment"), InvalidArgument, "unsupported runtime"),
         (task(Networks=[{"Target": "n"}]), NotFound, "network n not found"),
         (spec(Networks=[{"Target": "n"}]), NotFound, "network n not found"),
         (task(Networks=[{"Target": "none"}]), InvalidArgument, "cannot be attached to the network 'none'"),
-        (task(Networks=[{"Target": "host"}, {"Target": "bridge"}]), InvalidArgument, "can be on no other"),
+        (
+            task(Networks=[{"Target": "host"}, {"Target": "bridge"}]),
+            InvalidArgument,
+            "cannot be combined with other networks",
+        ),
         (task(Networks=[{"Target": "host"}, {"Target": "host"}]), InvalidArgument, "more than once"),
         (
             task(Networks=[{"Target": "host"}]) | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}},
             InvalidArgument,
-            "the node's own ports",
+            "uses the node's ports directly",
         ),
         (container(Secrets=[{}]), InvalidArgument, "malformed secret reference"),
         (container(Configs=[{}]), InvalidArgument, "malformed config reference"),
         (container(Privileges={"CredentialSpec": {"Config": "x"}}), Unimplemented, "Windows"),
         (container(Privileges={"Seccomp": {"Mode": "none"}}), InvalidArgument, "invalid seccomp mode 'none'"),
-        (container(Privileges={"Seccomp": {"Mode": "custom"}}), InvalidArgument, "need each other"),
+        (
+            container(Privileges={"Seccomp": {"Mode": "custom"}}),
+            InvalidArgument,
+            "must be specified together",
+        ),
         (container(Privileges={"Seccomp": {"Profile": "{}"}}), InvalidArgument, "base64"),
         (container(Privileges={"AppArmor": {"Mode": "custom"}}), InvalidArgument, "invalid AppArmor mode"),
         (container(Isolation="hyperv"), Unimplemented, "Windows"),
@@ -291,7 +300,11 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             InvalidArgument,
             "Number of replicas must be non-negative",
         ),
-        (spec(Mode={"Replicated": {"Replicas": 10**9}}), InvalidArgument, "more than one service can have"),
+        (
+            spec(Mode={"Replicated": {"Replicas": 10**9}}),
+            InvalidArgument,
+            "exceed the limit of 100000 per service",
+        ),
         (spec(Mode={"ReplicatedJob": {"MaxConcurrent": -1}}), InvalidArgument, "must be from 0 to"),
         (
             spec(Mode={"GlobalJob": {}}, UpdateConfig={}),
@@ -326,19 +339,19 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             (
                 spec(EndpointSpec={"Ports": [{"TargetPort": 80, "HostIP": neither}]}),
                 InvalidArgument,
-                f"invalid host_ip {neither!r}: it is neither an IP address nor the name of a network interface",
+                f"invalid host_ip {neither!r}: must be an IP address or a network interface name",
             )
             for neither in ("192.0.2.999", "[192.0.2.1]", "..", "eth0:1", "a/b", "a b", "sixteen-letters0")
         ),
         (
             spec(EndpointSpec={"Ports": [{"TargetPort": 80, "HostIP": "fe80::1"}]}),
             InvalidArgument,
-            "host_ip fe80::1: the routing mesh does not reach link-local addresses",
+            "host_ip fe80::1: the routing mesh does not support link-local addresses",
         ),
         (
             spec(EndpointSpec={"Ports": [{"TargetPort": 80, "HostIP": "2001:db8::1%eth0"}]}),
             InvalidArgument,
-            "the routing mesh does not reach link-local addresses",
+            "the routing mesh does not support link-local addresses",
         ),
         (
             spec(EndpointSpec={"Ports": [{"TargetPort": 80, "HostIP": "::ffff:192.0.2.1"}]}),
@@ -349,25 +362,25 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             (
                 spec(EndpointSpec={"Ports": [{"TargetPort": 80, "HostIP": nobodys}]}),
                 InvalidArgument,
-                "leave host_ip away to publish on all",
+                "omit host_ip to publish on all",
             )
             for nobodys in ("::", "0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255")
         ),
         (
             spec(EndpointSpec={"Ports": [{"TargetPort": 80, "Source": "x"}]}),
             InvalidArgument,
-            "invalid port source 'x': it is preserve, snat or local",
+            "invalid port source 'x': must be preserve, snat or local",
         ),
         (
             spec(EndpointSpec={"Ports": [port(Source="snat")]}),
             InvalidArgument,
-            "keeps its client's address: leave source away",
+            "preserves the client address: omit source",
         ),
         *(
             (
                 spec(EndpointSpec={"Ports": [{"TargetPort": 80, "Protocol": "sctp", "Source": source}]}),
                 InvalidArgument,
-                f"source={source} is not possible for SCTP",
+                f"source={source} is not supported for SCTP",
             )
             for source in ("preserve", "local")
         ),
@@ -375,7 +388,7 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             (
                 spec(Labels={"io.swarmpy.drain-delay": text}),
                 InvalidArgument,
-                f"invalid label io.swarmpy.drain-delay={text}: a number of seconds from 0 to 3600",
+                f"invalid label io.swarmpy.drain-delay={text}: must be a number of seconds from 0 to 3600",
             )
             for text in ("10s", "", "-1", "nan", "3601")
         ),
@@ -383,7 +396,8 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
             (
                 spec(Labels={"io.swarmpy.listen-wait": text}),
                 InvalidArgument,
-                f"invalid label io.swarmpy.listen-wait={text}: a duration from 0s (do not wait) to 1h is expected",
+                f"invalid label io.swarmpy.listen-wait={text}: must be a duration from 0s (do not wait) to "
+                "1h",
             )
             for text in ("10", "", "-1s", "ten", "1h1s", "1d")
         ),
@@ -391,7 +405,7 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
         ([], InvalidArgument, "invalid ServiceSpec"),
     ],
 )
-def test_refused(raw: object, kind: type[ClusterError], text: str) -> None:
+def test_invalid_spec_is_rejected(raw: object, kind: type[ClusterError], text: str) -> None:
     with pytest.raises(kind) as refused:
         create(ClusterState(), raw)
     assert text in refused.value.message
@@ -425,7 +439,7 @@ def test_refused(raw: object, kind: type[ClusterError], text: str) -> None:
         spec(Name="a_b-c", Mode={"Replicated": {"Replicas": 0}}),
     ],
 )
-def test_admitted(raw: object) -> None:
+def test_valid_spec_is_admitted(raw: object) -> None:
     assert the(create(ClusterState(), raw)).created_at == NOW
 
 
@@ -436,7 +450,7 @@ def test_host_ports_may_repeat_across_services() -> None:
 
 
 @given(st.text(max_size=70))
-def test_names_are_admitted_as_swarm_does(name: str) -> None:
+def test_name_validation_matches_swarm(name: str) -> None:
     valid = (
         0 < len(name) <= 63
         and all(c.isascii() and (c.isalnum() or c in "-_") for c in name)
@@ -448,11 +462,11 @@ def test_names_are_admitted_as_swarm_does(name: str) -> None:
         admitted = True
     except InvalidArgument:
         admitted = False
-    assert admitted == (valid or name == "")  # a service without a name is given one
+    assert admitted == (valid or name == "")  # an unnamed service gets a generated name
 
 
-def test_words_of_ports_are_kept_in_lower_case() -> None:
-    """Docker takes them in any, and clients in other languages have them in capitals."""
+def test_port_protocol_and_mode_are_lowercased() -> None:
+    """Docker accepts any case, and some client libraries send upper case."""
     ports = [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "TCP", "PublishMode": "Host"}]
     state = create(ClusterState(), spec(EndpointSpec={"Ports": ports}))
     kept = json.loads(the(state).spec)["EndpointSpec"]["Ports"]

@@ -22,17 +22,17 @@ def ports(count: int) -> str:
     return spec(rest=f',"EndpointSpec":{{"Ports":[{every}]}}')
 
 
-def test_a_service_has_so_many_ports_and_not_one_more() -> None:
+def test_port_count_limit() -> None:
     validate.check(service_view(ports(1000)))
     with pytest.raises(InvalidArgument) as refused:
         validate.check(service_view(ports(1001)))
     assert refused.value.message == (
-        "1001 ports are more than one service can publish (1000): each is a rule on every node; publish fewer, "
-        "or give the service the host network"
+        "1001 published ports exceed the limit of 1000 per service, because each adds a rule on every "
+        "node: publish fewer, or use the host network"
     )
 
 
-def test_a_plain_spec_is_fine() -> None:
+def test_minimal_spec_is_valid() -> None:
     validate.check(service_view(spec()))
 
 
@@ -46,6 +46,6 @@ def test_a_plain_spec_is_fine() -> None:
         (spec(rest=',"Mode":{"ReplicatedJob":{}},"UpdateConfig":{}'), InvalidArgument),
     ],
 )
-def test_what_is_refused(text: str, kind: type[ClusterError]) -> None:
+def test_invalid_spec_is_rejected(text: str, kind: type[ClusterError]) -> None:
     with pytest.raises(kind):
         validate.check(service_view(text))

@@ -1,4 +1,4 @@
-"""Addresses and tables: who gets which, when they are free again, what nodes are told."""
+"""Address allocation and release, and the resulting network tables."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def addresses(found: PlanHarness, key: str) -> list[str]:
     return [task.networks[0].addresses[0] for task in found.live(key)]
 
 
-def test_a_service_has_a_vip_and_each_task_an_address_in_the_first_batch():
+def test_vip_and_task_addresses_are_allocated_in_first_batch():
     cluster = stage("front")
     key = cluster.create(spec("web", 3, template=attached("front")))
     service = cluster.state.services[key]
@@ -51,7 +51,7 @@ def test_dnsrr_has_no_vip():
     assert addresses(cluster, key) == ["10.0.1.2/24"]
 
 
-def test_a_service_has_a_vip_of_each_version_that_its_network_has_but_in_the_mesh():
+def test_one_vip_per_ip_version_except_on_ingress():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)))
     ingress = cluster.create_ingress()
     cluster.create_network("six", EnableIPv6=True)
@@ -65,13 +65,13 @@ def test_a_service_has_a_vip_of_each_version_that_its_network_has_but_in_the_mes
     assert entry.vips == tuple(addressing.strip_prefix(item.address) for item in first[:2])
     cluster.update(key, spec("web", 2, template=attached("six"), EndpointSpec=ports))
     assert cluster.state.services[key].vips == first
-    # One that was made when virtual addresses were IPv4 only gets the other one with its next change.
+    # A service created with only IPv4 VIPs gets its IPv6 VIP on its next change.
     cluster.put(Put(replace(cluster.state.services[key], vips=(first[0], first[2])), "as it was"))
     cluster.update(key, spec("web", 1, template=attached("six"), EndpointSpec=ports))
     assert [pools.ip_version(vip.address) for vip in cluster.state.services[key].vips] == [4, 6, 4]
 
 
-def test_a_published_port_brings_places_in_the_ingress_network():
+def test_published_port_allocates_ingress_addresses():
     cluster = stage("front")
     ports = {"Ports": [{"TargetPort": 80}]}
     key = cluster.create(spec("web", 1, template=attached("front"), EndpointSpec=ports))
@@ -83,7 +83,7 @@ def test_a_published_port_brings_places_in_the_ingress_network():
     assert all(node.ingress for node in cluster.state.nodes)
 
 
-def test_addresses_come_from_the_range_that_was_given():
+def test_addresses_come_from_ip_range():
     cluster = stage()
     cluster.create_network("narrow", IPAM={"Config": [{"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.64/29"}]})
     key = cluster.create(spec("web", 4, template=attached("narrow")))
@@ -93,7 +93,7 @@ def test_addresses_come_from_the_range_that_was_given():
 
 
 @pytest.mark.parametrize("source", ["", "snat", "local"])
-def test_what_a_spec_says_of_names_and_sources_reaches_the_nodes(source):
+def test_aliases_and_source_mode_appear_in_tables(source):
     cluster = stage("front")
     places = {"Networks": [{"Target": "network-front", "Aliases": ["www"], "DriverOpts": {"k": "v"}}]}
     ports = {"Ports": [{"TargetPort": 80, "PublishedPort": 8080, **({"Source": source} if source else {})}]}
@@ -107,7 +107,7 @@ def test_what_a_spec_says_of_names_and_sources_reaches_the_nodes(source):
     assert [port.source for port in mesh.ports] == [source or "preserve"]
 
 
-def test_an_update_keeps_the_vip_and_a_freed_address_comes_round_last():
+def test_update_keeps_vip_and_freed_address_is_reused_last():
     cluster = stage("front")
     key = cluster.create(spec("web", 2, template=attached("front")))
     vip, before = cluster.state.services[key].vips, addresses(cluster, key)
@@ -122,8 +122,8 @@ def test_an_update_keeps_the_vip_and_a_freed_address_comes_round_last():
 
 
 @pytest.mark.parametrize("count", [3, 40])
-def test_a_freed_address_comes_round_last_also_where_only_a_part_of_each_plan_is_committed(count):
-    """Clients that know it by an old name would reach another service at once."""
+def test_freed_address_is_reused_last_with_partial_commits(count):
+    """Otherwise clients that cached it under the old name would reach a different service."""
 
     def part(now, state):
         decided = reconcile.plan(now, state, limit=5)
@@ -150,7 +150,7 @@ def test_a_freed_address_comes_round_last_also_where_only_a_part_of_each_plan_is
     assert not old & new
 
 
-def test_a_full_network_is_a_sentence_on_the_task_that_waits_and_a_free_address_ends_it():
+def test_task_on_full_network_is_pending_until_an_address_is_freed():
     cluster = stage()
     cluster.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
     key = cluster.create(spec("web", 5, template=attached("small")))
@@ -171,8 +171,8 @@ def test_a_full_network_is_a_sentence_on_the_task_that_waits_and_a_free_address_
 
 
 @pytest.mark.parametrize("rest", [{"services": 30}, {"replicas": 60}, {"nodes": 300}])
-def test_a_full_network_is_looked_through_once_for_all_who_wait(monkeypatch, rest):
-    """It was once for each of them, in each plan: with some thousands the leader was silent for half a minute."""
+def test_full_network_is_scanned_once_per_plan(monkeypatch, rest):
+    """One scan per waiting task would block the leader for 30 s with a few thousand tasks."""
     planner = reconcile.Planner()
     found = PlanHarness(
         *(make_node(f"w{number}") for number in range(rest.get("nodes", 1))), planner=planner.plan
@@ -193,7 +193,7 @@ def test_a_full_network_is_looked_through_once_for_all_who_wait(monkeypatch, res
     assert len(looks) == 1
 
 
-def test_a_node_takes_the_address_that_a_service_gives_up_at_once():
+def test_node_immediately_gets_address_released_by_service():
     cluster = PlanHarness(*(make_node(f"w{number}") for number in range(4)))
     cluster.create_network("mesh", Ingress=True, IPAM={"Config": [{"Subnet": "10.8.0.0/29"}]})
     key = cluster.create(spec("web", 0, EndpointSpec={"Ports": [{"TargetPort": 80}]}))
@@ -204,7 +204,7 @@ def test_a_node_takes_the_address_that_a_service_gives_up_at_once():
     assert len(cluster.state.nodes["node-late"].ingress) == 1
 
 
-def test_two_networks_give_all_or_nothing():
+def test_allocation_across_networks_is_atomic():
     cluster = stage("front")
     cluster.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/30"}]})
     key = cluster.create(spec("web", 1, template=attached("front", "small")))
@@ -223,7 +223,7 @@ def table_of(cluster: PlanHarness, name: str):
     return tables.build_table(cluster.state, cluster.state.networks[f"network-{name}"])
 
 
-def test_a_table_tells_endpoints_before_they_serve_and_takes_them_out_before_they_stop():
+def test_endpoints_are_listed_before_serving_and_stop_serving_before_shutdown():
     cluster = stage("front")
     key = cluster.create(spec("web", 2, template=attached("front")))
     assert [endpoint.serving for endpoint in table_of(cluster, "front").endpoints] == [False, False]
@@ -235,7 +235,7 @@ def test_a_table_tells_endpoints_before_they_serve_and_takes_them_out_before_the
     assert sorted(endpoint.serving for endpoint in table_of(cluster, "front").endpoints) == [False, True]
 
 
-def test_a_suspect_node_leaves_traffic_unless_nothing_else_is_left():
+def test_suspect_node_gets_no_traffic_unless_it_is_the_last():
     cluster = stage("front")
     cluster.create(spec("web", 2, template=attached("front")))
     cluster.run_agents()
@@ -246,7 +246,7 @@ def test_a_suspect_node_leaves_traffic_unless_nothing_else_is_left():
     assert sum(endpoint.serving for endpoint in table_of(cluster, "front").endpoints) == 2
 
 
-def test_a_change_of_leader_takes_nothing_out_of_traffic():
+def test_leader_change_removes_no_backends():
     cluster = stage("front")
     cluster.create(spec("web", 2, template=attached("front")))
     cluster.run_agents()
@@ -255,8 +255,8 @@ def test_a_change_of_leader_takes_nothing_out_of_traffic():
     assert all(endpoint.serving for endpoint in table_of(cluster, "front").endpoints)
 
 
-def test_a_network_with_ipv6_is_not_made_too_narrow_for_it():
-    """No node could make its links, nor keep them, because of the one. What is too large is fragmented there."""
+def test_ipv6_network_mtu_is_at_least_1280():
+    """A smaller MTU from one node would break the links on all nodes. Oversized packets are fragmented."""
     cluster = stage("four")
     cluster.create_network("six", EnableIPv6=True)
     cluster.create(spec("web", 2, template=attached("six", "four")))
@@ -264,19 +264,19 @@ def test_a_network_with_ipv6_is_not_made_too_narrow_for_it():
     assert (table_of(cluster, "six").mtu, table_of(cluster, "four").mtu) == (1280, 1230)
 
 
-def test_the_narrowest_node_sets_the_mtu():
+def test_smallest_link_mtu_sets_network_mtu():
     cluster = stage("front")
     cluster.create(spec("web", 2, template=attached("front")))
     assert table_of(cluster, "front").mtu == 1450
     cluster.set_node("w1", about={"mtu": 1400})
     assert table_of(cluster, "front").mtu == 1350
-    cluster.set_node("w2", about={"mtu": 1279})  # else one word of one node would be enough to cut off all
+    cluster.set_node("w2", about={"mtu": 1279})  # ignored, or one node's report could break all nodes
     assert table_of(cluster, "front").mtu == 1350
     cluster.create_network("fixed", Options={"com.docker.network.driver.mtu": "9000", "encrypted": "false"})
     assert table_of(cluster, "fixed").mtu == 8950
 
 
-def test_a_node_carries_the_networks_of_its_tasks_and_the_mesh_once_a_port_is_published():
+def test_node_gets_task_networks_and_ingress_once_a_port_is_published():
     cluster = stage("front", "back")
     ingress = cluster.state.ingress_network()
     cluster.create(spec("web", 2, template=attached("front")))
@@ -291,7 +291,7 @@ def test_a_node_carries_the_networks_of_its_tasks_and_the_mesh_once_a_port_is_pu
     assert [node.number for node in mesh.nodes] == [2, 3]
 
 
-def test_an_sctp_program_answers_to_the_node_that_the_client_came_through():
+def test_sctp_defaults_to_snat():
     cluster = stage("front")
     ports = [
         {"TargetPort": 80, "PublishedPort": 8080, "Protocol": protocol} for protocol in ("sctp", "tcp", "udp")
@@ -307,11 +307,11 @@ def test_an_sctp_program_answers_to_the_node_that_the_client_came_through():
 
 
 def ways(cluster: PlanHarness, name: str) -> list[bool]:
-    """By address of the node in the ingress network: whether it is an IPv6 one."""
+    """Return, for each of the node's ingress addresses, whether it is IPv6."""
     return [":" in item for item in cluster.state.nodes[f"node-{name}"].ingress]
 
 
-def test_a_node_has_ipv6_in_the_mesh_while_its_kernel_has_it():
+def test_node_has_ingress_ipv6_while_its_kernel_supports_it():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)), make_node("w2"))
     ingress = cluster.create_ingress()
     assert (ways(cluster, "w1"), ways(cluster, "w2")) == ([False, True], [False])
@@ -327,7 +327,7 @@ def test_a_node_has_ipv6_in_the_mesh_while_its_kernel_has_it():
     assert numbers == {"node-w1": 2, "node-w2": 3}
 
 
-def test_a_task_has_no_ipv6_in_the_mesh_on_a_node_without():
+def test_task_has_no_ingress_ipv6_on_ipv4_only_node():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)), make_node("w2"))
     ingress = cluster.create_ingress()
     cluster.create_network("six", EnableIPv6=True)
@@ -339,14 +339,14 @@ def test_a_task_has_no_ipv6_in_the_mesh_on_a_node_without():
         "node-w2": 1,
     }
     assert [port.host for port in mesh.ports] == ["2001:db8::1", "Eth0.5"]
-    # Elsewhere IPv6 is what the network's user asked for: who cannot, says so.
+    # On other networks IPv6 was requested explicitly, so a node without it reports an error.
     assert {len(endpoint.addresses) for endpoint in table_of(cluster, "six").endpoints} == {2}
     assert {key: one.ipv6 for key, one in local_networks({"i": mesh}, "node-w1").items()} == {"i": True}
     assert not local_networks({"i": mesh}, "node-w2")["i"].ipv6
     assert local_networks({"n": table_of(cluster, "six")}, "node-w2")["n"].ipv6
 
 
-def test_the_mesh_does_without_ipv6_where_links_are_too_narrow_for_it():
+def test_ingress_drops_ipv6_when_mtu_is_too_small():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)), make_node("w2", features=("ipv6",)))
     ingress = cluster.create_ingress()
     cluster.create(spec("web", None, EndpointSpec={"Ports": [{"TargetPort": 80}]}))
@@ -359,13 +359,13 @@ def test_the_mesh_does_without_ipv6_where_links_are_too_narrow_for_it():
         )
 
 
-def test_an_ingress_network_without_ipv6_gives_nodes_none():
+def test_ipv4_only_ingress_gives_nodes_no_ipv6():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)))
     cluster.create_network("old", Ingress=True)
     assert ways(cluster, "w1") == [False]
 
 
-def test_a_full_ipv6_subnet_leaves_the_mesh_over_ipv4():
+def test_ingress_falls_back_to_ipv4_when_ipv6_subnet_is_full():
     cluster = PlanHarness(*(make_node(f"w{number}", features=("ipv6",)) for number in (1, 2, 3)))
     cluster.create_network(
         "tight", Ingress=True, EnableIPv6=True, IPAM={"Config": [{"Subnet": "2001:db8::/126"}]}
@@ -374,7 +374,7 @@ def test_a_full_ipv6_subnet_leaves_the_mesh_over_ipv4():
     assert found == [(False,), (False, True), (False, True)]
 
 
-def test_a_task_that_waits_for_a_node_joins_the_ingress_network_that_comes_back():
+def test_pending_task_joins_recreated_ingress_network():
     cluster = PlanHarness(make_node("w1", state=NodeState.DISCONNECTED))
     cluster.create_network("front")
     cluster.create(spec("db", template={"Networks": [{"Target": "network-front"}]},
@@ -389,7 +389,7 @@ def test_a_task_that_waits_for_a_node_joins_the_ingress_network_that_comes_back(
 # ---------------------------------------------------------------- pools
 
 
-def test_subnets_in_order_around_what_is_taken():
+def test_next_subnet_skips_taken_ranges():
     assert pools.next_subnet(["10.0.0.0/8"], 24, []) == "10.0.0.0/24"
     assert pools.next_subnet(["10.0.0.0/8"], 24, ["10.0.0.0/24", "10.0.1.0/25"]) == "10.0.2.0/24"
     assert pools.next_subnet(["10.0.0.0/23"], 24, ["10.0.0.0/16"]) is None
@@ -412,6 +412,6 @@ def test_subnets_in_order_around_what_is_taken():
     ],
 )
 def test_offsets(subnet, ip_range, start, count):
-    """Ranges beyond the first 65,536 addresses had none to give."""
+    """An IP range beyond the subnet's first 65,536 addresses must be allocatable."""
     first, last = pools._offset_range(pools.Subnet(subnet=subnet, gateway="", ip_range=ip_range))
     assert (first, last - first + 1) == (start, count)

@@ -1,4 +1,4 @@
-"""Who has an address in the ingress network: there are 253 by default, and whoever holds a join token makes nodes."""
+"""Nodes' ingress addresses: there are only 253 by default, and any join token holder can create nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PUBLISHED = {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}
 
 
 def held(found: PlanHarness) -> dict[str, str]:
-    """Addresses in the ingress network by node."""
+    """Return the ingress addresses by node."""
     return {node.hostname: node.ingress[0] for node in found.state.nodes if node.ingress}
 
 
@@ -22,7 +22,7 @@ def ask(found: PlanHarness, command: c.AnyCommand) -> None:
     found.plan()
 
 
-def test_a_token_alone_takes_no_address() -> None:
+def test_join_alone_allocates_no_address() -> None:
     stage = PlanHarness(make_node("w1"))
     stage.create_ingress()
     for number in range(300):
@@ -38,7 +38,7 @@ def test_a_token_alone_takes_no_address() -> None:
     assert len(stage.running(service)) == 3
 
 
-def test_a_node_that_is_away_for_a_while_keeps_its_address() -> None:
+def test_briefly_down_node_keeps_its_address() -> None:
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     stage.create_ingress()
     before = held(stage)
@@ -47,7 +47,7 @@ def test_a_node_that_is_away_for_a_while_keeps_its_address() -> None:
         assert held(stage) == before
 
 
-def test_one_that_is_gone_gives_its_address_back_by_itself_after_a_day() -> None:
+def test_address_is_released_after_a_day_down() -> None:
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     stage.create_ingress()
     stage.set_node("w2", state=NodeState.DISCONNECTED)
@@ -64,7 +64,7 @@ def test_one_that_is_gone_gives_its_address_back_by_itself_after_a_day() -> None
     assert sorted(held(stage)) == ["w1", "w2"]
 
 
-def test_machines_that_are_replaced_without_node_rm_use_up_nothing() -> None:
+def test_replacing_nodes_without_node_rm_leaks_no_addresses() -> None:
     stage = PlanHarness(make_node("w1"), *(make_node(f"old{number}") for number in range(5)))
     stage.create_network("tight", Ingress=True, IPAM={"Config": [{"Subnet": "10.7.0.0/29"}]})
     service = stage.create(spec("web", 1, EndpointSpec=PUBLISHED))

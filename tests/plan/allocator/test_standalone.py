@@ -1,4 +1,4 @@
-"""Guests: containers that are no tasks get places, are found, and leave nothing behind."""
+"""Standalone containers: attachment, service discovery and cleanup."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def attach(
     return found.state.standalone_containers[key]
 
 
-def test_a_guest_has_an_address_of_its_own_and_is_told_to_both_nodes():
+def test_container_gets_an_address_and_is_visible_on_both_nodes():
     found = stage()
     service = found.create(spec("web", 1, template={"Networks": [{"Target": "network-front"}]}))
     standalone = attach(found, "g", "front", on="w2", name="box", container_id="c" * 64)
@@ -56,17 +56,17 @@ def test_a_guest_has_an_address_of_its_own_and_is_told_to_both_nodes():
     }
 
 
-def test_the_last_address_goes_to_one_and_is_free_again_when_that_leaves():
+def test_last_address_is_allocated_once_and_freed_on_detach():
     found = stage()
     attach(found, "g1", "small")
     with pytest.raises(FailedPrecondition, match="no address is free in network small"):
         attach(found, "g2", "front", "small")
-    assert "g2" not in found.state.standalone_containers, "all places or none"
+    assert "g2" not in found.state.standalone_containers, "attachment is all or nothing"
     ask(found, DetachContainer(id="g1", node="node-w1"))
     assert attach(found, "g2", "front", "small").networks[1].addresses == ("10.9.0.2/30",)
 
 
-def test_saying_it_again_changes_nothing_and_places_come_and_go_one_by_one():
+def test_attach_and_detach_are_idempotent_and_per_network():
     found = stage()
     first = attach(found, "g", "front", name="box")
     assert attach(found, "g", "front").networks == first.networks
@@ -84,7 +84,7 @@ def test_saying_it_again_changes_nothing_and_places_come_and_go_one_by_one():
 
 
 @pytest.mark.parametrize("called", ["front", "network-front", "network-f"])
-def test_networks_are_named_as_users_name_them(called: str):
+def test_network_references_are_resolved(called: str):
     found = stage()
     ask(found, AttachContainer(id="g", node="node-w1", networks=(Attachment(network_id=called),)))
     assert [network.network_id for network in found.state.standalone_containers["g"].networks] == [
@@ -92,13 +92,13 @@ def test_networks_are_named_as_users_name_them(called: str):
     ]
 
 
-def test_an_address_that_is_asked_for_is_given_unless_it_is_anothers():
+def test_requested_address_is_granted_unless_in_use():
     found = stage()
     assert attach(found, "g1", "front", ip=("10.0.0.77",)).networks[0].addresses == ("10.0.0.77/24",)
     for address, kind, text in (
         ("10.0.0.77/24", FailedPrecondition, "Address already in use"),
-        ("10.0.0.1", InvalidArgument, "network front keeps it for itself"),
-        ("10.0.0.255", InvalidArgument, "network front keeps it for itself"),
+        ("10.0.0.1", InvalidArgument, "it is reserved in network front"),
+        ("10.0.0.255", InvalidArgument, "it is reserved in network front"),
         ("10.5.0.1", InvalidArgument, "does not belong to any of this network's subnets"),
         ("nonsense", InvalidArgument, "does not belong to any of this network's subnets"),
     ):
@@ -114,23 +114,23 @@ def test_an_address_that_is_asked_for_is_given_unless_it_is_anothers():
         (AttachContainer(id="g2", node="node-w1", networks=(Attachment(network_id="x"),)), NotFound,
          "network x not found"),
         (AttachContainer(id="g2", node="nobody"), NotFound, "node nobody not found"),
-        (AttachContainer(id="g2", node="node-w1"), InvalidArgument, "no network is named"),
-        (AttachContainer(id="", node="node-w1"), InvalidArgument, "invalid id"),
+        (AttachContainer(id="g2", node="node-w1"), InvalidArgument, "no network specified"),
+        (AttachContainer(id="", node="node-w1"), InvalidArgument, "invalid attachment ID"),
         (AttachContainer(id="g", node="node-w1", container_id="github.com"), InvalidArgument,
-         "'github.com' is no container's id"),
+         "invalid container ID 'github.com'"),
         (AttachContainer(id="g", node="node-w2"), PermissionDenied, "belongs to another node"),
         (DetachContainer(id="g", node="node-w2"), PermissionDenied, "belongs to another node"),
         (RemoveNetwork(network="network-front"), FailedPrecondition, "in use by container box on node w1"),
     ],
 )  # fmt: skip
-def test_refusals(command: object, kind: type[ClusterError], text: str):
+def test_invalid_command_is_rejected(command: object, kind: type[ClusterError], text: str):
     found = stage()
     attach(found, "g", "front", name="box")
     with pytest.raises(kind, match=text):
         ask(found, command)
 
 
-def test_guests_go_with_their_node_and_free_what_tasks_wait_for():
+def test_attachments_of_lost_node_are_freed_for_pending_tasks():
     found = stage()
     attach(found, "g", "small")
     body = spec(
@@ -153,7 +153,7 @@ def test_guests_go_with_their_node_and_free_what_tasks_wait_for():
     assert not found.state.standalone_containers.rows
 
 
-# ---------------------------------------------------------------- what a node tells
+# ---------------------------------------------------------------- agent reports
 
 
 def seen(**options: str) -> p.ObservedStandalone | None:
@@ -191,7 +191,7 @@ def look(tables_: dict[str, NetworkTable], *here: p.ObservedStandalone, **more) 
     return p.plan(more.pop("now", 0.0), p.AttachmentState("n1", tables_, here, **more))
 
 
-def test_a_place_without_container_is_given_up_but_not_while_one_is_being_made():
+def test_attachment_without_container_is_released_unless_being_created():
     first = look(told("g"))
     assert (first.release, first.recheck_after) == ((), p.RELEASE_DELAY)
     later = look(told("g"), now=p.RELEASE_DELAY, missing_since=first.missing_since)
@@ -203,7 +203,7 @@ def test_a_place_without_container_is_given_up_but_not_while_one_is_being_made()
     assert (kept.release, kept.register, kept.missing_since, kept.recheck_after) == ((), (), {}, None)
 
 
-def test_a_container_without_place_or_with_another_name_is_told_with_its_address():
+def test_unattached_or_renamed_container_is_reported_with_its_address():
     one = seen(**{ALIASES_OPTION: "a,b"})
     assert one is not None
     assert look(told(), one).register == (p.Register(one),)

@@ -1,4 +1,6 @@
-"""The doctor's judgement: every kind of trouble is a sentence about the right node, and health is silent."""
+"""Network diagnostics: each problem yields a finding for the right node, and a healthy cluster yields
+none.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ ALL = ("node-a", "node-b", "node-c")
 
 
 class Ward:
-    """Three nodes with a service on a network; `case` is the healthy one but for what a test changes."""
+    """Three healthy nodes with a service on a network. Tests override individual reports."""
 
     def __init__(self) -> None:
         self.stage = PlanHarness(*(make_node(item) for item in "abc"))
@@ -54,7 +56,7 @@ class Ward:
         return diagnostics.diagnose(DiagnosticInput(self.state, after or self.state, asked, known, silent))
 
 
-def test_a_published_port_that_the_nodes_need_is_told() -> None:
+def test_shadowed_port_is_reported() -> None:
     ward = Ward()
     stage = ward.stage
     stage.create_ingress()
@@ -70,12 +72,12 @@ def test_a_published_port_that_the_nodes_need_is_told() -> None:
 
     assert told() == []
     stage.put(Put(replace(ward.state.nodes["node-a"], manager_address="192.0.2.1:2400")))
-    what = "port 2400/tcp of service api is published on no node where the managers of this cluster use it"
+    what = "port 2400/tcp of service api is not published on nodes that use it for managers"
     assert only(tuple(told())) == Finding(
-        diagnostics.PROBLEM, "all nodes", "ingress", what, "publish the service at another port"
+        diagnostics.PROBLEM, "all nodes", "ingress", what, "publish the service on another port"
     )
     assert explain(ward.state, "api").notes == (
-        "port 2400/tcp is published on no node where the managers of this cluster use it: publish another one",
+        "port 2400/tcp is not published on nodes that use it for managers: publish a different port",
     )
 
 
@@ -94,22 +96,22 @@ def crossings(*pairs: tuple[str, str], small: bool = False) -> list[NodeReport]:
     return [ward.report(key, overlay_paths=tuple(ways)) for key, ways in by_node.items()]
 
 
-def test_health_is_silent() -> None:
+def test_healthy_cluster_has_no_findings() -> None:
     assert Ward().findings() == ()
 
 
-def test_a_node_without_a_task_in_traffic_is_said_to_be_untried() -> None:
-    """It carries the network for a task that waits to be restarted: a blocked port there would go unnoticed."""
+def test_node_without_serving_task_is_reported_as_unprobed() -> None:
+    """Its only task is waiting for a restart, so a blocked port on that node would go unnoticed."""
     ward = Ward()
     ward.stage.report(next(iter(ward.state.tasks_on("node-c"))), TaskState.FAILED)
     assert diagnostics.nodes_to_query(ward.state, [NETWORK], all_nodes=False) == ALL
     found = only(ward.findings())
     assert (found.kind, found.node, found.network) == ("note", "c", "front")
-    assert "were not tried" in found.what
-    assert "did not answer" in only(ward.findings(silent=("node-c",))).what
+    assert "were not probed" in found.what
+    assert "did not respond" in only(ward.findings(silent=("node-c",))).what
 
 
-def test_a_node_that_is_alone_on_a_network_has_no_way_to_be_tried() -> None:
+def test_only_node_on_a_network_needs_no_probe() -> None:
     ward = Ward()
     lone = ward.stage.create_network("lone")
     ward.stage.create(spec("hermit", 1, template={"Networks": [{"Target": lone}]}))
@@ -118,7 +120,7 @@ def test_a_node_that_is_alone_on_a_network_has_no_way_to_be_tried() -> None:
     assert ward.findings(ward.report(carrier, digests=held), asked=(lone,)) == ()
 
 
-def test_everybody_who_carries_a_network_is_a_patient() -> None:
+def test_all_nodes_on_a_network_are_queried() -> None:
     ward = Ward()
     assert diagnostics.nodes_to_query(ward.state, [NETWORK], all_nodes=False) == ALL
     ward.stage.create_network("empty")
@@ -126,30 +128,30 @@ def test_everybody_who_carries_a_network_is_a_patient() -> None:
     assert diagnostics.nodes_to_query(ward.state, [], all_nodes=True) == ALL
 
 
-def test_a_node_that_does_not_answer_is_named_and_so_is_who_does_not_hear_it_either() -> None:
+def test_unresponsive_node_is_reported_with_peers_that_lost_it() -> None:
     ward = Ward()
     found = only(ward.findings(silent=("node-c",)))
     assert (found.kind, found.node) == ("problem", "c")
-    assert "it did not answer (the leader knows it as ready)" in found.what
+    assert "the node did not respond (its state on the leader is ready)" in found.what
     found = ward.findings(ward.report("node-a", unreachable=("192.0.2.3",)), silent=("node-c",))[0]
-    assert "does not hear c" in found.what
+    assert "c is unreachable" in found.what
     found = ward.findings(ward.report("node-a", unreachable=("192.0.2.3",)), silent=("node-c",))[1]
-    assert found.what.endswith("nor do a hear it")
+    assert found.what.endswith("also unreachable from a")
     ward.stage.set_node("c", state=NodeState.DOWN)
     assert only(ward.findings(silent=("node-c",))).kind == "note"
 
 
-def test_a_table_that_is_not_the_leaders_is_a_problem_unless_it_is_changing() -> None:
+def test_stale_table_is_a_problem_unless_changing() -> None:
     ward = Ward()
     old = ward.report("node-b")
     before = ward.state
     stale = ward.report("node-b", digests={NETWORK: "0123456789abcdef"})
     found = only(ward.findings(stale))
     assert (found.kind, found.node, found.network) == ("problem", "b", "front")
-    assert "its table is 0123456789abcdef" in found.what
+    assert "its network table is 0123456789abcdef" in found.what
     missing = only(ward.findings(ward.report("node-b", digests={})))
-    assert (missing.kind, missing.what) == ("problem", "it has no table of it")
-    # While it changes, the table of before counts, and any other one is only a note.
+    assert (missing.kind, missing.what) == ("problem", "the network table is missing")
+    # During a change the previous table is accepted, and any other is only a note.
     ward.stage.create(spec("more", 1, template={"Networks": [{"Target": NETWORK}]}))
     ward.stage.run_agents()
     known = {item: ward.report(item) for item in ALL} | {"node-b": old}
@@ -160,19 +162,19 @@ def test_a_table_that_is_not_the_leaders_is_a_problem_unless_it_is_changing() ->
     )
 
 
-def test_a_network_that_goes_meanwhile_is_no_problem() -> None:
+def test_network_removed_during_check_is_not_a_problem() -> None:
     ward = Ward()
     before, known = ward.state, {item: ward.report(item) for item in ALL}
     ward.stage.put(Delete("network", NETWORK))
     assert diagnostics.diagnose(DiagnosticInput(before, ward.state, (NETWORK,), known, ())) == ()
 
 
-def test_what_a_node_says_itself_is_passed_on_for_the_networks_that_were_asked_for() -> None:
+def test_node_reports_are_included_for_requested_networks() -> None:
     ward = Ward()
     report = ward.report(
         "node-a",
         problems=(
-            NetworkProblem(NETWORK, "its name server is silent"),
+            NetworkProblem(NETWORK, "the DNS server does not respond"),
             NetworkProblem("", "no port"),
             NetworkProblem("other", "x"),
         ),
@@ -184,67 +186,70 @@ def test_what_a_node_says_itself_is_passed_on_for_the_networks_that_were_asked_f
     found = ward.findings(report)
     assert [(item.kind, item.node, item.network, item.what) for item in found] == [
         ("problem", "a", "", "no port"),
-        ("problem", "a", "front", "its name server is silent"),
-        ("mended", "a", "front", "links were damaged; mended 1 s ago"),
+        ("problem", "a", "front", "the DNS server does not respond"),
+        ("mended", "a", "front", "links were damaged; repaired 1 s ago"),
     ]
 
 
-def test_paths_that_are_narrow_or_blocked_say_which_port_or_size() -> None:
+def test_underlay_findings_name_the_port_or_packet_size() -> None:
     ward = Ward()
     narrow = only(ward.findings(ward.report("node-a", paths=(UnderlayPath("192.0.2.2", 1472, True, False),))))
-    assert "to b: the path to 192.0.2.2 does not pass packets of 1500 bytes" in narrow.what
+    assert "to b: the path to 192.0.2.2 passes small packets but drops packets of 1500 bytes" in narrow.what
     blocked = only(
         ward.findings(ward.report("node-a", paths=(UnderlayPath("192.0.2.2", 1472, False, False),)))
     )
-    assert "b (192.0.2.2) does not answer its probes" in blocked.what
+    assert "b (192.0.2.2) does not answer probes" in blocked.what
     assert "UDP port 7946" in blocked.help
-    # Who did not answer at all, or is known as lost, is not told of twice.
+    # A node that is unresponsive or known to be unreachable is not reported twice.
     silent = ward.findings(
         ward.report("node-a", paths=(UnderlayPath("192.0.2.3", 1472, False, False),)), silent=("node-c",)
     )
     assert [item.node for item in silent] == ["c"]
 
 
-def test_a_link_that_is_too_narrow_to_be_believed_is_told() -> None:
+def test_implausibly_small_link_mtu_is_reported() -> None:
     ward = Ward()
     ward.stage.set_node("b", about={"mtu": 1279})
     found = only(ward.findings())
     assert (found.kind, found.node) == ("problem", "b")
-    assert found.what == "it says that its link takes packets of 1279 bytes at most: no network goes by that"
+    assert (
+        found.what
+        == "the node reports a link MTU of 1279 bytes, which is too small and is ignored for overlay networks"
+    )
     assert "driver.mtu" in found.help
 
 
-def test_a_node_in_the_middle_of_all_blocked_ways_is_named_alone() -> None:
+def test_isolated_node_gets_a_single_finding() -> None:
     ward = Ward()
     found = only(ward.findings(*crossings(("a", "c"), ("b", "c"), ("c", "a"), ("c", "b"))))
     assert (found.kind, found.node, found.network) == ("problem", "c", "front")
-    assert "nothing passes between it and any other node" in found.what
+    assert "no traffic passes between this node and any other node" in found.what
     assert "UDP port 4789" in found.help
 
 
-def test_a_single_blocked_way_is_told_as_it_is() -> None:
+def test_single_blocked_path_is_reported() -> None:
     found = only(Ward().findings(*crossings(("a", "c"))))
-    assert (found.node, found.what) == ("a", "it does not reach c through the network")
+    assert (found.node, found.what) == ("a", "cannot reach c over the network")
 
 
-def test_where_nobody_reaches_anybody_it_is_said_once() -> None:
+def test_total_outage_is_reported_once() -> None:
     every = [(item, other) for item in "abc" for other in "abc" if item != other]
     found = only(Ward().findings(*crossings(*every)))
-    assert (found.node, found.what) == ("all nodes", "no node reaches another one through the network")
+    assert (found.node, found.what) == ("all nodes", "no node can reach any other node over the network")
 
 
-def test_ways_that_pass_small_packets_only_are_told_apart() -> None:
+def test_mtu_problems_are_distinguished_from_blocked_paths() -> None:
     found = only(Ward().findings(*crossings(("a", "b"), small=True)))
-    assert found.what == "its large packets do not reach b, small ones do"
+    assert found.what == "large packets do not reach b, but small ones do"
     assert "driver.mtu" in found.help
 
 
-def test_ways_to_nodes_that_did_not_answer_are_not_told_again() -> None:
+def test_paths_to_unresponsive_nodes_are_not_reported() -> None:
     found = Ward().findings(*crossings(("a", "c")), silent=("node-c",))
     assert [item.node for item in found] == ["c"]
 
 
-def test_stations_are_those_that_can_answer() -> None:
+def test_probe_targets_are_endpoints_that_can_answer() -> None:
     here, there = endpoint(1), endpoint(2, OTHER)
     mine, others = diagnostics.probe_targets(table(here, there, endpoint(3, OTHER)), ME)
     assert mine is not None

@@ -1,4 +1,4 @@
-"""Host names of tasks, as the tables of their networks tell them: what `hostname` says in the container is found."""
+"""Task hostnames in network tables must match `hostname` in the container, so that it resolves."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.plan.harness import PlanHarness, make_node, spec
 
 
 def told(found: PlanHarness) -> dict[str, str]:
-    """Host names by node."""
+    """Return the hostnames by node."""
     table = tables.build_table(found.state, found.state.networks["network-front"])
     return {endpoint.node_id: endpoint.hostname for endpoint in table.endpoints}
 
@@ -25,12 +25,12 @@ def stage(container: dict[str, Any]) -> PlanHarness:
     return made
 
 
-def test_a_template_is_told_as_the_container_has_it() -> None:
+def test_hostname_template_is_expanded() -> None:
     made = stage({"Hostname": '{{.Service.Name}}-{{.Node.Hostname}}-{{index .Service.Labels "team"}}'})
     assert told(made) == {"node-w1": "web-w1-blue", "node-w2": "web-w2-blue"}
 
 
-def test_one_that_was_given_none_has_its_containers_short_id() -> None:
+def test_default_hostname_is_short_container_id() -> None:
     made = stage({})
     assert set(told(made).values()) == {""}
     made.run_agents()

@@ -1,4 +1,4 @@
-"""The ring of keys of encrypted networks: when it turns, what it never does, and who is told."""
+"""Key rotation for encrypted networks: schedule, secrecy and distribution."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_no_keys_and_no_timer_without_an_encrypted_network() -> None:
     assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
 
-def test_an_encrypted_network_brings_three_and_a_timer() -> None:
+def test_encrypted_network_creates_three_keys_and_a_timer() -> None:
     made = stage()
     found = ring(made.state)
     assert [key.number for key in found.keys] == [1, 2, 3]
@@ -52,7 +52,7 @@ def test_an_encrypted_network_brings_three_and_a_timer() -> None:
     assert key_rotation.plan(made.now, made.state) == key_rotation.Plan(wake_at=made.now + 12 * HOUR)
 
 
-def test_a_turn_is_due_after_twelve_hours_and_not_before() -> None:
+def test_rotation_is_due_after_twelve_hours() -> None:
     made = stage()
     before = ring(made.state)
     made.advance(12 * 3600 - 1)
@@ -63,11 +63,11 @@ def test_a_turn_is_due_after_twelve_hours_and_not_before() -> None:
     assert [key.number for key in after.keys] == [2, 3, 4]
     assert after.primary_key_number == 3
     assert after.since == made.now
-    assert made.causes == ["the keys of encrypted networks were rotated"]
+    assert made.causes == ["network keys rotated"]
 
 
-def test_however_late_the_ring_turns_by_one() -> None:
-    """A leader that was away for a week must not leave behind nodes that have last week's ring."""
+def test_overdue_rotation_advances_by_one_key() -> None:
+    """After a week without a leader, nodes with the old key ring must still be compatible."""
     made = stage()
     before = ring(made.state)
     made.advance(7 * 24 * 3600)
@@ -76,8 +76,8 @@ def test_however_late_the_ring_turns_by_one() -> None:
     assert ring(made.state).keys[:2] == before.keys[1:]
 
 
-def test_numbers_and_secrets_never_come_again() -> None:
-    """Not even when the last encrypted network goes and another comes."""
+def test_key_numbers_and_secrets_are_never_reused() -> None:
+    """This holds even if the last encrypted network is removed and another is created."""
     made = stage()
     seen = set(ring(made.state).keys)
     for day in range(1, 20):
@@ -92,8 +92,8 @@ def test_numbers_and_secrets_never_come_again() -> None:
     assert len({key.number for key in seen}) == len({key.secret for key in seen}) == len(seen) == 22
 
 
-def test_what_is_kept_does_not_tell_what_was() -> None:
-    """Each turn makes the seed anew, from the old one; no secret follows from what comes later."""
+def test_state_does_not_reveal_earlier_keys() -> None:
+    """Each rotation replaces the seed with a one-way function of the old seed."""
     made = stage()
     first = ring(made.state)
     for _ in range(4):
@@ -110,7 +110,7 @@ def test_clusters_share_no_secret() -> None:
 
 
 @given(st.lists(st.integers(0, 100 * HOUR), max_size=30))
-def test_one_turn_apart_all_understand_each_other(pauses: list[int]) -> None:
+def test_rings_one_rotation_apart_are_compatible(pauses: list[int]) -> None:
     now, old = START, key_rotation.rotate(KeyRing(seed="07" * 32), START)
     for pause in pauses:
         now += pause
@@ -120,16 +120,16 @@ def test_one_turn_apart_all_understand_each_other(pauses: list[int]) -> None:
         old = new
 
 
-def test_a_cluster_from_before_has_no_seed_and_no_keys() -> None:
+def test_cluster_without_seed_gets_no_keys() -> None:
     made = stage()
     made.put(Put(replace(made.state.cluster, network_keys=KeyRing())))
     assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
 
-# ---------------------------------------------------------------- who is told
+# ---------------------------------------------------------------- key distribution
 
 
-def test_only_nodes_that_carry_an_encrypted_network_are_told() -> None:
+def test_only_nodes_on_an_encrypted_network_get_keys() -> None:
     made = stage("w1", "w2")
     for name in ("plain", "sealed"):
         made.create(spec(name, 1, template={
@@ -147,7 +147,7 @@ def test_only_nodes_that_carry_an_encrypted_network_are_told() -> None:
     assert secret not in codec.encode(two)
 
 
-def test_a_turn_reaches_the_nodes() -> None:
+def test_rotation_reaches_the_nodes() -> None:
     made = stage("w1")
     made.create(spec("web", 1, template={"Networks": [{"Target": "network-sealed"}]}))
     known, told = TableCache(lambda: made.state), NetworkSync()
@@ -161,7 +161,7 @@ def test_a_turn_reaches_the_nodes() -> None:
     assert (table.keys, table.sending) == (ring(made.state).keys, 3)
 
 
-def test_neither_the_api_nor_the_agents_disk_shows_any() -> None:
+def test_keys_are_not_in_the_api_or_on_the_agents_disk() -> None:
     made = stage("w1")
     found = ring(made.state)
     authority = CertificateAuthority.create(made.now)
@@ -178,8 +178,8 @@ def test_neither_the_api_nor_the_agents_disk_shows_any() -> None:
         assert word.encode() not in disk.read(journal.NETWORKS_FILE)
 
 
-def test_room_for_encryption_is_left_to_the_byte() -> None:
-    """ESP fills up to a multiple of four, so an underlay's odd bytes cannot be used."""
+def test_mtu_accounts_for_exact_esp_overhead() -> None:
+    """ESP pads to a multiple of four bytes, so the underlay MTU is rounded down."""
     made = stage("w1")
     made.create(
         spec("web", 1, template={"Networks": [{"Target": "network-sealed"}, {"Target": "network-plain"}]})

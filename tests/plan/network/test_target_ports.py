@@ -1,4 +1,4 @@
-"""While an update changes what a published port leads to, each task is reached where its own program listens."""
+"""While an update changes a target port, each task is reached on the port from its own spec."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def web(*ports: dict[str, object], tag: str = "1") -> str:
 
 
 def reached(cluster: PlanHarness) -> dict[int, dict[str, int]]:
-    """By published port: port by address of who gets its traffic, as node w1 sends it."""
+    """Return node w1's backends as {published port: {address: target port}}."""
     table = tables.build_table(cluster.state, cluster.state.ingress_network())
     made = local_tables.desired_mesh(table, "node-w1")
     return {port.published: port.backend_ports() for port in made.ports}
 
 
 def addresses(cluster: PlanHarness, key: str) -> dict[str, int]:
-    """Version of the spec by ingress address of the tasks in traffic."""
+    """Return the spec version of each serving task, by ingress address."""
     ingress = cluster.state.ingress_network().id
     return {
         addressing.strip_prefix(place.addresses[0]): task.endpoint_view.ports[0].target_port
@@ -43,7 +43,7 @@ def addresses(cluster: PlanHarness, key: str) -> dict[str, int]:
     }
 
 
-def test_an_update_of_the_target_leaves_old_tasks_reachable():
+def test_target_port_update_keeps_old_tasks_reachable():
     cluster = PlanHarness(make_node("w1"), make_node("w2"))
     cluster.create_ingress()
     key = cluster.create(web(raw(80, 8080)))
@@ -69,7 +69,7 @@ def test_an_update_of_the_target_leaves_old_tasks_reachable():
     assert b"targets" not in codec.encode(table), "tables do not grow by it"
 
 
-def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
+def test_table_without_targets_field_is_decoded():
     cluster = PlanHarness(make_node("w1"))
     cluster.create_ingress()
     cluster.create(web(raw(80, 8080)))
@@ -88,7 +88,7 @@ def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
         ([raw(80, 8080, Protocol="udp")], [(80, 8080)], {80: 0}),
         ([raw(80, 8080), raw(81, 8081)], [(80, 8081), (81, 8080)], {80: 8080, 81: 8081}),
         ([], [(80, 8080)], {80: 0}),
-        # Numbers that were chosen are not in a task's spec.
+        # Dynamically assigned port numbers are not in a task's spec.
         ([raw(0, 8080)], [(30000, 8080)], {}),
         ([raw(0, 8080)], [(30000, 9090)], {30000: 8080}),
         ([raw(0, 8080)], [(30000, 9090), (80, 8080)], {30000: 8080}),
@@ -98,7 +98,7 @@ def test_a_table_of_a_manager_that_does_not_know_of_targets_is_read():
         ([raw(0, 8080)], [(80, 9090)], {80: 0}),
     ],
 )
-def test_what_a_port_is_to_an_earlier_task(
+def test_target_overrides(
     old: list[dict[str, object]], new: list[tuple[int, int]], wanted: dict[int, int]
 ) -> None:
     ports = [AllocatedPort(published_port=published, target_port=target) for published, target in new]

@@ -38,7 +38,7 @@ def job(mode, *, incremental=True, **restart):
 
 
 def end(stage, state=TaskState.COMPLETE):
-    """Let one running task end."""
+    """Terminate one running task."""
     stage.run_agents()
     stage.report(stage.running("job")[0], state)
     stage.run_agents()
@@ -59,7 +59,7 @@ def test_a_replicated_job_completes_exactly_its_total_with_bounded_concurrency(i
     assert seen == [(2, 1, False), (2, 2, False), (2, 3, False), (1, 4, False), (0, 5, True)]
     stage.advance(3600)
     assert [task.slot for task in stage.tasks("job")] == [0, 1, 2, 3, 4]
-    assert explain(stage.state, "job").summary.startswith("5 of 5 tasks have completed")
+    assert explain(stage.state, "job").summary.startswith("5 of 5 tasks completed")
 
 
 def test_a_failed_task_is_retried_in_its_slot_after_the_delay_until_the_attempts_are_used():
@@ -75,7 +75,7 @@ def test_a_failed_task_is_retried_in_its_slot_after_the_delay_until_the_attempts
     assert has_exhausted_restarts(stage.state, stage.state.services["job"])
 
 
-def test_a_lost_node_reruns_only_what_had_not_completed():
+def test_node_loss_reruns_only_incomplete_tasks():
     stage = job({"ReplicatedJob": {"MaxConcurrent": 4}})
     stage.run_agents()
     done, lost = (task for task in stage.running("job") if task.node_id == "node-a")
@@ -115,7 +115,7 @@ def test_a_global_job_runs_once_per_node_also_on_nodes_that_qualify_later():
     assert counts(stage) == (0, 2, True)
 
 
-def test_counts_get_swarms_defaults_and_impossible_ones_are_refused():
+def test_counts_get_swarm_defaults_and_are_validated():
     stored = json.loads(job({"ReplicatedJob": {"MaxConcurrent": 3}}).state.services["job"].spec)
     assert stored["Mode"] == {"ReplicatedJob": {"MaxConcurrent": 3, "TotalCompletions": 3}}
     with pytest.raises(InvalidArgument, match="would never run"):

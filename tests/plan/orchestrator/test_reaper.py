@@ -1,4 +1,4 @@
-"""The reaper: how much of a slot's history is kept, and what is removed for good."""
+"""Task reaper: history retention and deletion."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ def crashed(stage: PlanHarness, key: str, times: int) -> None:
 
 
 @pytest.mark.parametrize(("limit", "kept"), [(5, 5), (2, 2), (1, 1), (-1, 9)])
-def test_a_slot_keeps_its_last_tasks(limit: int, kept: int) -> None:
+def test_history_limit_keeps_newest_tasks(limit: int, kept: int) -> None:
     stage = PlanHarness(make_node("w1"), history=limit)
     key = stage.create(spec("web"))
     stage.run_agents()
     crashed(stage, key, 8)
-    stage.advance(300)  # until then placement counts the failures
+    stage.advance(300)  # failures are retained for the scheduler until then
     tasks = stage.tasks(key)
     assert len(tasks) == kept
     assert len(stage.running(key)) == 1
 
 
 @pytest.mark.parametrize("replicas", [1, 11])
-def test_an_update_that_failed_for_good_is_not_begun_anew(replicas: int) -> None:
-    """With a limit of 1 the task that said so was forgotten, and the next one failed beside the old one."""
+def test_permanently_failed_update_is_not_retried(replicas: int) -> None:
+    """Even with a history limit of 1, the task that records the failure must be kept."""
     stage, rest = (
         PlanHarness(make_node("w1"), history=1),
         {"template": {"RestartPolicy": {"Condition": "none"}}},
@@ -52,7 +52,7 @@ def test_an_update_that_failed_for_good_is_not_begun_anew(replicas: int) -> None
         assert {task.id for task in stage.live(key)} == before
 
 
-def test_what_the_attempts_are_counted_by_is_kept() -> None:
+def test_tasks_needed_to_count_attempts_are_kept() -> None:
     stage = PlanHarness(make_node("w1"), history=1)
     key = stage.create(spec("web", template={"RestartPolicy": {"MaxAttempts": 3}}))
     stage.run_agents()
@@ -63,8 +63,8 @@ def test_what_the_attempts_are_counted_by_is_kept() -> None:
 
 
 @pytest.mark.parametrize("attempts", [3, 5, 10])
-def test_attempts_are_counted_beside_tasks_that_nobody_can_reap(attempts: int) -> None:
-    """Of a node that is lost: for each of them the oldest crash was forgotten, and the next attempt free."""
+def test_attempts_are_counted_despite_unreapable_tasks(attempts: int) -> None:
+    """Tasks on a down node must not push crashes out of the history, which would grant extra attempts."""
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     key = stage.create(spec("web", template={"RestartPolicy": {"MaxAttempts": attempts}}))
     for _ in range(2):
@@ -81,8 +81,8 @@ def test_attempts_are_counted_beside_tasks_that_nobody_can_reap(attempts: int) -
     assert crashes == attempts + 1
 
 
-def test_attempts_are_counted_after_an_update_without_a_limit_was_rolled_back() -> None:
-    """The task that ran on was restarted as if it had never crashed. Simulator: seed 900."""
+def test_attempts_are_counted_after_rollback_of_unlimited_policy() -> None:
+    """The surviving task's earlier crashes must still count. Found by simulator seed 900."""
     stage = PlanHarness(make_node("w1"), history=1)
     key = stage.create(spec("web", template={"RestartPolicy": {"MaxAttempts": 2}}))
     stage.run_agents()
@@ -102,8 +102,8 @@ def test_attempts_are_counted_after_an_update_without_a_limit_was_rolled_back() 
 
 
 @pytest.mark.parametrize("condition", ["none", "on-failure"])
-def test_who_is_done_after_an_update_that_failed_is_not_begun_anew(condition: str) -> None:
-    """It was rolled back, and the task that had failed by it decided for the one that ran on."""
+def test_finished_task_is_not_restarted_after_failed_update(condition: str) -> None:
+    """After a rollback, the surviving task decides whether the slot is refilled, not the failed new one."""
     stage, policy = PlanHarness(make_node("w1")), {"RestartPolicy": {"Condition": condition}}
     config = {"UpdateConfig": {"Order": "start-first", "FailureAction": "rollback"}}
     key = stage.create(spec("web", template=policy, **config))
@@ -119,8 +119,8 @@ def test_who_is_done_after_an_update_that_failed_is_not_begun_anew(condition: st
     assert stage.live(key) == []
 
 
-def test_what_keeps_two_runs_of_a_version_apart_goes_with_the_older_one() -> None:
-    """It stayed until something else happened in the slot."""
+def test_separator_between_version_runs_is_reaped_with_the_older_run() -> None:
+    """It must be deleted without waiting for another change in the slot."""
     stage = PlanHarness(make_node("w1"))
     key = stage.create(spec("web"))
     stage.run_agents()
@@ -138,9 +138,10 @@ def test_what_keeps_two_runs_of_a_version_apart_goes_with_the_older_one() -> Non
     assert stage.tasks(key) == stage.running(key)
 
 
-def test_an_update_that_is_asked_for_again_is_judged_by_its_own_tasks() -> None:
-    """The old task was forgotten, which says where the second update began, and the failure of the first was
-    taken for the second's: it was complete before its task ran."""
+def test_repeated_update_is_evaluated_on_its_own_tasks() -> None:
+    """The old task marks where the second update started. Without it, the first update's failure would be
+    attributed to the second, which would complete before its task ran.
+    """
     stage = PlanHarness(make_node("w1"), history=2)
     key = stage.create(spec("web"))
     stage.run_agents()
@@ -159,8 +160,8 @@ def test_an_update_that_is_asked_for_again_is_judged_by_its_own_tasks() -> None:
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_a_larger_service_keeps_less_from_the_moment_that_it_is_scaled() -> None:
-    """By its failures placement knows the nodes where a small one fails."""
+def test_scaling_up_immediately_drops_retained_failures() -> None:
+    """Recent failures are retained for the scheduler only while the service is small."""
     stage = PlanHarness(make_node("w1"), planner=reconcile.Planner().plan, history=1)
     key = stage.create(spec("web", 10))
     stage.run_agents()
@@ -174,8 +175,8 @@ def test_a_larger_service_keeps_less_from_the_moment_that_it_is_scaled() -> None
     assert len(stage.tasks(key)) == 11
 
 
-def test_attempts_beyond_all_counting_fill_no_store() -> None:
-    """MaxAttempts of a million, as in many a stack, kept a million tasks."""
+def test_huge_max_attempts_does_not_grow_history() -> None:
+    """A MaxAttempts of a million is common in stack files and must not retain a million tasks."""
     stage = PlanHarness(make_node("w1"))
     key = stage.create(spec("web", template={"RestartPolicy": {"MaxAttempts": 1_000_000}}))
     stage.run_agents()
@@ -184,8 +185,8 @@ def test_attempts_beyond_all_counting_fill_no_store() -> None:
     assert len(stage.tasks(key)) == 5
 
 
-def test_a_removed_node_leaves_nothing_of_a_global_service() -> None:
-    """Each node that ever was kept its tasks in the store for as long as the service lived."""
+def test_global_tasks_of_removed_node_are_deleted() -> None:
+    """Otherwise every former node's tasks would be stored for the lifetime of the service."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("agent", None))
     stage.run_agents()
@@ -194,7 +195,7 @@ def test_a_removed_node_leaves_nothing_of_a_global_service() -> None:
     assert {task.node_id for task in stage.tasks(key)} == {"node-w1"}
 
 
-def test_a_removed_service_leaves_nothing() -> None:
+def test_tasks_of_removed_service_are_deleted() -> None:
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 4))
     stage.run_agents()

@@ -29,7 +29,7 @@ def test_scaling_fills_the_lowest_free_slots():
     assert slots(stage, key) == [1, 2, 3, 4, 5]
 
 
-def test_scaling_down_takes_from_the_fullest_node_then_what_does_not_run_then_the_highest():
+def test_scale_down_order_is_fullest_node_then_not_running_then_highest_slot():
     stage, key = started(spec("web", 2), make_node("w1"), make_node("w2", availability="pause"))
     stage.set_node("w2", availability="active")
     stage.update(key, spec("web", 3))
@@ -43,7 +43,7 @@ def test_scaling_down_takes_from_the_fullest_node_then_what_does_not_run_then_th
     assert len(stage.tasks(key)) == 2
 
 
-def test_what_does_not_run_goes_before_what_runs():
+def test_scale_down_prefers_tasks_that_are_not_running():
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 2))
     second = next(task for task in stage.live(key) if task.slot == 2)
@@ -52,7 +52,7 @@ def test_what_does_not_run_goes_before_what_runs():
     assert slots(stage, key) == [2]
 
 
-def test_a_slot_that_is_on_no_node_goes_first():
+def test_scale_down_removes_unassigned_slots_first():
     text = spec("web", 2, template={"Resources": {"Reservations": {"NanoCPUs": 3 * 10**9}}})
     stage, key = started(text, make_node("w1"))
     [waiting] = [task for task in stage.live(key) if not task.node_id]
@@ -62,7 +62,7 @@ def test_a_slot_that_is_on_no_node_goes_first():
     assert len(stage.running(key)) == 1
 
 
-def test_scaling_to_nothing_and_back():
+def test_scale_to_zero_and_back():
     stage, key = started(spec("web", 3))
     stage.update(key, spec("web", 0))
     stage.run_agents()
@@ -71,7 +71,7 @@ def test_scaling_to_nothing_and_back():
     assert slots(stage, key) == [1, 2, 3]
 
 
-def test_a_removed_service_takes_its_tasks_along_once_they_stopped():
+def test_tasks_of_removed_service_are_deleted_once_stopped():
     stage, key = started(spec("web", 3))
     stage.remove(key)
     assert [task.desired for task in stage.tasks(key)] == [TaskState.REMOVE] * 3
@@ -79,7 +79,7 @@ def test_a_removed_service_takes_its_tasks_along_once_they_stopped():
     assert stage.tasks(key) == []
 
 
-def test_tasks_of_a_removed_service_stay_known_while_their_node_is_down():
+def test_tasks_of_removed_service_are_kept_while_their_node_is_down():
     stage, key = started(spec("web", 1), make_node("w1"))
     stage.set_node("w1", state=NodeState.DOWN)
     stage.remove(key)
@@ -94,7 +94,7 @@ def test_history_is_bounded_and_counts_the_live_task():
         stage.report(stage.running(key)[0], TaskState.FAILED)
         stage.advance(5)
         stage.run_agents()
-    stage.advance(300)  # until then placement counts the failures
+    stage.advance(300)  # failures are retained for the scheduler until then
     assert len(stage.tasks(key)) == 3
 
 
@@ -107,7 +107,7 @@ def test_a_negative_limit_keeps_all_history():
     assert len(stage.tasks(key)) == 9
 
 
-def test_a_global_service_has_one_task_per_fitting_node():
+def test_global_service_has_one_task_per_eligible_node():
     stage, key = started(
         spec("agent", None, template={"Placement": {"Constraints": ["node.labels.zone==a"]}}),
         make_node("w1", labels={"zone": "a"}), make_node("w2", labels={"zone": "a"}, availability="drain"),
@@ -144,7 +144,7 @@ def test_a_global_task_that_does_not_fit_waits_on_its_node():
     assert task.status.err == "insufficient resources on 1 node"
 
 
-def test_a_global_task_returns_with_its_node():
+def test_global_task_is_recreated_when_its_node_returns():
     stage, key = started(spec("agent", None), make_node("w1"))
     stage.set_node("w1", state=NodeState.DOWN)
     assert stage.live(key) == []
@@ -154,8 +154,8 @@ def test_a_global_task_returns_with_its_node():
     assert len(stage.running(key)) == 1
 
 
-def test_a_slot_given_up_and_taken_again_waits_for_what_still_runs_in_it():
-    """Scaled down and up at once, the removed task still runs: the new one starts only when it has ended."""
+def test_reused_slot_waits_for_its_previous_task():
+    """After a quick scale-down and scale-up, the new task starts only once the removed one has terminated."""
     stage, key = started(spec("web", 2))
     stage.update(key, spec("web", 1))
     (gone,) = [task for task in stage.tasks(key) if task.desired == TaskState.REMOVE]
@@ -167,9 +167,10 @@ def test_a_slot_given_up_and_taken_again_waits_for_what_still_runs_in_it():
     assert fresh.desired == TaskState.RUNNING
 
 
-def test_a_very_large_service_is_made_in_parts_that_follow_each_other_at_once():
-    """Working out tens of thousands of tasks, only to commit the first thousand, kept a leader silent for so
-    long that the others elected a new one, again and again."""
+def test_large_service_is_created_in_consecutive_plans():
+    """Computing tens of thousands of tasks to commit only 1,000 would block the leader long enough to trigger
+    repeated elections.
+    """
     stage = PlanHarness(make_node("w1"), planner=lambda now, state: Plan())
     key = stage.create(spec("web", 2 * MAX_SLOTS_PER_PLAN + 500))
     stage.planner = reconcile.Planner().plan
@@ -185,9 +186,9 @@ def test_a_very_large_service_is_made_in_parts_that_follow_each_other_at_once():
     assert slots(stage, key) == list(range(1, 2 * MAX_SLOTS_PER_PLAN + 501))
 
 
-def test_tasks_are_made_from_their_part_of_the_spec_with_all_that_is_in_it():
+def test_spec_parts_preserves_unknown_fields():
     template = {"ContainerSpec": {"Image": "app:1", "Env": ["A=ü/\\n"]}, "Unknown": [1.5, None]}
     text = json.dumps({"Name": "web", "TaskTemplate": template})
     assert spec_parts(text) == (json.dumps(template, separators=(",", ":"), ensure_ascii=False), "{}")
-    # No JSON, but Python's own codec lets it pass, and so may an older version have stored it.
+    # Not valid JSON, but the stdlib accepts it, so an older version may have stored it.
     assert spec_parts('{"TaskTemplate": {"Unknown": NaN}}') == ('{"Unknown":NaN}', "{}")

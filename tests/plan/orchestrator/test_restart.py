@@ -1,4 +1,4 @@
-"""The restart supervisor and promotion, case by case."""
+"""Restart supervisor and task promotion."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_condition(condition, end, replaced):
     assert [task.replaces for task in stage.live(key)] == ([old.id] if replaced else [])
 
 
-def test_an_ended_slot_counts_as_filled_until_an_update():
+def test_terminated_slot_counts_as_filled_until_an_update():
     stage, key = started(spec("web", 2, template=policy(Condition="none")))
     stage.report(stage.running(key)[0], TaskState.COMPLETE)
     stage.advance(3600)
@@ -55,7 +55,7 @@ def test_an_ended_slot_counts_as_filled_until_an_update():
 
 
 def crash(stage, key):
-    """Let the running task fail and its replacement run, if there is one."""
+    """Fail the running task and run its replacement, if any."""
     stage.report(stage.running(key)[0], TaskState.FAILED)
     stage.run_agents()
     stage.advance(5)
@@ -78,9 +78,10 @@ def test_max_attempts_counts_replacements_of_one_spec_version():
 
 
 @pytest.mark.parametrize("history", [1, 5])
-def test_a_task_that_outlived_a_failing_update_counts_among_those_after_it(history):
-    """The update was taken back, and all of the old version's tasks are one run: the failing one between them ran
-    beside the first."""
+def test_task_that_survived_failed_update_counts_toward_attempts(history):
+    """After the rollback, the old version's tasks form one run, because the failed new task ran alongside the
+    first of them.
+    """
     template, config = policy(MaxAttempts=2), {"Order": "start-first", "FailureAction": "pause"}
     text = spec("web", template=template, UpdateConfig=config)
     stage, key = started(text, history=history)
@@ -97,7 +98,7 @@ def test_a_task_that_outlived_a_failing_update_counts_among_those_after_it(histo
     assert crashes == 3
 
 
-def test_a_window_forgets_old_restarts():
+def test_restarts_outside_window_are_not_counted():
     stage, key = started(spec("web", template=policy(MaxAttempts=1, Window=60 * SECOND)))
     crash(stage, key)
     stage.advance(120)
@@ -109,8 +110,8 @@ def test_a_window_forgets_old_restarts():
 
 
 @pytest.mark.parametrize("replicas", [1, None])
-def test_nodes_that_are_lost_or_drained_use_up_no_attempts(replicas):
-    """After some reboots a service was gone from its node for good."""
+def test_node_loss_and_drain_consume_no_attempts(replicas):
+    """Otherwise a few reboots would permanently remove a service from its node."""
     stage, key = started(spec("web", replicas, template=policy(MaxAttempts=3)), make_node("w1"))
     for number in range(6):
         if number % 2:
@@ -127,8 +128,8 @@ def test_nodes_that_are_lost_or_drained_use_up_no_attempts(replicas):
         assert len(stage.running(key)) == 1
 
 
-def test_drains_between_them_hide_no_crashes():
-    """The reaper keeps so many tasks only."""
+def test_crashes_are_counted_across_drains():
+    """Drained tasks must not push crashes out of the limited history."""
     stage, key = started(spec("web", template=policy(MaxAttempts=3)), make_node("w1"), history=1)
     for _ in range(3):
         crash(stage, key)
@@ -142,7 +143,7 @@ def test_drains_between_them_hide_no_crashes():
     assert stage.live(key) == []
 
 
-def test_a_task_that_crashed_at_its_start_is_moved_when_its_node_is_lost():
+def test_task_that_crashed_at_start_is_rescheduled_on_node_loss():
     stage, key = started(spec("web", template=policy(MaxAttempts=3, Window=120 * SECOND)))
     for _ in range(3):
         crash(stage, key)
@@ -153,7 +154,7 @@ def test_a_task_that_crashed_at_its_start_is_moved_when_its_node_is_lost():
     assert [item.node_id != task.node_id for item in stage.running(key)] == [True]
 
 
-def test_a_drained_node_is_left_without_delay_but_not_before_the_old_task_stopped():
+def test_drain_skips_restart_delay_but_waits_for_old_task():
     stage, key = started(spec("web", 1), make_node("w1"), make_node("w2"))
     [old] = stage.running(key)
     stage.set_node(old.node_id.removeprefix("node-"), availability="drain")
@@ -176,7 +177,7 @@ def test_draining_the_last_node_leaves_tasks_pending():
     assert len(stage.running(key)) == 1
 
 
-def test_a_task_that_does_not_stop_is_waited_for_one_minute():
+def test_stop_timeout_is_one_minute():
     stage, key = started(spec("web", 1))
     [old] = stage.running(key)
     stage.now += SECOND
@@ -188,7 +189,7 @@ def test_a_task_that_does_not_stop_is_waited_for_one_minute():
     assert stage.live(key)[0].desired == TaskState.RUNNING
 
 
-def test_a_long_grace_period_is_waited_for():
+def test_stop_timeout_includes_long_grace_period():
     container = {"ContainerSpec": {"Image": "app:1", "StopGracePeriod": 300 * SECOND}}
     stage, key = started(spec("web", 1, template=container))
     [old] = stage.running(key)
@@ -198,8 +199,8 @@ def test_a_long_grace_period_is_waited_for():
 
 
 @pytest.mark.parametrize(("labels", "drain"), [({}, 1), ({DRAIN_LABEL: "600"}, 600)])
-def test_a_task_that_leaves_traffic_first_is_waited_for(labels, drain):
-    """It runs on until all balancers know, and then for the drain delay: two tasks ran in one slot."""
+def test_stop_timeout_includes_drain_time(labels, drain):
+    """The old task runs until all nodes acknowledge and the drain delay elapses; tasks must not overlap."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     networks = {"Networks": [{"Target": stage.create_network("front")}]}
     key = stage.create(spec("web", template=networks, Labels=labels))
@@ -215,8 +216,8 @@ def test_a_task_that_leaves_traffic_first_is_waited_for(labels, drain):
     assert stage.state.tasks[new.id].desired == TaskState.RUNNING
 
 
-def test_a_task_that_never_was_in_traffic_need_not_leave_it():
-    """An update that was to mend a start that hangs waited for an hour."""
+def test_stop_timeout_omits_drain_time_if_task_never_served():
+    """Otherwise an update that fixes a hanging start could wait for an hour."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     networks = {"Networks": [{"Target": stage.create_network("front")}]}
     labels = {"io.swarmpy.drain-delay": "3600"}
@@ -236,13 +237,13 @@ def test_no_delay_when_the_node_is_down():
     assert (new.desired, new.status.state) == (TaskState.RUNNING, TaskState.ASSIGNED)
     stale = stage.state.tasks[old.id]
     assert (stale.desired, stale.status.state) == (TaskState.SHUTDOWN, TaskState.RUNNING)
-    # The node comes back: the stale task is told to stop, the new one stays where it is.
+    # When the node returns, the stale task is shut down and the new one stays in place.
     stage.set_node(old.node_id.removeprefix("node-"), state=NodeState.READY)
     stage.run_agents()
     assert [task.id for task in stage.running(key)] == [new.id]
 
 
-def test_a_node_lost_for_a_day_orphans_its_tasks():
+def test_tasks_are_orphaned_after_a_day_down():
     stage, key = started(spec("web", 1))
     [old] = stage.running(key)
     stage.set_node(old.node_id.removeprefix("node-"), state=NodeState.DOWN)
@@ -253,7 +254,7 @@ def test_a_node_lost_for_a_day_orphans_its_tasks():
     assert stage.state.tasks[old.id].status.state == TaskState.ORPHANED
 
 
-def test_a_removed_node_orphans_its_tasks_at_once():
+def test_tasks_of_removed_node_are_orphaned_immediately():
     stage, key = started(spec("web", 1))
     [old] = stage.running(key)
     stage.remove_node(old.node_id.removeprefix("node-"))
@@ -261,7 +262,7 @@ def test_a_removed_node_orphans_its_tasks_at_once():
     assert len(stage.live(key)) == 1
 
 
-def test_after_a_change_of_leader_nodes_have_one_period():
+def test_nodes_get_one_heartbeat_period_after_leader_change():
     stage, key = started(spec("web", 1))
     [old] = stage.running(key)
     name = old.node_id.removeprefix("node-")
@@ -289,8 +290,10 @@ def test_the_enforcer_moves_tasks_off_a_node_that_lost_its_label():
     assert new.status.err == "no suitable node (scheduling constraints not satisfied on 2 nodes)"
 
 
-def test_a_task_that_the_enforcer_moves_leaves_traffic_before_it_stops_and_keeps_its_address_until_then():
-    """It counted as over at once: requests failed, and another task could get the address of its container."""
+def test_evicted_task_is_drained_and_keeps_its_address_until_stopped():
+    """Treating it as terminated would fail requests and could give its container's address to another
+    task.
+    """
     placement = {"Constraints": ["node.labels.zone==a"]}
     stage = PlanHarness(make_node("w1", labels={"zone": "a"}), make_node("w2", labels={"zone": "a"}))
     stage.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
@@ -309,7 +312,7 @@ def test_a_task_that_the_enforcer_moves_leaves_traffic_before_it_stops_and_keeps
     stage.advance(6)
     [new] = stage.live(key)
     assert new.desired == TaskState.READY, "it waits for the old one to stop"
-    # What the node says meanwhile does not take the reason away.
+    # Status reports do not overwrite the eviction reason.
     stage.report(old, TaskState.RUNNING, "unhealthy")
     assert stage.state.tasks[old.id].status.err == "assigned node no longer meets constraints"
     stage.report(old, TaskState.SHUTDOWN)
@@ -317,7 +320,7 @@ def test_a_task_that_the_enforcer_moves_leaves_traffic_before_it_stops_and_keeps
     assert stage.live(key)[0].desired == TaskState.RUNNING
 
 
-def test_the_enforcer_moves_the_youngest_tasks_off_a_node_that_shrank():
+def test_enforcer_evicts_newest_tasks_when_node_shrinks():
     reserve = {"Resources": {"Reservations": {"NanoCPUs": 10**9}}}
     stage, key = started(spec("web", 3, template=reserve), make_node("w1", cpus=4))
     stage.set_node("w1", about={"nano_cpus": 2 * 10**9})
@@ -326,7 +329,7 @@ def test_the_enforcer_moves_the_youngest_tasks_off_a_node_that_shrank():
     assert states == ["pending", "rejected", "running", "running"]
 
 
-def test_a_tightened_service_moves_by_its_update_not_by_the_enforcer():
+def test_new_constraints_are_applied_by_update_not_enforcer():
     stage, key = started(spec("web", 2), make_node("w1", labels={"zone": "a"}), make_node("w2"))
     tight = spec("web", 2, template={"Placement": {"Constraints": ["node.labels.zone==a"]}})
     stage.update(key, tight)

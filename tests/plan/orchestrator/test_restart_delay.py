@@ -1,4 +1,4 @@
-"""A replacement that is rejected while it waits for its time is not replaced before that time."""
+"""A replacement that is rejected during its restart delay is not replaced until the delay has elapsed."""
 
 from __future__ import annotations
 

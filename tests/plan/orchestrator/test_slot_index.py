@@ -1,4 +1,4 @@
-"""Rosters, surveys and who is waiting, kept up to date task by task, against the same made anew."""
+"""Incrementally maintained slot, update and pending indexes must equal ones rebuilt from scratch."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DESIRED = (TaskState.READY, TaskState.RUNNING, TaskState.RUNNING, TaskState.SHUT
 
 @st.composite
 def tasks(draw, number=0):
-    """One of twenty tasks, five slots for all of them."""
+    """Generate one of 20 tasks, spread over five slots."""
     number = draw(st.integers(0, 19))
     state = draw(st.sampled_from(STATES))
     return Task(
@@ -45,7 +45,7 @@ STORIES = st.lists(st.one_of(
 
 
 def told(story):
-    """The world after each change, and the tasks that the change was about: as they were, as they are."""
+    """Produce the cluster state after each change, with the affected tasks before and after."""
     service = Service(id="s", name="web", spec=spec("web", 3, image="app:1"), spec_version=0)
     state = ClusterState().with_changes(
         [Put(make_node(name.removeprefix("node-"))) for name in NODES] + [Put(service)], 1, 1
@@ -71,7 +71,7 @@ def kept(slot_index):
 
 @settings(max_examples=200, deadline=None)
 @given(STORIES, st.sets(st.sampled_from(NODES)), st.integers(0, 60))
-def test_a_revised_roster_is_one_made_anew(story, usable, begin):
+def test_incremental_index_equals_rebuilt_index(story, usable, begin):
     slot_index, survey = SlotIndex(usable), UpdateIndex()
     for number, (state, pair) in enumerate(told(story)):
         places = slot_index.apply([pair])
@@ -84,7 +84,7 @@ def test_a_revised_roster_is_one_made_anew(story, usable, begin):
         )
         free = [next(item.free_slots()) for item in (slot_index, fresh)]
         assert free[0] == free[1] == next(place for place in range(1, 99) if place not in slot_index.filled)
-        # What is worked out only when somebody asks, and kept up from then on.
+        # Built lazily on first use, and maintained from then on.
         if number == begin:
             slot_index.update_pending = set(slot_index.slots)
         if number >= begin:
@@ -98,11 +98,11 @@ def test_a_revised_roster_is_one_made_anew(story, usable, begin):
 
 @settings(max_examples=200, deadline=None)
 @given(STORIES, st.integers(0, 6))
-def test_the_slots_given_up_are_the_last_in_swarms_order(story, count):
+def test_slots_are_removed_in_swarm_order(story, count):
     slot_index = SlotIndex(set(NODES))
     for _, pair in told(story):
         slot_index.apply([pair])
-    # Ranked one by one: how many copies of the healthier ones are on its node already.
+    # Reference ranking: count the healthier replicas on each slot's node.
     slots = [slot_index.slots[place] for place in slot_index.filled]
     runs = {
         slot.slot_key: any(task.status.state == TaskState.RUNNING for task in slot.live) for slot in slots
@@ -121,7 +121,7 @@ def test_the_slots_given_up_are_the_last_in_swarms_order(story, count):
 
 @settings(max_examples=100, deadline=None)
 @given(STORIES)
-def test_who_waits_is_who_has_no_node(story):
+def test_pending_tasks_are_the_unassigned_ones(story):
     waiting = PendingTasks(NetworkSummary())
     for state, pair in told(story):
         waiting.apply([pair])
@@ -137,7 +137,7 @@ def test_who_waits_is_who_has_no_node(story):
         assert waiting.group_queues.untried.members == waiting.task_groups.keys()
 
 
-def test_a_place_whose_node_is_lost_is_broken_until_it_is_back():
+def test_slot_is_broken_while_its_node_is_down():
     usable = {"node-a"}
     slot_index = SlotIndex(usable)
     task = Task(id="t", service_id="s", service_name="web", slot=1, node_id="node-a",

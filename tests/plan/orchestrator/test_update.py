@@ -17,7 +17,7 @@ from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 
 def updating(replicas=4, *, nodes=None, to="app:2", **config):
-    """A running service and the text of its next spec."""
+    """Return a running service and its next spec."""
     stage = PlanHarness(*(nodes or (make_node("w1"), make_node("w2"))))
     key = stage.create(spec("web", replicas, UpdateConfig=config))
     stage.run_agents()
@@ -32,13 +32,13 @@ def images(stage, key, state=TaskState.RUNNING):
 
 
 def renewed(stage, key):
-    """Slots that have a task of the present spec."""
+    """Return the slots that have a task with the current spec."""
     version = stage.state.services[key].spec_version
     return {task.slot for task in stage.live(key) if task.spec_version == version}
 
 
 def step(stage, key):
-    """Agents report one round of moves."""
+    """Report one round of state transitions from the agents."""
     for task in stage.tasks(key):
         state = stage._next_state(stage.state.tasks[task.id]) if task.id in stage.state.tasks else None
         if state is not None:
@@ -95,9 +95,8 @@ def test_start_first_survives_a_new_task_that_fails():
     assert images(stage, key) == ["app:2"]
 
 
-def test_start_first_tries_a_failing_version_again_at_the_restart_policys_pace():
-    """Beside the old task, a new one that failed was followed by the next at once: five pulls a second of an
-    image that does not exist, for ever."""
+def test_start_first_retries_failing_version_after_restart_delay():
+    """Without the delay, a nonexistent image would be pulled five times a second indefinitely."""
     stage, key, text = updating(1, Parallelism=1, Order="start-first", FailureAction="continue")
     stage.update(key, text)
     for tries in range(1, 4):
@@ -116,7 +115,7 @@ def test_start_first_tries_a_failing_version_again_at_the_restart_policys_pace()
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_start_first_with_a_policy_that_allows_no_restart_leaves_the_old_task_alone():
+def test_start_first_without_restart_keeps_old_task():
     never = {"RestartPolicy": {"Condition": "none"}}
     config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
     stage = PlanHarness(make_node("w1"), make_node("w2"))
@@ -133,7 +132,7 @@ def test_start_first_with_a_policy_that_allows_no_restart_leaves_the_old_task_al
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_the_delay_passes_between_batches():
+def test_delay_is_applied_between_batches():
     stage, key, text = updating(2, Parallelism=1, Delay=10 * SECOND)
     stage.update(key, text)
     stage.run_agents()
@@ -158,8 +157,8 @@ def test_status_and_its_messages():
 
 
 @pytest.mark.parametrize(("delay", "watched"), [(0, 7), (3, 7), (7, 8), (20, 21)])
-def test_an_update_is_complete_when_its_last_slot_was_watched(delay, watched):
-    """Whoever waits for it would hear that it is complete while the last tasks are not seen to run."""
+def test_update_completes_after_last_monitor_period(delay, watched):
+    """A waiting client must not see the update complete before the last tasks are running."""
     stage, key, text = updating(2, Parallelism=0, Delay=delay * SECOND, Monitor=7 * SECOND)
     stage.update(key, text)
     stage.run_agents()
@@ -173,7 +172,7 @@ def test_an_update_is_complete_when_its_last_slot_was_watched(delay, watched):
     assert stage.now - started == watched * SECOND
 
 
-def test_a_rollback_has_its_own_words_and_pace():
+def test_rollback_has_its_own_messages_and_config():
     stage, key, text = updating(3, Parallelism=0)
     first = stage.state.services[key]
     stage.update(key, text)
@@ -192,8 +191,8 @@ def test_a_rollback_has_its_own_words_and_pace():
     assert (status.state, status.message) == ("rollback_completed", "rollback completed")
 
 
-def test_what_follows_a_rollback_goes_by_the_rules_of_updates():
-    """A global service was rolled back while one node was paused: its task was renewed as in a rollback."""
+def test_update_config_applies_after_rollback_completes():
+    """A node that was paused during a global service's rollback is later updated with the update config."""
     stage, key, text = updating(1, Order="start-first")
     service = stage.state.services[key]
     done = UpdateStatus(state="rollback_completed", started_at=stage.now, message="rollback completed")
@@ -203,8 +202,8 @@ def test_what_follows_a_rollback_goes_by_the_rules_of_updates():
 
 
 @pytest.mark.parametrize("both", [False, True])
-def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
-    """It was kept there, ended, beside the old one, and the update waited for it for ever."""
+def test_failed_task_on_paused_node_does_not_block_update(both):
+    """The update must not wait for a terminated new task that remains next to the old one."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     config = {"Parallelism": 1, "Order": "start-first", "FailureAction": "continue"}
     key = stage.create(spec("web", None, UpdateConfig=config))
@@ -214,7 +213,7 @@ def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
     name = new.node_id.removeprefix("node-")
     stage.set_node(name, availability="pause")
     here = [task for task in stage.live(key) if task.node_id == new.node_id]
-    ended = here if both else [new]  # as when the Engine restarts: one report tells of both
+    ended = here if both else [new]  # as after an Engine restart: one report covers both
     stage.put(*(Put(with_state(task, stage.now, TaskState.FAILED, "ended")) for task in ended))
     for _ in range(3):
         stage.advance(10)
@@ -227,8 +226,8 @@ def test_a_new_task_that_failed_on_a_paused_node_holds_up_nobody(both):
     assert images(stage, key) == ["app:2", "app:2"]
 
 
-def test_a_new_task_that_was_lost_on_a_paused_node_holds_up_nobody():
-    """It went down with its machine before it ran: nothing follows there, and nothing did anywhere."""
+def test_lost_task_on_paused_node_does_not_block_update():
+    """The task was lost with its host before it ran, and cannot be replaced there."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     config = {"Parallelism": 1}
     key = stage.create(spec("web", None, UpdateConfig=config))
@@ -250,9 +249,10 @@ def test_a_new_task_that_was_lost_on_a_paused_node_holds_up_nobody():
     assert images(stage, key) == ["app:2", "app:2"]
 
 
-def test_an_attempt_before_the_present_one_does_not_count():
-    """An update was taken back and changed meanwhile: what had failed of that version before stood for the task
-    that was still on its way, and the next slot was begun beside it."""
+def test_attempt_from_earlier_update_is_ignored():
+    """After a rollback and a new update, an earlier failure of that version must not mark the in-flight slot
+    as done and let the next slot start.
+    """
     stage, key, text = updating(2, Parallelism=1)
     [old] = [task for task in stage.live(key) if task.slot == 1]
     status = UpdateStatus(state="updating", started_at=stage.now + SECOND, message="update in progress")
@@ -275,7 +275,7 @@ def test_an_attempt_before_the_present_one_does_not_count():
     assert images(stage, key) == ["app:2"] * 2
 
 
-def test_a_paused_update_goes_no_further():
+def test_paused_update_does_not_proceed():
     stage, key, text = updating(2, Parallelism=1)
     stage.update(key, text)
     present = stage.state.services[key]
@@ -286,7 +286,9 @@ def test_a_paused_update_goes_no_further():
 
 
 def fail(stage, key, *others, seconds=0.0):
-    """New tasks of app:2, and of other images, end by themselves, those that run after so many seconds; agents do the rest."""
+    """Fail the new tasks of app:2 and `others`, running ones after `seconds`. Other tasks proceed
+    normally.
+    """
     for _ in range(40):
         moves = [(task, stage._next_state(task)) for task in stage.tasks(key)]
         moves = [(task, state) for task, state in moves if state is not None]
@@ -303,12 +305,12 @@ def fail(stage, key, *others, seconds=0.0):
                 stage.report(task, TaskState.RUNNING)
                 stage.advance(seconds)
             stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
-    raise AssertionError("it never comes to rest")
+    raise AssertionError("the update does not converge")
 
 
 @pytest.mark.parametrize("seconds", [0.0, 1.0])
-def test_an_update_to_what_fails_pauses_at_the_first_failure(seconds):
-    """One wrong tag took down the whole service, slot by slot, and was called complete."""
+def test_failing_update_pauses_at_first_failure(seconds):
+    """Otherwise a wrong tag would take down the whole service slot by slot, and the update would complete."""
     stage, key, text = updating(6, Parallelism=1, Delay=10 * SECOND)
     stage.update(key, text)
     fail(stage, key, seconds=seconds)
@@ -324,8 +326,8 @@ def test_an_update_to_what_fails_pauses_at_the_first_failure(seconds):
     assert images(stage, key) == ["app:3"] * 6
 
 
-def test_a_paused_update_that_is_asked_for_again_begins_anew():
-    """The failure that had paused it paused it again after each slot."""
+def test_repeating_a_paused_update_starts_over():
+    """The failure that paused it must not pause it again after each slot."""
     stage, key, text = updating(6, Parallelism=1)
     stage.update(key, text)
     fail(stage, key)
@@ -341,9 +343,10 @@ def test_a_paused_update_that_is_asked_for_again_begins_anew():
 
 
 @pytest.mark.parametrize("attempts", [0, 1])
-def test_an_update_that_is_asked_for_again_is_judged_anew(attempts):
-    """Beside old tasks that run: what failed before the pause stood for all that failed after it, and an update of
-    which no task ever ran was called complete; where the attempts were used up, it was not even tried."""
+def test_repeated_update_counts_only_its_own_failures(attempts):
+    """With old tasks still running, a failure before the pause must neither mask later failures nor use up
+    the restart attempts of the repeated update.
+    """
     template = {"RestartPolicy": {"MaxAttempts": attempts}}
     config = {"Parallelism": 1, "Order": "start-first"}
     stage = PlanHarness(make_node("w1"), make_node("w2"))
@@ -361,7 +364,7 @@ def test_an_update_that_is_asked_for_again_is_judged_anew(attempts):
 
 
 def rolled_back(stage, key):
-    """Somebody takes back the last change."""
+    """Roll back the last change manually."""
     service = stage.state.services[key]
     command = UpdateService(service=key, version=service.version, spec=service.spec, rollback="previous")
     changes, _ = admission.update(stage.now, stage.state, command)
@@ -370,9 +373,10 @@ def rolled_back(stage, key):
     stage.plan()
 
 
-def test_a_version_that_comes_back_is_paced_by_its_new_tasks():
-    """Where few tasks are kept, those between were forgotten: what had ended in its first time stood for what was to
-    run now, and the update was all over the service at once."""
+def test_reused_version_is_paced_by_its_new_tasks():
+    """With a short history, the version's earlier tasks must not count as updated slots, or the whole service
+    would be updated at once.
+    """
     stage = PlanHarness(make_node("w1"), make_node("w2"), history=1)
     config = {"Parallelism": 1}
     key = stage.create(spec("web", 3, UpdateConfig=config, RollbackConfig=config))
@@ -389,7 +393,7 @@ def test_a_version_that_comes_back_is_paced_by_its_new_tasks():
     assert images(stage, key) == ["app:2"] * 3
 
 
-def test_what_crashed_long_ago_is_no_failure_of_a_rollback():
+def test_old_crashes_do_not_fail_a_rollback():
     stage, key, text = updating(3, Parallelism=1, FailureAction="rollback")
     for _ in range(6):
         for task in stage.running(key):
@@ -406,8 +410,8 @@ def test_what_crashed_long_ago_is_no_failure_of_a_rollback():
     assert stage.state.services[key].update.state == "rollback_completed"
 
 
-def test_a_machine_that_is_lost_during_an_update_is_no_failure_of_it():
-    """Back again, it reports that the container failed, which died with it."""
+def test_node_loss_does_not_fail_an_update():
+    """When the node returns, it reports the container that died with it as failed."""
     stage, key, text = updating(4, nodes=(make_node("w1"), make_node("w2"), make_node("w3")), Parallelism=1)
     stage.update(key, text)
     while not (begun := [task for task in stage.live(key) if task.view.container.image == "app:2"
@@ -424,7 +428,7 @@ def test_a_machine_that_is_lost_during_an_update_is_no_failure_of_it():
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_what_fails_later_is_no_failure_of_the_update():
+def test_failure_after_monitor_period_does_not_fail_the_update():
     stage, key, text = updating(2, Parallelism=1, Monitor=5 * SECOND)
     stage.update(key, text)
     stage.run_agents()
@@ -440,7 +444,7 @@ def test_what_fails_later_is_no_failure_of_the_update():
     assert stage.state.services[key].update.state == "updating"
 
 
-def test_so_many_slots_may_fail_as_the_ratio_says():
+def test_max_failure_ratio():
     stage, key, text = updating(4, Parallelism=1, MaxFailureRatio=0.25)
     stage.update(key, text)
     fail(stage, key)
@@ -448,7 +452,7 @@ def test_so_many_slots_may_fail_as_the_ratio_says():
     assert stage.state.services[key].update.state == "paused"
 
 
-def test_a_failing_update_may_go_on():
+def test_failure_action_continue():
     stage, key, text = updating(3, Parallelism=1, FailureAction="continue")
     stage.update(key, text)
     fail(stage, key)
@@ -459,8 +463,8 @@ def test_a_failing_update_may_go_on():
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
 @pytest.mark.parametrize("attempts", [0, 2])
 @pytest.mark.parametrize("replicas", [4, None])
-def test_one_slot_that_fails_holds_up_no_other(order, attempts, replicas):
-    """An update that is to go on whatever fails never got past the first that did, beside its old task."""
+def test_failing_slot_does_not_block_others(order, attempts, replicas):
+    """With failure action `continue`, the update must pass a failed task whose old task still runs."""
     template = {"RestartPolicy": {"MaxAttempts": attempts}}
     config = {"Parallelism": 1, "Order": order, "FailureAction": "continue"}
     stage = PlanHarness(*(make_node(name) for name in ("w1", "w2", "w3", "w4")))
@@ -477,9 +481,10 @@ def test_one_slot_that_fails_holds_up_no_other(order, attempts, replicas):
     assert images(stage, key).count("app:2") >= 3
 
 
-def test_an_update_remembers_when_each_slot_was_renewed():
-    """What crashes over and over pushed the slot's first new task out of its history: a service that fell ill
-    after two minutes was taken back, and the others' delay began anew with each crash."""
+def test_update_retains_each_slots_completion_time():
+    """A crash loop must not push a slot's first new task out of the history. That would roll back a service
+    that fails after two minutes, and restart the update delay with each crash.
+    """
     config = {"Parallelism": 1, "Delay": 60 * SECOND, "FailureAction": "rollback"}
     stage, key, text = updating(4, **config)
     stage.update(key, text)
@@ -493,7 +498,7 @@ def test_an_update_remembers_when_each_slot_was_renewed():
     assert (status.state, renewed(stage, key)) == ("completed", {1, 2, 3, 4}), status.message
 
 
-def test_a_failing_update_is_taken_back_where_that_is_asked_for():
+def test_failure_action_rollback():
     stage, key, text = updating(4, Parallelism=1, FailureAction="rollback")
     stage.update(key, text)
     fail(stage, key)
@@ -507,7 +512,7 @@ def test_a_failing_update_is_taken_back_where_that_is_asked_for():
     assert (service.update.state, service.previous_spec) == ("rollback_completed", "")
 
 
-def test_a_rollback_goes_on_although_nothing_else_happens():
+def test_rollback_proceeds_without_further_events():
     never = {"RestartPolicy": {"Condition": "none"}}
     stage = PlanHarness(make_node("w1"))
     config = {"FailureAction": "rollback"}
@@ -522,7 +527,7 @@ def test_a_rollback_goes_on_although_nothing_else_happens():
     assert len(stage.live(key)) == 2
 
 
-def test_a_rollback_that_fails_pauses():
+def test_failing_rollback_pauses():
     stage, key, text = updating(2, Parallelism=1, FailureAction="rollback")
     stage.update(key, text)
     fail(stage, key, "app:1")
@@ -531,7 +536,7 @@ def test_a_rollback_that_fails_pauses():
     assert status.message.startswith("rollback paused due to failure or early termination of task ")
 
 
-def test_a_drained_node_is_no_failure_of_an_update():
+def test_drain_does_not_fail_an_update():
     stage, key, text = updating(2, Parallelism=1)
     stage.update(key, text)
     step(stage, key)
@@ -559,7 +564,7 @@ def test_scale_up_tasks_are_outside_the_update():
         {"RollbackConfig": {"Parallelism": 3}},
     ],
 )
-def test_what_is_not_the_template_restarts_nothing(change):
+def test_changes_outside_template_restart_nothing(change):
     stage, key, _ = updating(2)
     before = {task.id for task in stage.running(key)}
     raw = json.loads(stage.state.services[key].spec) | change
@@ -568,7 +573,7 @@ def test_what_is_not_the_template_restarts_nothing(change):
     assert stage.state.services[key].update is None
 
 
-def test_a_port_restarts_every_task():
+def test_port_change_restarts_every_task():
     stage, key, _ = updating(2)
     before = {task.id for task in stage.running(key)}
     raw = json.loads(stage.state.services[key].spec) | {"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}
@@ -577,7 +582,7 @@ def test_a_port_restarts_every_task():
     assert not before & {task.id for task in stage.running(key)}
 
 
-def test_placement_alone_moves_only_what_no_longer_fits():
+def test_placement_change_moves_only_tasks_that_no_longer_fit():
     stage, key, _ = updating(2, nodes=(make_node("w1", labels={"zone": "a"}), make_node("w2")))
     stays = {task.id for task in stage.running(key) if task.node_id == "node-w1"}
     stage.update(key, spec("web", 2, template={"Placement": {"Constraints": ["node.labels.zone==a"]}}))
@@ -595,8 +600,8 @@ def test_nulls_in_a_spec_are_no_change():
     assert [task.id for task in stage.running(key)] == [old.id]
 
 
-def test_what_clients_write_in_other_words_is_no_change():
-    """Go's leave away what is empty; others send it. Scaling restarted every task."""
+def test_equivalent_spec_encodings_are_no_change():
+    """Go clients omit empty fields and others send them; scaling must not restart tasks because of that."""
     template = {
         "ContainerSpec": {"Image": "app:1", "Mounts": [], "Env": []},
         "Placement": {"Constraints": []},
@@ -611,7 +616,7 @@ def test_what_clients_write_in_other_words_is_no_change():
     assert stage.state.services[key].update is None
 
 
-def test_an_update_replaces_tasks_that_never_found_a_node():
+def test_update_replaces_pending_tasks():
     reserve = {"Resources": {"Reservations": {"NanoCPUs": 9 * 10**9}}}
     stage = PlanHarness(make_node("w1"))
     key = stage.create(spec("web", 1, template=reserve))
@@ -622,7 +627,7 @@ def test_an_update_replaces_tasks_that_never_found_a_node():
     assert (new.status.state, new.desired) == (TaskState.ASSIGNED, TaskState.RUNNING)
 
 
-def test_global_services_roll_too():
+def test_global_service_rolling_update():
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     key = stage.create(spec("agent", None, UpdateConfig={"Parallelism": 1}))
     stage.run_agents()
@@ -643,7 +648,7 @@ def test_a_second_update_cancels_the_first():
     assert all(len([task for task in stage.live(key) if task.slot == slot]) == 1 for slot in (1, 2, 3))
 
 
-def test_an_overtaken_start_first_update_leaves_no_second_task():
+def test_superseded_start_first_update_leaves_no_extra_task():
     stage, key, text = updating(2, Parallelism=1, Order="start-first")
     stage.update(key, text)
     [new] = [task for task in stage.live(key) if task.replaces]
@@ -657,8 +662,10 @@ def test_an_overtaken_start_first_update_leaves_no_second_task():
 
 
 @pytest.mark.parametrize("lost", ["w1", "w2", "w3"])
-def test_an_update_goes_on_though_one_replica_has_no_room(lost):
-    """The room of the first task that it stopped went to the old one that waited, and it stood still."""
+def test_update_proceeds_with_one_unschedulable_replica(lost):
+    """Capacity released by the update must go to the new task, not the pending old one, or the update
+    stalls.
+    """
     one_each = {"Placement": {"MaxReplicas": 1}}
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"))
     key = stage.create(spec("web", 3, template=one_each))
@@ -674,12 +681,12 @@ def test_an_update_goes_on_though_one_replica_has_no_room(lost):
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
-def test_a_node_without_its_engine_holds_up_no_global_update(order):
+def test_node_without_engine_does_not_block_global_update(order):
     stage = PlanHarness(*map(make_node, ("w1", "w2", "w3", "w4")))
     key = stage.create(spec("agent", None))
     stage.run_agents()
     for name in ("w1", "w2", "w3", "w4"):
-        stage.set_node(name, about={"trouble": "the container engine has not answered"})
+        stage.set_node(name, about={"problem": "the container engine has not answered"})
         stage.update(
             key, spec("agent", None, image=f"app:{name}", UpdateConfig={"Parallelism": 1, "Order": order})
         )
@@ -688,6 +695,6 @@ def test_a_node_without_its_engine_holds_up_no_global_update(order):
         assert {task.node_id for task in new} == {
             f"node-{item}" for item in ("w1", "w2", "w3", "w4") if item != name
         }
-        stage.set_node(name, about={"trouble": ""})
+        stage.set_node(name, about={"problem": ""})
         stage.run_agents()
         assert {task.view.container.image for task in stage.running(key)} == {f"app:{name}"}

@@ -1,4 +1,4 @@
-"""Updates of which one plan is but the first part: what is committed of it must make sense by itself."""
+"""Updates that span several plans: every committed prefix of a plan must be consistent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REPLICAS = 12
 
 
 def updating(most: int, **config: object) -> tuple[PlanHarness, str]:
-    """A service whose update has begun, and a leader that makes so many changes in a step at most."""
+    """Return a service with an update in progress, planned with at most `most` changes per step."""
     stage = PlanHarness(*(make_node(f"w{number}") for number in range(4)), planner=Planner(most).plan)
     config = {"Parallelism": 0} | config
     key = stage.create(spec("web", REPLICAS, UpdateConfig=config))
@@ -32,9 +32,10 @@ def settle(stage: PlanHarness) -> None:
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
-def test_a_large_update_to_what_fails_is_taken_back(order: str) -> None:
-    """That it was under way came after all new tasks, so it was not committed with the first of them; what failed by
-    then was no failure of the update, and a service of thousands stayed broken."""
+def test_large_failing_update_is_rolled_back(order: str) -> None:
+    """The update status must be committed with the first new tasks. Otherwise their failures would not count,
+    and a service with thousands of replicas would stay broken.
+    """
     stage, key = updating(4, Order=order, FailureAction="rollback", MaxFailureRatio=0.5)
     for _ in range(60):
         for task in stage.live(key):
@@ -48,7 +49,7 @@ def test_a_large_update_to_what_fails_is_taken_back(order: str) -> None:
 
 
 def waiting_for_a_leader(replicas: int, most: int) -> tuple[PlanHarness, str]:
-    """A service that was just updated, and nobody has planned yet."""
+    """Return a service that was just updated and has not been planned yet."""
     stage = PlanHarness(make_node("w1"), planner=Planner(most).plan)
     key = stage.create(spec("web", replicas, UpdateConfig={"Parallelism": 0}))
     settle(stage)
@@ -58,16 +59,16 @@ def waiting_for_a_leader(replicas: int, most: int) -> tuple[PlanHarness, str]:
     return stage, key
 
 
-def test_an_update_is_under_way_before_its_first_new_task() -> None:
-    """Whatever part of a plan is committed."""
+def test_update_status_precedes_first_new_task() -> None:
+    """This holds for every prefix of the plan."""
     stage, key = waiting_for_a_leader(12, 1000)
     first = Planner().plan(stage.now, stage.state).changes[0]
     assert first.key == ("service", key)
     assert first.item.update.state == "updating"
 
 
-def test_no_more_slots_are_renewed_than_can_be_committed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For each entry of the log the leader made new tasks for all slots, and threw away all but the first."""
+def test_no_more_slots_are_updated_than_can_be_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader must not create tasks for all slots for each Raft log entry and discard most of them."""
     stage, key = waiting_for_a_leader(100, 10)
     made: list[object] = []
     original = update.new_task

@@ -1,4 +1,4 @@
-"""Updates during which nodes are lost: they neither stand still nor take what never ran for good."""
+"""Node loss during an update must neither stall it nor count tasks that never ran as successes."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ def go_on(stage: PlanHarness, seconds: int) -> None:
 @pytest.mark.parametrize("history", [0, 5])
 @pytest.mark.parametrize("loss", LOSSES)
 @pytest.mark.parametrize("lost", NAMES)
-def test_an_update_goes_on_without_a_node_that_is_lost(lost: str, loss: dict, history: int) -> None:
-    """In a full cluster the task of that node had to wait, and the update waited for it for ever."""
+def test_update_proceeds_after_node_loss(lost: str, loss: dict, history: int) -> None:
+    """In a full cluster the lost node's task stays pending, and the update must not wait for it
+    indefinitely.
+    """
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
     stage = PlanHarness(*map(make_node, NAMES), history=history)
     key = stage.create(spec("web", 4, template=ONE_EACH, **config))
@@ -45,7 +47,7 @@ def test_an_update_goes_on_without_a_node_that_is_lost(lost: str, loss: dict, hi
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_an_update_goes_on_without_a_node_that_no_longer_fits() -> None:
+def test_update_proceeds_when_a_node_no_longer_fits() -> None:
     fast = {"Placement": {"MaxReplicas": 1, "Constraints": ["node.labels.disk==ssd"]}}
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
     stage = PlanHarness(*[make_node(name, labels={"disk": "ssd"}) for name in NAMES])
@@ -60,8 +62,8 @@ def test_an_update_goes_on_without_a_node_that_no_longer_fits() -> None:
     assert images(stage, key) == ["app:2"] * 3
 
 
-def test_the_room_that_a_slot_gives_up_is_its_own_successors() -> None:
-    """The lowest slot took it, which had lost its own, and the one that was renewed had none."""
+def test_released_capacity_goes_to_the_same_slot() -> None:
+    """A lower slot that lost its node must not take the capacity that the updated slot released."""
     config = {"UpdateConfig": {"Parallelism": 1, "Delay": 5 * SECOND}}
     stage = PlanHarness(*map(make_node, NAMES[:3]))
     key = stage.create(spec("web", 6, template=HALF, **config))
@@ -76,8 +78,8 @@ def test_the_room_that_a_slot_gives_up_is_its_own_successors() -> None:
     assert images(stage, key) == ["app:2"] * 4
 
 
-def test_a_version_that_fits_nowhere_still_costs_one_slot_alone() -> None:
-    """Though a node is lost meanwhile."""
+def test_unschedulable_version_takes_down_only_one_slot() -> None:
+    """This holds even if a node is lost during the update."""
     stage = PlanHarness(*map(make_node, NAMES))
     key = stage.create(spec("web", 8))
     stage.run_agents()
@@ -92,8 +94,10 @@ def test_a_version_that_fits_nowhere_still_costs_one_slot_alone() -> None:
 
 @pytest.mark.parametrize("history", [0, 1, 5])
 @pytest.mark.parametrize("loss", LOSSES)
-def test_an_update_is_judged_by_the_first_task_that_ran(loss: dict, history: int) -> None:
-    """The first one lost its node before that; what followed it crashed for ever, and the update was complete."""
+def test_update_outcome_depends_on_first_task_that_ran(loss: dict, history: int) -> None:
+    """If the first task loses its node before running and its successor crashes, the update must not
+    complete.
+    """
     config = {"UpdateConfig": {"FailureAction": "rollback"}}
     stage = PlanHarness(*map(make_node, NAMES[:3]), history=history)
     key = stage.create(spec("web", **config))
@@ -112,8 +116,8 @@ def test_an_update_is_judged_by_the_first_task_that_ran(loss: dict, history: int
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-def test_a_lost_task_that_nothing_follows_holds_up_no_update(loss: dict) -> None:
-    """By its policy: the update waited for it until its node was given up, after a day."""
+def test_lost_task_without_restart_does_not_block_update(loss: dict) -> None:
+    """The update must not wait a day for a task that its restart policy will not replace to be orphaned."""
     never = {"RestartPolicy": {"Condition": "none"}}
     stage = PlanHarness(*map(make_node, NAMES))
     key = stage.create(spec("web", 4, template=never))
@@ -127,8 +131,8 @@ def test_a_lost_task_that_nothing_follows_holds_up_no_update(loss: dict) -> None
     assert stage.state.services[key].update.state == "completed"
 
 
-def test_what_ran_before_its_node_was_removed_was_the_test() -> None:
-    """What crashes later, on another node, is no failure of the update."""
+def test_task_that_ran_before_node_removal_decides_the_outcome() -> None:
+    """A later crash on another node is not a failure of the update."""
     config = {"UpdateConfig": {"FailureAction": "rollback", "Monitor": 30 * SECOND}}
     stage = PlanHarness(*map(make_node, NAMES[:2]))
     key = stage.create(spec("web", **config))

@@ -1,7 +1,7 @@
-"""Many tasks wait, and a plan holds few changes: it costs what it holds, not what waits.
+"""With many pending tasks, the cost of a plan is proportional to its changes, not to the backlog.
 
-Counted are calls of Python's functions, which no other load on the machine changes. They do not show
-plain passes over the tasks of one group, which remain: tests/bench/scheduler.py has the time.
+Cost is measured in Python function calls, which are independent of machine load. This does not capture plain
+loops over one group's tasks; tests/bench/scheduler.py measures time.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ SHAPES = {
     "one service": lambda tasks: [tasks],
     "global services": lambda tasks: [None] * (tasks // len(NODES)),
 }
-"""Replicas of each service, for so many tasks."""
+"""Replicas per service, for a given total number of tasks."""
 
 
 def calls(stage: PlanHarness, *changes: Change) -> int:
-    """What it takes to come to rest after these."""
+    """Count the function calls needed to settle after `changes`."""
     stage.put(*changes)
     with cProfile.Profile(builtins=False) as profile:
         while stage.plan().wake_at == stage.now:
@@ -39,7 +39,7 @@ def calls(stage: PlanHarness, *changes: Change) -> int:
 
 
 def story(shape: str, tasks: int) -> dict[str, int]:
-    """Tasks are made that fit nowhere; their reason becomes another; then there is room."""
+    """Create unschedulable tasks, change their pending reason, then add capacity."""
     stage = PlanHarness(planner=reconcile.Planner(MOST).plan)
     stage.put(*(Put(make_node(name, memory=1)) for name in NODES))
     template = {"Resources": {"Reservations": {"MemoryBytes": 2}}}
@@ -57,15 +57,15 @@ def story(shape: str, tasks: int) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_four_times_as_many_that_wait_are_four_times_the_work(shape: str) -> None:
-    """All were placed in each plan, to commit the first few: the time grew with their square."""
+def test_cost_is_linear_in_pending_tasks(shape: str) -> None:
+    """Scheduling all tasks in each plan to commit only the first few would take quadratic time."""
     few, many = story(shape, 200), story(shape, 800)
     ratios = {what: round(many[what] / few[what], 1) for what in few}
     assert max(ratios.values()) < 4.5, ratios
 
 
 def beside_a_full_network(tasks: int) -> tuple[int, int]:
-    """What a report costs, and a task that gives its address to another."""
+    """Return the cost of a status report, and of a task releasing its address to another."""
     stage = PlanHarness(make_node("a"), planner=reconcile.Planner().plan)
     network = stage.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
     key = stage.create(spec("web", tasks, template={"Networks": [{"Target": network}]}))
@@ -79,7 +79,7 @@ def beside_a_full_network(tasks: int) -> tuple[int, int]:
     return report, freed
 
 
-def test_tasks_that_wait_for_addresses_cost_other_changes_nothing() -> None:
-    """A service that was scaled far beyond its network made each write of the cluster slow."""
+def test_tasks_waiting_for_addresses_do_not_slow_other_changes() -> None:
+    """A service scaled far beyond its network's capacity must not slow down every write."""
     few, many = beside_a_full_network(50), beside_a_full_network(800)
     assert max(more / less for less, more in zip(few, many, strict=True)) < 1.2, (few, many)

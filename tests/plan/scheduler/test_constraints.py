@@ -34,7 +34,7 @@ def test_parse(text, constraint):
         ("node.role==a>b", "value 'a>b' is invalid"),
     ],
 )
-def test_what_does_not_parse(text, sentence):
+def test_parse_errors(text, sentence):
     with pytest.raises(ValueError, match=r".") as caught:
         parse(text)
     assert str(caught.value) == sentence
@@ -72,12 +72,12 @@ ONE = make_node("w1", labels={"Zone": "East", "empty": ""}, role=Role.WORKER, en
         ("node.unknown!=x", False),
     ],
 )
-def test_allows(text, allowed):
+def test_matches(text, allowed):
     assert parse(text).matches(ONE) is allowed
     assert node_matches((text,), ONE) is allowed
 
 
-def test_all_must_hold_and_none_always_does():
+def test_all_constraints_must_match_and_empty_list_matches():
     assert node_matches((), ONE)
     assert not node_matches(("node.role==worker", "node.role==manager"), ONE)
     assert not node_matches(("not a constraint",), ONE)

@@ -1,4 +1,4 @@
-"""Generic resources: which ones a task gets, and that its container is told."""
+"""Generic resources: assignment to tasks, and exposure to the container."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ENGINE = [
     {"NamedResourceSpec": {"Kind": "gpu", "Value": "UUID3"}},
     {"DiscreteResourceSpec": {"Kind": "ssd", "Value": 4}},
 ]
-"""What an Engine says of itself; somebody wrote one name twice."""
+"""Resources as an Engine reports them, with one duplicate name."""
 
 
 def asking(name, replicas=1, **kinds):
@@ -35,7 +35,7 @@ def stage_of_one():
     return PlanHarness(make_node("a", generic=describe_node({"GenericResources": ENGINE}).generic))
 
 
-def test_a_task_has_names_that_no_other_has_until_it_has_ended():
+def test_named_resources_are_exclusive_until_task_terminates():
     stage = stage_of_one()
     web, db = stage.create(asking("web", gpu=2)), stage.create(asking("db", 2, gpu=1))
     stage.run_agents()
@@ -43,12 +43,12 @@ def test_a_task_has_names_that_no_other_has_until_it_has_ended():
     assert [task.generic for task in stage.live(db)] == [(Resource("gpu", names=("UUID3",)),), ()]
     [old] = stage.live(web)
     stage.remove(web)
-    assert stage.live(db)[1].status.state == TaskState.PENDING, "who is told to stop still has them"
+    assert stage.live(db)[1].status.state == TaskState.PENDING, "a stopping task still holds them"
     stage.report(old, TaskState.SHUTDOWN)
     assert stage.live(db)[1].generic == (Resource("gpu", names=("UUID1",)),)
 
 
-def test_what_another_leader_gave_a_task_counts_and_not_what_this_one_would_have():
+def test_committed_assignment_overrides_assumed_one():
     stage, planner = stage_of_one(), reconcile.Planner()
     stage.planner = lambda now, state: EMPTY_PLAN
     stage.create(asking("web", gpu=1))
@@ -59,7 +59,7 @@ def test_what_another_leader_gave_a_task_counts_and_not_what_this_one_would_have
     assert change.item.generic == (Resource("gpu", names=("UUID1",)),)
 
 
-def test_the_container_is_told_what_it_has():
+def test_container_receives_its_assigned_resources():
     stage = stage_of_one()
     [task] = stage.live(stage.create(asking("web", gpu=2, ssd=3)))
     body, _ = create_body(

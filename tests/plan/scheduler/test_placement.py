@@ -1,4 +1,6 @@
-"""Placement: filters and their sentences, the order of nodes, spreading; a naive twin as the oracle."""
+"""Scheduling: filters and their messages, node ranking and spreading, checked against a reference
+scheduler.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec
 
 
 def err(*nodes, replicas=1, **rest):
-    """Status.Err of the first task that waits."""
+    """Return Status.Err of the first pending task."""
     stage = PlanHarness(*nodes)
     key = stage.create(spec("web", replicas, **rest))
     waiting = [task for task in stage.live(key) if task.status.state == TaskState.PENDING]
@@ -67,7 +69,7 @@ HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80
          "1 node not available for new tasks)"),
     ],
 )  # fmt: skip
-def test_sentences(nodes, rest, sentence):
+def test_pending_reasons(nodes, rest, sentence):
     assert err(*nodes, **rest) == sentence
 
 
@@ -85,7 +87,7 @@ def test_sentences(nodes, rest, sentence):
          {"template": {"Placement": {"Platforms": [{"OS": "linux", "Architecture": "arm64"}]}}}),
     ],
 )  # fmt: skip
-def test_what_fits(about, rest):
+def test_task_fits(about, rest):
     assert err(make_node("a", **about), **rest) == ""
 
 
@@ -104,7 +106,7 @@ def test_nodes_without_ipsec_get_no_tasks_of_encrypted_networks():
     assert all(task.status.state == TaskState.ASSIGNED for task in stage.live(everywhere))
 
 
-def test_an_encrypted_routing_mesh_is_an_encrypted_network():
+def test_encrypted_ingress_requires_ipsec():
     stage = PlanHarness(make_node("a", features=("encryption",)))
     stage.create_network("mesh", Ingress=True, Options={"encrypted": ""})
     stage.put(Put(make_node("b"), "a node without IPsec joins"))
@@ -124,8 +126,10 @@ def test_identical_reasons_are_not_written_again():
     assert stage.state.version == before
 
 
-def test_a_reason_that_changes_is_told_every_few_seconds():
-    """It counts nodes: as they came back to a new leader, each of them was a write for every task that waited."""
+def test_pending_reason_updates_are_rate_limited():
+    """Reasons contain node counts, so each node reconnecting to a new leader would rewrite every pending
+    task.
+    """
     stage = PlanHarness(*(make_node(f"n{number}", availability="drain") for number in range(20)))
     key = stage.create(spec("web", 10, template=reserve(NanoCPUs=5 * 10**9)))
     written = 0
@@ -144,7 +148,7 @@ def test_a_reason_that_changes_is_told_every_few_seconds():
     assert stage.live(late)[0].status.err == "no suitable node (insufficient resources on 20 nodes)"
 
 
-def test_room_is_used_as_soon_as_it_appears():
+def test_new_capacity_is_used_immediately():
     stage = PlanHarness(make_node("a", availability="drain"))
     key = stage.create(spec("web"))
     stage.set_node("a", availability="active")
@@ -164,7 +168,7 @@ def test_a_stopping_task_keeps_its_reservation_until_it_has_stopped():
     assert stage.live(other)[0].status.state == TaskState.RUNNING
 
 
-def test_fewest_tasks_of_the_service_come_before_fewest_tasks():
+def test_service_task_count_outranks_total_task_count():
     stage = PlanHarness(make_node("a"), make_node("b"))
     stage.set_node("b", availability="pause")
     busy = stage.create(spec("busy", 4))
@@ -191,14 +195,14 @@ def test_a_node_with_five_recent_failures_goes_last():
     assert stage.tasks_per_node(filler) == {"b": 30}
     stage.report(stage.running(key)[0], TaskState.FAILED)
     assert stage.tasks_per_node(key) == {"b": 1}
-    # Five minutes later the failures are forgotten, and the emptier node is the better one again.
+    # After five minutes the failures expire, and the emptier node is preferred again.
     stage.run_agents()
     stage.now += 301 * SECOND
     stage.report(stage.running(key)[0], TaskState.FAILED)
     assert stage.tasks_per_node(key) == {"a": 1}
 
 
-def test_spread_evens_out_the_zones_before_the_nodes():
+def test_spread_balances_zones_before_nodes():
     nodes = [
         make_node("a1", labels={"zone": "a"}),
         *(make_node(f"b{n}", labels={"zone": "b"}) for n in range(3)),
@@ -234,9 +238,8 @@ def test_nested_spread():
     }  # fmt: skip
 
 
-def test_spread_over_many_labels_costs_no_more_than_over_few(monkeypatch):
-    """For each task all branches were compared anew: a thousand tasks on as many nodes stopped the leader for
-    seconds."""
+def test_spread_cost_is_independent_of_label_count(monkeypatch):
+    """Comparing all branches for each task would block the leader for seconds with 1,000 tasks and nodes."""
     looks = []
     original = ranking.score_node
     monkeypatch.setattr(ranking, "score_node", lambda *args: looks.append(args) or original(*args))
@@ -247,11 +250,11 @@ def test_spread_over_many_labels_costs_no_more_than_over_few(monkeypatch):
     assert len(looks) < 10 * 120
 
 
-# ---------------------------------------------------------------- the naive twin
+# ---------------------------------------------------------------- reference scheduler
 
 
 def naive(now, state):
-    """Place every open task alone, looking at every node afresh each time."""
+    """Schedule each pending task separately, re-evaluating every node each time."""
     tasks = [task for task in state.unassigned_tasks() if task.desired <= TaskState.COMPLETE]
     ages = {}
     for group in map(group_key, tasks):
@@ -303,7 +306,7 @@ def naive(now, state):
 
 
 def counts_of(node_set, need, task):
-    """Tasks of the service by every prefix of the label path."""
+    """Count the service's tasks for every prefix of the label path."""
     counts = {}
     for info in node_set.values():
         path = tuple(lookup(item, info.node) or "" for item in need.spread)
@@ -315,7 +318,7 @@ def counts_of(node_set, need, task):
 
 
 def best_of(fitting, need, depth, counts, key):
-    """The node that each branch would offer, found level by level; the best of them."""
+    """Return the best of the branches' candidate nodes, found level by level."""
 
     def offer(group, level):
         if level == len(need.spread):
@@ -360,7 +363,7 @@ def crowds(draw):
 
 
 def unstamped(state, tasks):
-    """The world with these tasks as well, exactly as they are."""
+    """Return `state` with `tasks` added unmodified."""
     after = state.with_changes([Put(task) for task in tasks])
     unplaced = {"": {task.id: task for task in (*after.unassigned_tasks(), *tasks)}}
     return dataclasses.replace(after, indexes={**after.indexes, ("task", "unplaced"): unplaced})
@@ -368,13 +371,13 @@ def unstamped(state, tasks):
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(crowds())
-def test_placement_equals_its_naive_twin(crowd):
+def test_placement_matches_reference_scheduler(crowd):
     nodes, services, failing = crowd
 
     def compared(now, state, node_set, most):
         waiting = [task for crowd in node_set.pending.task_groups.values() for task in crowd.tasks.values()]
         decided = yield from placement.plan_steps(now, state, node_set, most)
-        # Tasks that the same plan makes are in no world yet.
+        # Tasks created by the same plan are not in any cluster state yet.
         state = unstamped(state, [task for task in waiting if task.id not in state.tasks])
         assert decided == placement.plan(now, state)
         found = {
@@ -400,7 +403,7 @@ def test_placement_equals_its_naive_twin(crowd):
         finally:
             reconcile.STEPS = original
 
-    # All services at once, so that they meet in one plan; then one after the other.
+    # First all services in one plan, then one at a time.
     names = [json.loads(text)["Name"] for text in services]
     stage.put(*(
         Put(Service(id=f"service-{name}", name=name, spec=text, spec_version=1))
@@ -421,21 +424,21 @@ def test_placement_equals_its_naive_twin(crowd):
         stage.update(f"service-{raw['Name']}", json.dumps(raw))
 
 
-def test_a_node_in_trouble_keeps_what_it_has_and_gets_nothing_new():
+def test_node_with_problem_keeps_its_tasks_and_gets_no_new_ones():
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 2))
     stage.run_agents()
-    stage.set_node("w1", about={"trouble": "the container engine does not answer"})
+    stage.set_node("w1", about={"problem": "the container engine does not answer"})
     stage.update(key, spec("web", 6))
     stage.run_agents()
     assert stage.tasks_per_node(key) == {"w1": 1, "w2": 5}
-    stage.set_node("w1", about={"trouble": ""})
+    stage.set_node("w1", about={"problem": ""})
     stage.update(key, spec("web", 8))
     assert stage.tasks_per_node(key) == {"w1": 3, "w2": 5}
 
 
-def test_a_node_that_was_removed_in_a_draft_and_in_the_world_is_gone():
-    """Both are made of the world before, so that what differs between them names the node, which neither has."""
+def test_node_removed_in_both_draft_and_state_is_dropped():
+    """Both derive from the same earlier state, so their diff names a node that neither contains."""
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     planner = reconcile.Planner()
     planner.plan(stage.now, stage.state)
@@ -445,8 +448,8 @@ def test_a_node_that_was_removed_in_a_draft_and_in_the_world_is_gone():
 
 
 @pytest.mark.parametrize("history", [0, 1, 5])
-def test_the_only_node_that_can_run_a_service_is_found_whatever_history_is_kept(history):
-    """Where two idle nodes lack its files, it went back and forth between them for ever."""
+def test_only_working_node_is_found_with_any_history_limit(history):
+    """The task must not alternate indefinitely between two idle nodes that lack its files."""
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"), history=history)
     stage.create(spec("busy", 3, template={"Placement": {"Constraints": ["node.hostname==w3"]}}))
     key = stage.create(spec("web"))
@@ -462,8 +465,8 @@ def test_the_only_node_that_can_run_a_service_is_found_whatever_history_is_kept(
 
 
 @pytest.mark.parametrize("how", ["crash", "update"])
-def test_the_room_that_a_task_gives_up_is_its_successors(how):
-    """Whoever had waited longer took it: each crash and each update cost a service a replica."""
+def test_released_capacity_goes_to_the_replacement(how):
+    """If older pending tasks took it, each crash and update would cost the service a replica."""
     template = {"Resources": {"Reservations": {"MemoryBytes": 4 * GIB}}}
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     key = stage.create(spec("web", 4, template=template))

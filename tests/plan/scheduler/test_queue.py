@@ -1,4 +1,4 @@
-"""A line gives its members in the order of their turns, whatever came, left and changed before."""
+"""PriorityQueue yields its members in priority order after any sequence of operations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MOVES = st.tuples(
 
 
 @given(st.lists(MOVES, max_size=60))
-def test_a_line_equals_a_set_that_is_sorted_each_time(story):
+def test_queue_matches_a_sorted_set(story):
     turns, naive = dict.fromkeys("abcde", 0), set()
     line = PriorityQueue(turns.__getitem__)
     for move, one, number in [*story, ("serve", "", 5)]:
@@ -37,9 +37,9 @@ def test_a_line_equals_a_set_that_is_sorted_each_time(story):
         assert line.members == naive
 
 
-def test_who_comes_back_while_it_is_served_waits_for_the_next_time():
+def test_key_readded_during_iteration_waits_for_next_sort():
     line = PriorityQueue(lambda _: 0)
-    for _ in range(2):  # so that he has had two places
+    for _ in range(2):  # creates two heap entries
         line.put("a")
         list(line.sort())
     served = []

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Service modes: replicated, global and their job variants."""

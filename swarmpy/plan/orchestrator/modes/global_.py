@@ -1,8 +1,4 @@
-"""Global services: one task on every node that fits, none anywhere else.
-
-What belongs here: which nodes a global service is for. What does not: whether its task has room there
-(plan/scheduler/placement.py), replacing ended tasks (plan/orchestrator/restart.py, plan/orchestrator/update.py).
-"""
+"""Global services: exactly one task on every eligible node."""
 
 from __future__ import annotations
 
@@ -18,8 +14,9 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str, slot: Slot | None) -> Plan:
-    """One node: a task where it lacks one, an end to that of a node that does not fit. `slot`: the tasks that
-    it had, if any."""
+    """Create the node's task if it is missing, or shut it down if the node is not eligible. `slot` holds the
+    node's existing tasks, if any.
+    """
     node = state.nodes.get(node_id)
     if node is None:
         return _shut_down_slot(now, slot, f"node {node_id} was removed from the cluster")
@@ -28,7 +25,7 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
         return _shut_down_slot(now, slot, f"node {node.hostname} {ineligible}")
     if availability(node) != Availability.ACTIVE or (slot is not None and slot.tasks and occupants(slot)):
         return EMPTY_PLAN
-    # Where the node's last task is still stopping, the new one waits for it.
+    # If the node's previous task is still stopping, the new one waits for it.
     earlier = (*slot.removing, *slot.tasks) if slot is not None else ()
     must_wait = any(not is_stopped(state, task) for task in earlier)
     task = new_task(
@@ -40,7 +37,7 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
 
 
 def ineligible_reason(service: Service, node: Node) -> str:
-    """Why no task of a global service may stay on the node ("" if it may): down, drained or constraints."""
+    """Return why the node cannot run the global service (down, drained or constraints), or "" if it can."""
     if not is_usable(node):
         return "is drained" if availability(node) == Availability.DRAIN else "is down"
     if not constraints.node_matches(service.view.task_template.placement.constraints, node):
@@ -49,7 +46,7 @@ def ineligible_reason(service: Service, node: Node) -> str:
 
 
 def is_eligible(service: Service, node: Node | None) -> bool:
-    """Whether the service should have a task on the node."""
+    """Return whether the service should have a task on the node."""
     return node is not None and not ineligible_reason(service, node)
 
 

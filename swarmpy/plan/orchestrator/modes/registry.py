@@ -1,7 +1,7 @@
-"""Service modes: the one interface behind which replicated, global and job services differ.
+"""Service modes: a common interface for replicated, global and job services.
 
 Restarts, placement and task history are the same in all modes. A job is a service whose completed tasks keep
-their slots and are not restarted; updating it discards all tasks and begins a new iteration.
+their slots and are not restarted; updating it discards all tasks and starts a new iteration.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarmpy.state.snapshot import ClusterState
 
 
 class Mode(ABC):
-    """How many tasks a service has, and what an update does to them."""
+    """Determines how many tasks a service has and how an update affects them."""
 
     per_node = False
     """Whether there is one task for each eligible node, instead of numbered slots."""
@@ -28,30 +28,30 @@ class Mode(ABC):
     """Whether tasks run until they are stopped, and are replaced by a rolling update."""
 
     def discard_obsolete(self, now: int, service: Service, slot_index: SlotIndex) -> Plan:
-        """Remove the tasks that an update has made obsolete all at once."""
+        """Mark the tasks of a job's earlier iterations for removal."""
         if self.rolling or slot_index.versions.keys() <= {service.spec_version}:
             return EMPTY_PLAN
         tasks = (task for slot_key in sorted(slot_index.slots) for task in slot_index.slots[slot_key].tasks)
-        reason = f"job {service.name} began a new iteration"
+        reason = f"job {service.name} started a new iteration"
         obsolete = (task for task in tasks if task.spec_version != service.spec_version)
         return Plan(tuple(Put(retire(task, now, TaskState.REMOVE), reason) for task in obsolete))
 
     def scale(
         self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
     ) -> Plan:
-        """Add or remove at most `most` numbered slots."""
+        """Add or remove at most `limit` numbered slots."""
         return EMPTY_PLAN
 
     @abstractmethod
     def target_slots(self, state: ClusterState, service: Service) -> int:
-        """How many slots must run, or for a job complete, until the service has converged."""
+        """Return how many slots must be running (for a job, complete) for the service to have converged."""
 
     def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
-        """DesiredTasks of `service ls`."""
+        """Return DesiredTasks for `service ls`."""
         return sum(task.desired == TaskState.RUNNING for task in tasks)
 
     def replicas(self, service: Service) -> int | None:
-        """The number that `service scale` sets; None if the mode has none."""
+        """Return the count that `service scale` sets, or None if the mode has none."""
         return None
 
 
@@ -61,19 +61,19 @@ class Replicated(Mode):
     def scale(
         self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
     ) -> Plan:
-        """As many slots as replicas."""
+        """Scale to one slot per replica."""
         return replicated.scale(now, state, service, slot_index, service.view.replicas, limit)
 
     def target_slots(self, state: ClusterState, service: Service) -> int:
-        """Its replicas."""
+        """Return the replica count."""
         return service.view.replicas
 
     def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
-        """Its replicas."""
+        """Return the replica count."""
         return service.view.replicas
 
     def replicas(self, service: Service) -> int:
-        """Its replicas."""
+        """Return the replica count."""
         return service.view.replicas
 
 
@@ -83,7 +83,7 @@ class Global(Mode):
     per_node = True
 
     def target_slots(self, state: ClusterState, service: Service) -> int:
-        """The eligible nodes, and the others on which a task runs on or has completed."""
+        """Count the active eligible nodes, plus other nodes with a running or completed task."""
         occupied = {
             task.node_id
             for task in state.tasks_of(service.id)
@@ -104,7 +104,7 @@ class ReplicatedJob(Mode):
     def scale(
         self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int
     ) -> Plan:
-        """Start further slots as earlier ones end."""
+        """Start more slots as earlier ones finish."""
         concurrent, total = service.view.mode.job_counts
         missing = total - len(slot_index.filled)
         if missing <= 0:
@@ -114,15 +114,15 @@ class ReplicatedJob(Mode):
         return replicated.scale(now, state, service, slot_index, target, limit, max_slot=total)
 
     def target_slots(self, state: ClusterState, service: Service) -> int:
-        """Its TotalCompletions."""
+        """Return TotalCompletions."""
         return self.replicas(service)
 
     def desired_tasks(self, service: Service, tasks: list[Task]) -> int:
-        """Its MaxConcurrent, as in Swarm."""
+        """Return MaxConcurrent, as in Swarm."""
         return service.view.mode.job_counts[0]
 
     def replicas(self, service: Service) -> int:
-        """Its TotalCompletions."""
+        """Return TotalCompletions."""
         return service.view.mode.job_counts[1]
 
 
@@ -141,12 +141,12 @@ MODES: dict[str, Mode] = {
 
 
 def mode_of(service: Service) -> Mode:
-    """The service's mode."""
+    """Return the service's mode."""
     return MODES[service.view.mode.api_name]
 
 
 def is_job_completion(service: Service, task: Task) -> bool:
-    """Whether the task has succeeded in a job's current iteration."""
+    """Return whether the task succeeded in the job's current iteration."""
     return bool(task.job) and (task.status.state, task.spec_version) == (
         TaskState.COMPLETE,
         service.spec_version,

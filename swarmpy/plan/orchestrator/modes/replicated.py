@@ -1,8 +1,4 @@
-"""Replicas: as many slots as a replicated service asks for, and none for a service that was removed.
-
-What belongs here: adding and removing slots. What does not: replacing the task of a slot (plan/orchestrator/restart.py,
-plan/orchestrator/update.py), choosing nodes (plan/scheduler/placement.py), deleting tasks (plan/orchestrator/reaper.py).
-"""
+"""Scaling of replicated services: adding and removing slots, including those of removed services."""
 
 from __future__ import annotations
 
@@ -19,13 +15,13 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 MAX_SLOTS_PER_PLAN = 1000
-"""Slots that one plan adds to a service, or takes from one, at most; the next follow at once. One batch holds
-no more, and a leader that works out tens of thousands each time only to commit the first of them is silent
-for too long."""
+"""Maximum slots added to or removed from a service per plan; the next plan continues immediately. A batch
+holds no more, and computing tens of thousands would block the leader for too long.
+"""
 
 
 def remove_tasks(now: int, slot: Slot) -> Plan:
-    """The tasks of one place of a removed service are to be removed."""
+    """Mark the tasks in one slot of a removed service for removal."""
     return Plan(tuple(
         Put(retire(task, now, TaskState.REMOVE), f"service {task.service_name} was removed")
         for task in slot.tasks
@@ -42,8 +38,9 @@ def scale(
     *,
     max_slot: int = 0,
 ) -> Plan:
-    """One replicated service that wants so many: at most `most` slots added from the lowest free number, or
-    removed in Swarm's order. Vacant slots keep their history up to the number `wanted` or `highest`."""
+    """Scale toward `target`, changing at most `limit` slots. Slots are added from the lowest free number and
+    removed in Swarm's order. Vacant slots keep their history up to number max(`target`, `max_slot`).
+    """
     excess = len(slot_index.filled) - target
     changes: list[Change] = []
     if excess > 0:
@@ -53,7 +50,7 @@ def scale(
     else:
         slot_index.drop_locations()
     if excess < 0:
-        reason = f"service {service.name} wants {target} replicas"
+        reason = f"service {service.name} needs {target} replicas"
         changes += _add_slots(now, state, service, slot_index, min(-excess, limit), reason)
     for slot_key in sorted(slot_index.vacant) if slot_index.vacant else ():
         if isinstance(slot_key, int) and slot_key > max(target, max_slot):
@@ -76,8 +73,9 @@ def _add_slots(
 
 
 def _refill_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Task:
-    """A task for a slot that had some. Where its last one is still stopping, the new one waits for it; it may
-    be one that an earlier scaling down removed."""
+    """Create a task for a previously used slot. It waits for any predecessor that is still stopping,
+    including one removed by an earlier scale-down.
+    """
     old = slot if slot.tasks else None
     waits_for = next((task.id for task in reversed(slot.removing) if not is_stopped(state, task)), "")
     if old is not None and any(not is_stopped(state, task) for task in old.tasks):
@@ -93,13 +91,14 @@ def _remove_slot(now: int, slot: Slot, reason: str) -> list[Change]:
 
 
 def slots_to_remove(slot_index: SlotIndex, count: int) -> list[SlotKey]:
-    """The places to give up: first those that are on no node yet or in the middle of a change, then those on
-    the nodes that have most copies, then those that do not run, then the highest. Best first."""
+    """Choose `count` slots to remove: unassigned or transitioning slots first, then those on the nodes with
+    the most replicas, then those not running, then the highest numbers. The result lists them in reverse.
+    """
     locations = slot_index.locations()
     unplaced = slot_index.filled.difference(*locations.by_node.values())
     ranked: list[SlotKey] = list(reversed(_sort_by_health(unplaced, locations.not_running)))[
         :count
-    ]  # the first to go first
+    ]  # in removal order
     if len(ranked) < count:
         levels = _slots_by_copy_count(locations, count - len(ranked))
         for copies in sorted(levels, reverse=True):
@@ -108,12 +107,13 @@ def slots_to_remove(slot_index: SlotIndex, count: int) -> list[SlotKey]:
 
 
 def _slots_by_copy_count(locations: SlotLocations, count: int) -> dict[int, list[SlotKey]]:
-    """At least so many places (or all), those whose nodes have most copies: by how many healthier copies
-    their nodes have."""
+    """Return at least `count` slots (or all) from the nodes with the most replicas, keyed by the number of
+    healthier replicas on the same node.
+    """
     sizes = Counter(map(len, locations.by_node.values()))
     threshold, node_count, slot_count = max(sizes, default=0), 0, 0
     while threshold > 0 and slot_count < count:
-        node_count += sizes[threshold]  # nodes that have as many copies, or more
+        node_count += sizes[threshold]  # nodes with at least `threshold` replicas
         slot_count += node_count
         threshold -= 1
     levels: dict[int, list[SlotKey]] = {}
@@ -126,7 +126,7 @@ def _slots_by_copy_count(locations: SlotLocations, count: int) -> dict[int, list
 
 
 def _sort_by_health(slot_keys: Collection[SlotKey], idle: Set[SlotKey]) -> list[SlotKey]:
-    """Those that run first, then by number."""
+    """Sort running slots first, then by number."""
     if idle.isdisjoint(slot_keys):
         return sorted(slot_keys)
     return sorted(slot_keys, key=lambda slot_key: (slot_key in idle, slot_key))
