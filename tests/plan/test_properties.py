@@ -437,7 +437,7 @@ class Cluster(RuleBasedStateMachine):
 
     def blocked(self, task):
         """Return whether the task is prepared but waits for another that is waiting for capacity."""
-        return task.desired_tasks == TaskState.READY
+        return task.desired == TaskState.READY
 
 
 TestLaws = Cluster.TestCase
