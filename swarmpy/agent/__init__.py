@@ -1,4 +1,4 @@
-"""What runs on each node: the session with the managers, containers, the node's network.
+"""The node agent: manager session, task containers and node networking.
 
-Async shells around plan/agent.
+These modules do the I/O; the decisions are made in `plan.agent`.
 """

@@ -1,7 +1,4 @@
-"""A node's agent: the worker, the session, the log sender, and what the node says of itself.
-
-What belongs here: putting them together, the node's description. What does not: their work.
-"""
+"""The agent: wires up and supervises its components, and maintains the node description."""
 
 from __future__ import annotations
 
@@ -9,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
@@ -48,39 +44,81 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 DESCRIBE_INTERVAL = 20.0
-"""Seconds between looks at the Engine's description (Swarm's interval)."""
+"""Seconds between refreshes of the node description from the Engine (Swarm's interval)."""
 DESCRIBE_RETRY_INTERVAL = 0.5
-"""Seconds between attempts to read it for the first time."""
+"""Seconds between attempts until the first read succeeds."""
 RESTART_DELAY = 1.0
-"""Seconds before a part that failed begins anew."""
+"""Seconds before a failed component is restarted."""
 WIPE_TIMEOUT = 60.0
-"""Seconds that a leaving node waits for its containers to end by themselves."""
+"""Seconds that a leaving node waits for its containers to stop before it force-removes them."""
 
 OnCluster = Callable[[m.Welcome | m.ClusterUpdate], None]
 OnRemoved = Callable[[], Awaitable[None]]
 
 
 async def _supervise(component: Callable[[], Awaitable[None]]) -> None:
-    """Run a part of the agent until it returns. A defect in it is told, and it begins anew: a node whose
-    worker or session ended quietly would look alive and do nothing."""
+    """Run `component` until it returns, reporting any exception and restarting it.
+
+    A node whose worker or session died silently would appear healthy but do nothing.
+    """
     while True:
         try:
             return await component()
         except Exception as error:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "a part of the agent failed and begins anew", "exception": error}
+                {"message": "agent component failed and will be restarted", "exception": error}
             )
         await asyncio.sleep(RESTART_DELAY)
 
 
-@dataclass(frozen=True, slots=True)
-class _TaskNetwork:
-    """Implements `worker.TaskNetwork` over the agent's networking components."""
+class _NodeNetwork:
+    """Constructs and connects the agent's networking components. Implements `worker.TaskNetwork`."""
 
-    engine_networks: EngineNetworks
-    reconciler: NetworkReconciler
-    link_monitor: LinkMonitor
-    standalone: AttachmentManager
+    def __init__(  # noqa: PLR0913  keyword-only ports and callbacks
+        self,
+        *,
+        node_id: str,
+        address: str,
+        ports: NetworkPorts,
+        engine: Engine,
+        transport: RpcTransport,
+        disk: Disk,
+        entropy: Entropy,
+        state: LocalState,
+        trigger: Trigger,
+        call_leader: CallLeader,
+        on_applied: Callable[[int], None],
+    ) -> None:
+        self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
+        self.reconciler = reconciler = NetworkReconciler(
+            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, on_applied
+        )
+        self.peer_monitor = PeerMonitor(
+            ports.prober,
+            entropy,
+            reconciler.local_address,
+            lambda: reconciler.tables,
+            reconciler.set_lost_peers,
+        )
+        self.engine_networks = EngineNetworks(engine, reconciler.local_networks, trigger.wake)
+        self.attachments = AttachmentManager(
+            node_id, engine, state, self.engine_networks, reconciler, call_leader
+        )
+        self.diagnostics = NodeDiagnostics(
+            node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes
+        )
+        self._trigger = trigger
+
+    def begin_session(self, probe_key: bytes) -> None:
+        self.reconciler.begin_session(probe_key)
+        self.peer_monitor.set_key(probe_key)
+
+    def update_tables(self, message: m.NetworkUpdates) -> None:
+        self.reconciler.update_tables(message)
+        self.engine_networks.stale |= message.full or bool(message.removed)
+        self._trigger.wake()
+        self.peer_monitor.wake_up()
+        self.attachments.tables_changed()
 
     def local_networks(self) -> Mapping[str, LocalNetwork]:
         return self.reconciler.local_networks()
@@ -94,16 +132,20 @@ class _TaskNetwork:
     def containers_polled(self, started_at: float) -> None:
         self.link_monitor.containers_polled(started_at)
         self.reconciler.wake_up()
-        if self.reconciler.tables:  # without networks, the periodic poll of standalone containers is enough
-            self.standalone.wake_up()
+        if self.reconciler.tables:  # otherwise the periodic poll of standalone containers is enough
+            self.attachments.wake_up()
 
 
 class Agent:
-    """`managers` are (node id, HOST:PORT) to begin with; `address` says the node's own, "" if others see it
-    best, and `door` where it reaches its own manager. `on_cluster` hears of managers and of the node's role;
-    `on_removed` that the cluster forgot it."""
+    """Runs this node's tasks and networks as assigned by the leader.
 
-    def __init__(  # noqa: PLR0913  the node's ports, each by its name
+    `managers` is the initial list of (node ID, HOST:PORT). `address` returns the node's own address, or "" to
+    use the one that others observe. `local_manager` returns the address of the node's own manager.
+    `on_cluster` receives updates of the manager list and the node's role. `on_removed` is called when the
+    node has been removed from the cluster.
+    """
+
+    def __init__(  # noqa: PLR0913  keyword-only ports and callbacks
         self,
         *,
         node_id: str,
@@ -131,57 +173,38 @@ class Agent:
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
 
-        state = LocalState()
-        self._trigger = trigger = Trigger()
+        state, trigger = LocalState(), Trigger()
         self._session = Session(
-            node_id, transport, entropy, managers, address, lambda: self.description, self._on_message, state.statuses,
-            local_manager=local_manager, lost_peers=self._lost_peers,
+            node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
+            state.statuses, local_manager=local_manager, lost_peers=self._lost_peers,
         )  # fmt: skip
-        link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
-        self._reconciler = NetworkReconciler(
-            node_id, address(), network_ports, disk, state, link_monitor,
-            on_ready=trigger.wake, on_applied=self._session.report_applied,
+        self._network = _NodeNetwork(
+            node_id=node_id, address=address(), ports=network_ports, engine=engine, transport=transport,
+            disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
+            on_applied=self._session.report_applied,
         )  # fmt: skip
-        self._peer_monitor = PeerMonitor(
-            network_ports.prober,
-            entropy,
-            self._reconciler.local_address,
-            lambda: self._reconciler.tables,
-            self._reconciler.set_lost_peers,
-        )
-        self._engine_networks = EngineNetworks(engine, self._reconciler.local_networks, trigger.wake)
-        self.attachments = AttachmentManager(
-            node_id, engine, state, self._engine_networks, self._reconciler, call_leader
-        )
-        """The containers of this node's users in networks of the cluster."""
+        self._reconciler = self._network.reconciler
+        self.attachments = self._network.attachments
+        """The network attachments of this node's standalone containers."""
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
-            state=state, trigger=trigger, session=self._session,
-            network=_TaskNetwork(self._engine_networks, self._reconciler, link_monitor, self.attachments),
+            state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status,
         )  # fmt: skip
-        self._diagnostics = NodeDiagnostics(
-            node_id,
-            transport,
-            engine,
-            self._reconciler,
-            self._peer_monitor,
-            lambda: state.standalone_sandboxes,
-        )
         self._logs = LogSender(transport, engine, self._worker)
 
     @property
     def managers(self) -> list[tuple[str, str]]:
-        """The managers known at present."""
+        """The known managers as (node ID, address)."""
         return self._session.managers
 
     @property
     def unknown_node_error(self) -> str:
-        """What a leader said that does not know this node; "" while none does."""
+        """The error from a leader that does not know this node, or ""."""
         return self._session.unknown_node_error
 
     def reserve_port(self, port: int) -> None:
-        """The node's own manager is at this TCP port from now on: no published port is taken in its place."""
+        """Reserve a TCP port for this node's manager, so that the routing mesh never takes it over."""
         self._reconciler.reserved_ports |= {port}
         self._reconciler.changed()
 
@@ -194,38 +217,40 @@ class Agent:
 
     @property
     def connected(self) -> bool:
-        """Whether the session with the leader stands."""
+        """Whether the session with the leader is established."""
         return self._session.connected
 
     async def start(self, engine_info: Mapping[str, Any] | None = None) -> None:
-        """Adopt what runs, and take part. `engine`: what the Engine said of itself just now, so that nobody
-        waits until it is asked again. Raises OSError."""
-        # All that may fail comes before anything that runs, so that who is refused may try again.
+        """Adopt existing containers and start all components. Raises OSError.
+
+        `engine_info` is a fresh result of GET /info; passing it avoids waiting for another request.
+        """
+        # Do everything that can fail before starting any task, so that the caller can retry.
         saved = await self._disk.run_blocking(lambda: journal.load(self._disk))
         self._reconciler.restore(await self._disk.run_blocking(lambda: journal.load_networks(self._disk)))
         try:
             self._features = await self._detect_features(self._reconciler.ports)
-        except NetworkError as error:  # memory that is short for a moment, say
+        except NetworkError as error:  # for example, a transient memory shortage
             raise OSError(str(error)) from error
         if engine_info is not None:
             self.description = await self._with_network_info(describe_node(engine_info))
             self._described.set()
-        # Before all else: the Engine may ask for it as soon as it restarts a container.
+        # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
         await self._mounts.restore()
         self._worker.restore(saved)
         self._session.update_managers(saved.managers)
+        self._network.peer_monitor.set_key(self._reconciler.probe_key)
         self._tasks = [
             asyncio.create_task(_supervise(self._describe_loop), name="describe"),
             asyncio.create_task(_supervise(self._worker.run), name="worker"),
-            asyncio.create_task(_supervise(self._worker.readiness.run), name="listeners"),
+            asyncio.create_task(_supervise(self._worker.readiness.run), name="readiness"),
             asyncio.create_task(_supervise(self._run_session), name="session"),
-            asyncio.create_task(self._record_baseline(), name="learn"),
+            asyncio.create_task(self._record_baseline(), name="diagnostics-baseline"),
+            asyncio.create_task(_supervise(self._reconciler.run), name="network"),
+            asyncio.create_task(_supervise(self._network.peer_monitor.run), name="peer-monitor"),
+            asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
         ]
-        self._tasks.append(asyncio.create_task(_supervise(self._reconciler.run), name="fabric"))
-        self._peer_monitor.set_key(self._reconciler.probe_key)
-        self._tasks.append(asyncio.create_task(_supervise(self._peer_monitor.run), name="probing"))
-        self._tasks.append(asyncio.create_task(_supervise(self.attachments.run), name="attachments"))
 
     @staticmethod
     async def _detect_features(ports: NetworkPorts) -> frozenset[str]:
@@ -237,7 +262,7 @@ class Agent:
         return frozenset(features)
 
     async def stop(self) -> None:
-        """Stop taking part; containers stay as they are."""
+        """Stop all components, leaving containers running."""
         current = asyncio.current_task()
         tasks, self._tasks = [task for task in self._tasks if task is not current], []
         for task in tasks:
@@ -248,10 +273,10 @@ class Agent:
         await self._reconciler.ports.driver.stop()
         await self._reconciler.ports.dns.stop()
         await self._reconciler.ports.prober.stop()
-        await self._diagnostics.stop()
+        await self._network.diagnostics.stop()
 
     async def wipe(self) -> None:
-        """Stop and remove every container of the cluster on this node; the session ends first."""
+        """End the session, then remove all of the cluster's containers and networks from this node."""
         for task in self._tasks:
             if task.get_name() == "session" and task is not asyncio.current_task():
                 task.cancel()
@@ -266,7 +291,7 @@ class Agent:
         await self._reconciler.wipe()
         await remove_engine_networks(self._engine)
 
-    # ------------------------------------------------------------ parts
+    # ------------------------------------------------------------ components
 
     def _node_facts(self) -> NodeContext:
         description = self.description
@@ -279,14 +304,7 @@ class Agent:
         )
 
     def _lost_peers(self) -> tuple[str, ...]:
-        return self._peer_monitor.lost
-
-    def _on_networks(self, reconciler: NetworkReconciler, message: m.NetworkUpdates) -> None:
-        reconciler.update_tables(message)
-        self._engine_networks.stale |= message.full or bool(message.removed)
-        self._trigger.wake()
-        self._peer_monitor.wake_up()
-        self.attachments.tables_changed()
+        return self._network.peer_monitor.lost
 
     def _on_message(self, message: m.LeaderMessage) -> None:
         match message:
@@ -296,7 +314,7 @@ class Agent:
             case m.Payloads():
                 self._worker.update_payloads(message)
             case m.NetworkUpdates():
-                self._on_networks(self._reconciler, message)
+                self._network.update_tables(message)
             case m.Welcome() | m.ClusterUpdate():
                 if isinstance(message, m.Welcome):
                     self._on_welcome(message)
@@ -307,12 +325,11 @@ class Agent:
             case m.LogsUnsubscribe():
                 self._logs.unsubscribe(message.subscription)
             case m.DiagnoseRequest():
-                self._diagnostics.start(message)
+                self._network.diagnostics.start(message)
 
     def _on_welcome(self, message: m.Welcome) -> None:
-        self._worker.payloads.clear()  # each session sends those that are still needed
-        self._reconciler.begin_session(message.probe_key)
-        self._peer_monitor.set_key(message.probe_key)
+        self._worker.payloads.clear()  # each session resends those still needed
+        self._network.begin_session(message.probe_key)
 
     async def _describe_loop(self) -> None:
         if self._described.is_set():
@@ -323,11 +340,11 @@ class Agent:
                 updated = await self._with_network_info(describe_node(await self._engine.info()))
             except EngineError as error:
                 if str(error) != last_logged:
-                    logger.warning("the Engine does not say what it is: %s", error)
+                    logger.warning("cannot read Engine info: error=%s", error)
                 last_logged = str(error)
             else:
                 last_logged = ""
-                updated = replace(updated, problem=self.description.problem)  # which the worker knows better
+                updated = replace(updated, problem=self.description.problem)  # set by the worker
                 if updated != self.description:
                     self.description = updated
                     self._session.report_description()
@@ -335,17 +352,17 @@ class Agent:
             await asyncio.sleep(DESCRIBE_INTERVAL if self._described.is_set() else DESCRIBE_RETRY_INTERVAL)
 
     def _on_engine_status(self, error: str) -> None:
-        """The Engine went, or is back: until then the node is to get nothing new."""
+        """Report an Engine outage ("" when it ends), during which the node gets no new tasks."""
         if self._described.is_set() and self.description.problem != error:
             self.description = replace(self.description, problem=error)
             self._session.report_description()
 
     async def _with_network_info(self, description: NodeDescription) -> NodeDescription:
-        """What the kernel offers to networks, and how wide its link to the other nodes is."""
+        """Return `description` with the kernel's network features, the underlay MTU and the stall reason."""
         local = self._reconciler.local_address()
         mtu = 0
-        with suppress(NetworkError):  # it is asked again at the next description
-            if local:  # in a thread: the kernel lets nobody read links while it removes many
+        with suppress(NetworkError):  # retried at the next refresh
+            if local:  # in a thread: reading links blocks while the kernel is removing many
                 mtu = await asyncio.to_thread(self._reconciler.ports.overlay.underlay_mtu, local)
         return replace(
             description, mtu=mtu, features=tuple(sorted(self._features)), stalled=self._stall_reason
@@ -353,12 +370,12 @@ class Agent:
 
     async def _record_baseline(self) -> None:
         await self._described.wait()
-        await self._diagnostics.record_baseline()
+        await self._network.diagnostics.record_baseline()
 
     async def _run_session(self) -> None:
         await self._described.wait()
         try:
             await self._session.run()
         except NodeRemovedError as error:
-            logger.warning("this node is no longer a member of the cluster: %s", error)
+            logger.warning("node removed from the cluster: reason=%s", error)
             await self._on_removed()

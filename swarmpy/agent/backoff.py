@@ -1,6 +1,6 @@
-"""What fails, for days perhaps: it is told when its sentence changes, and tried again ever more seldom.
+"""Per-key exponential backoff, from 0.5 s to 60 s.
 
-What belongs here: when the next attempt may be. What does not: who makes it.
+A repeated failure is logged only when its message changes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from swarmpy.ports import Disk
 T = TypeVar("T")
 
 INITIAL_DELAY, MAX_DELAY = 0.5, 60.0
-"""Seconds: pauses between attempts double from the first to the longest."""
+"""Bounds in seconds of the delay, which doubles after each failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,16 +27,16 @@ class _Failure:
 
 
 class Backoff:
-    """Those of one part of the node, by what has them."""
+    """Tracks the failures of one component, by key."""
 
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
         self._failures: dict[str, _Failure] = {}
 
     def record_failure(self, key: str, message: str) -> float:
-        """It failed just now; how many seconds to leave it alone."""
+        """Record a failure for `key` and return the delay in seconds before the next attempt."""
         now = asyncio.get_running_loop().time()
-        # What nobody tried again since long is over, however it ended.
+        # Expire keys that have not been retried for a long time.
         self._failures = {
             one: failure for one, failure in self._failures.items() if now < failure.retry_at + 2 * MAX_DELAY
         }
@@ -48,25 +48,25 @@ class Backoff:
         return delay
 
     def is_backing_off(self, key: str) -> bool:
-        """Whether it failed so lately that it is left alone."""
+        """Return whether the delay after the last failure of `key` is still running."""
         return key in self._failures and asyncio.get_running_loop().time() < self._failures[key].retry_at
 
     def reset(self, key: str) -> None:
-        """It went well."""
+        """Clear the backoff for `key` after a successful attempt."""
         self._failures.pop(key, None)
 
     def reset_all(self) -> None:
-        """All may be tried at once."""
+        """Clear the backoff for all keys."""
         self._failures.clear()
 
     async def save(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
-        """Write down what is to be kept, unless the disk refused that lately; whether it is there now."""
+        """Persist `value` with `write` unless `label` is backing off. Return whether it was saved."""
         if self.is_backing_off(label):
             return False
         try:
             await disk.run_blocking(lambda: write(disk, value))
         except OSError as error:
-            self.record_failure(label, f"{label} cannot be saved: {error}")
+            self.record_failure(label, f"cannot save {label}: {error}")
             return False
         self.reset(label)
         return True

@@ -1,7 +1,7 @@
-"""What a cluster leaves on a node: containers that did not end in time; and everything, where the node's
-record is damaged, so that it cannot say any more which cluster it was.
+"""Removal of a cluster's containers and networks without a running agent.
 
-What belongs here: ending that without an agent. What does not: how a member leaves (agent.py).
+Used when containers do not stop in time on leave, and when the node record is damaged so that the cluster ID
+is unknown.
 """
 
 from __future__ import annotations
@@ -18,24 +18,28 @@ from swarmpy.ports import Engine, EngineError, NetworkPorts, ObservedContainer
 logger = logging.getLogger(__name__)
 
 STOP_GRACE_PERIOD = 10.0
-"""Seconds that a container has for its end (Docker's): what its service wanted is not known."""
+"""Grace period in seconds (Docker's default), used because the service's own is unknown."""
 
 FORCE_REMOVE_TIMEOUT = 10.0
-"""Seconds for which a leaving node waits for containers that are removed by force."""
+"""Seconds that a leaving node waits for the forced removal."""
 RETRY_INTERVAL = 5.0
-"""Seconds until an Engine that is away is asked again."""
+"""Seconds between removal attempts."""
 
 
 async def force_remove_containers(engine: Engine, cluster_id: str, node_id: str) -> None:
-    """Remove by force what the node still runs for a cluster that it leaves, and then its networks. Where the
-    Engine does not do that at once, it is asked again: by this daemon, if it lives that long."""
+    """Force-remove this node's containers for `cluster_id`, then the Engine networks.
+
+    After `FORCE_REMOVE_TIMEOUT`, retries continue in the background for as long as the daemon runs.
+    """
     cluster_filter = f"{CLUSTER_LABEL}={cluster_id}"
 
     async def try_remove(one: ObservedContainer) -> bool:
         try:
             await engine.remove(one.id)
         except EngineError as error:
-            logger.info("container %s of the cluster that was left is still there: %s", one.name, error)
+            logger.info(
+                "container removal after leaving the cluster failed: container=%s error=%s", one.name, error
+            )
             return False
         return True
 
@@ -49,25 +53,29 @@ async def force_remove_containers(engine: Engine, cluster_id: str, node_id: str)
                 await asyncio.sleep(RETRY_INTERVAL)
         await remove_engine_networks(engine)
 
-    removal = asyncio.create_task(remove_until_gone(), name="remains")
+    removal = asyncio.create_task(remove_until_gone(), name="force-remove")
     await asyncio.wait({removal}, timeout=FORCE_REMOVE_TIMEOUT)
     if not removal.done():
         logger.warning(
-            "containers of the cluster are still there, and the Engine is asked again to remove them; if the "
-            "daemon is restarted before, do so with: docker rm -f $(docker ps -aq --filter label=%s)", cluster_filter
-        )  # fmt: skip
+            "task containers remain after leaving the cluster; retrying in the background. If the "
+            "daemon restarts first, remove them with: docker rm -f $(docker ps -aq --filter label=%s)",
+            cluster_filter,
+        )
 
 
 async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
-    """Remove the containers of tasks, and their networks. What cannot be removed is said in the log. Docker
-    Swarm's have the label of tasks, too: the Engine may be in one by now."""
+    """Remove the task containers and networks of any swarmpy cluster, logging failures.
+
+    The cluster label is required as well as the task label, because the Engine may have joined a Docker
+    swarm.
+    """
 
     async def stop_and_remove(one: ObservedContainer) -> None:
         try:
             await engine.stop(one.id, STOP_GRACE_PERIOD)
             await engine.remove(one.id)
         except EngineError as error:
-            logger.warning("container %s of a cluster that was left stays: %s", one.name, error)
+            logger.warning("cannot remove leftover task container: container=%s error=%s", one.name, error)
 
     try:
         await asyncio.gather(
@@ -77,4 +85,4 @@ async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
         await clear_dataplane(network_ports)
         await remove_engine_networks(engine)
     except EngineError as error:
-        logger.warning("not all is gone of the cluster that was left: %s", error)
+        logger.warning("cleanup after leaving the cluster is incomplete: error=%s", error)

@@ -1,7 +1,4 @@
-"""What a node is, out of what its Engine says of itself.
-
-What belongs here: reading Docker's GET /info. What does not: when it is read, what the kernel adds.
-"""
+"""Conversion of Docker's GET /info response to a node description."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from swarmpy.plan.features import FEATURE_LEVEL
 
 
 def describe_node(info: Mapping[str, Any]) -> NodeDescription:
-    """A node's description out of Docker's GET /info."""
+    """Build a node description from Docker's GET /info response."""
     labels = dict(entry.partition("=")[::2] for entry in info.get("Labels") or ())
     plugins = [
         (kind, str(name))
@@ -47,7 +44,7 @@ def _with_resource(resources: dict[str, Resource], one: Mapping[str, Any]) -> di
     if named:
         kind = str(named["Kind"])
         names = resources[kind].names if kind in resources else ()
-        # A name that is given twice is still one thing.
+        # A repeated name counts as one resource.
         return {
             **resources,
             kind: Resource(kind, 0, tuple(dict.fromkeys((*names, str(named.get("Value", "")))))),

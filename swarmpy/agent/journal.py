@@ -1,8 +1,8 @@
-"""What an agent remembers between restarts: its tasks with their last statuses, the managers, its networks.
+"""The agent's on-disk journal: tasks with their last statuses, the managers and the network tables.
 
-Small files, replaced atomically. It is a memory, not a truth: where it is lost or damaged, containers are
-adopted by their labels and the next full set of assignments tells the rest.
-Registry credentials and the secrets of encrypted networks are never written to it.
+The files are small and replaced atomically. The journal is not authoritative: if it is lost or damaged,
+containers are adopted by label and the next full assignment supplies the rest. Registry credentials and the
+keys of encrypted networks are never written to it.
 """
 
 from __future__ import annotations
@@ -27,57 +27,64 @@ DIRECTORY = "agent"
 TASKS_FILE = "agent/tasks"
 NETWORKS_FILE = "agent/networks"
 _CHECKSUM_SIZE = 4
-"""Bytes of the checksum before the content."""
+"""Size in bytes of the CRC-32 that precedes the content."""
 
 
 class SavedTask(msgspec.Struct, frozen=True):
-    """A task and how far it was known to have come."""
+    """A task and its last known status."""
 
     assigned: AssignedTask
     status: TaskStatus
     stop_reason: str = msgspec.field(default="", name="doomed")
-    """Why its container is being stopped although it is wanted: one that ends well is not complete then."""
+    """Why the agent is stopping a container that should run. If set, exit code 0 is still a failure."""
 
 
 class SavedState(msgspec.Struct, frozen=True, kw_only=True):
-    """The file's content."""
+    """The content of the tasks file."""
 
     tasks: tuple[SavedTask, ...] = ()
     managers: tuple[ManagerPeer, ...] = ()
 
 
 class SavedNetworks(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of the networks' file: their last tables, so that names are answered and containers are
-    connected while no manager is there, and names also while the agent is not."""
+    """The content of the networks file.
+
+    The last tables keep DNS and container attachment working without a manager, and DNS working while the
+    agent is down.
+    """
 
     tables: dict[str, NetworkTable] = {}
     probe_key: bytes = b""
-    """So that a node that restarts while no manager is there still answers the others."""
+    """Lets a node that restarts without a reachable manager still answer peer probes."""
     upstreams: dict[str, tuple[str, ...]] = {}
-    """Name servers that guests asked for."""
+    """Upstream DNS servers of standalone containers, by ID."""
 
 
 def load_networks(disk: Disk) -> SavedNetworks:
-    """What was kept; nothing where there is no file or it is damaged: the leader sends it again."""
+    """Load the saved networks. A missing or damaged file reads as empty; the leader resends the tables."""
     try:
         return codec.decode(SavedNetworks, _verify_checksum(disk.read(NETWORKS_FILE)))
     except FileNotFoundError:
         return SavedNetworks()
     except (codec.CodecError, OSError) as error:
-        logger.warning("the agent's networks cannot be read (%s): the leader sends them again", error)
+        logger.warning(
+            "cannot read saved network tables, waiting for the leader to resend them: error=%s", error
+        )
         return SavedNetworks()
 
 
 def save_networks(disk: Disk, saved: SavedNetworks) -> None:
-    """Keep them, durably, but for the secrets of encrypted networks: the kernel has what it made of these
-    until the machine goes down, and after that a manager has to tell them again. Raises OSError."""
+    """Durably save the networks, without their encryption keys. Raises OSError.
+
+    The kernel keeps the derived keys until reboot; after that, a manager must resend them.
+    """
     tables = {key: replace(table, keys=(), sending=0) for key, table in saved.tables.items()}
     disk.mkdir(DIRECTORY)
     disk.replace(NETWORKS_FILE, _add_checksum(codec.encode(replace(saved, tables=tables))))
 
 
 def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPeer, ...]) -> SavedState:
-    """What is to be kept of these: not who leaves, and no credentials."""
+    """Return the state to persist, without unassigned tasks and registry credentials."""
     saved = tuple(
         SavedTask(replace(local.assigned, auth=""), local.status, local.stop_reason)
         for _, local in sorted(tasks.items())
@@ -87,18 +94,18 @@ def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPee
 
 
 def load(disk: Disk) -> SavedState:
-    """What was kept; nothing where there is no file or it is damaged."""
+    """Load the saved tasks and managers. A missing or damaged file reads as empty."""
     try:
         return codec.decode(SavedState, _verify_checksum(disk.read(TASKS_FILE)))
     except FileNotFoundError:
         return SavedState()
     except (codec.CodecError, OSError) as error:
-        logger.warning("the agent's memory cannot be read (%s): containers are adopted by label", error)
+        logger.warning("cannot read task journal, adopting containers by label: error=%s", error)
         return SavedState()
 
 
 def save(disk: Disk, saved: SavedState) -> None:
-    """Keep it, durably. Raises OSError."""
+    """Durably save the tasks and managers. Raises OSError."""
     disk.mkdir(DIRECTORY)
     disk.replace(TASKS_FILE, _add_checksum(codec.encode(saved)))
 
@@ -108,7 +115,7 @@ def _add_checksum(data: bytes) -> bytes:
 
 
 def _verify_checksum(data: bytes) -> bytes:
-    """What stands behind its own CRC-32. Raises CodecError: one bit may turn a state into another."""
+    """Verify and strip the CRC-32, since one flipped bit can change a task's state. Raises CodecError."""
     if _add_checksum(data[_CHECKSUM_SIZE:]) != data:
-        raise codec.CodecError("its checksum does not match")
+        raise codec.CodecError("checksum mismatch")
     return data[_CHECKSUM_SIZE:]

@@ -1,8 +1,4 @@
-"""Turns at something that a node does few of at a time.
-
-What belongs here: what may hold up the others, and for how long. What does not: how many there are
-(tasks/executor.py).
-"""
+"""A FIFO concurrency limiter that tolerates hung operations."""
 
 from __future__ import annotations
 
@@ -13,28 +9,33 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 MAX_HOLD_TIME = 30.0
-"""Seconds for which a turn surely holds up others. What hangs (a mount, say) must not do so for ever. But
-where the whole machine is slow, more at a time would only make it slower."""
+"""Seconds before a permit may be treated as hung.
+
+A hung operation (a mount, for example) must not block others indefinitely. But if the whole host is slow,
+more concurrency would only make it slower.
+"""
 
 
 class ConcurrencyLimiter:
-    """`many` at a time, in the order in which they were asked for. A turn that takes longer than the
-    patience counts no more once one that began after it has ended. Where nothing ends for that long, one more
-    goes on."""
+    """Grants up to `limit` permits at a time, in request order.
+
+    A permit held longer than `max_hold` seconds stops counting once a later one is released. If nothing moves
+    for `max_hold` seconds, one extra waiter is admitted.
+    """
 
     def __init__(self, limit: int, max_hold: float = MAX_HOLD_TIME) -> None:
         self._limit, self._max_hold = limit, max_hold
         self._active: dict[int, float] = {}
-        """When each turn that counts began, by its number."""
+        """Grant time of each permit that counts against the limit, by ticket."""
         self._tickets = itertools.count()
         self._waiters: deque[asyncio.Future[int]] = deque()
         self._last_progress = 0.0
-        """When one last began or ended."""
+        """When a permit was last granted or released."""
         self._stall_timer: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
     async def acquire(self) -> AsyncGenerator[None]:
-        """One turn: waits until there is room."""
+        """Wait for a permit and hold it for the duration of the block."""
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[int] = loop.create_future()
         self._waiters.append(waiter)
@@ -61,13 +62,13 @@ class ConcurrencyLimiter:
         now = asyncio.get_running_loop().time()
         while self._waiters and len(self._active) < limit:
             waiter = self._waiters.popleft()
-            if not waiter.done():  # whoever waited may have been cancelled
+            if not waiter.done():  # the waiter may have been cancelled
                 ticket = next(self._tickets)
                 self._active[ticket] = self._last_progress = now
                 waiter.set_result(ticket)
 
     def _check_stalled(self, last_progress: float) -> None:
-        """While anybody waits: let one more go on where nothing has moved since."""
+        """Admit one extra waiter if nothing moved since `last_progress`. Re-arm while any are waiting."""
         if self._last_progress == last_progress:
             self._admit(len(self._active) + 1)
         deadline, loop = self._last_progress + self._max_hold, asyncio.get_running_loop()

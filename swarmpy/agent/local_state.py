@@ -17,7 +17,7 @@ from swarmpy.plan.agent.tasks.model import LocalTask
 
 @dataclass(kw_only=True)
 class LocalState:
-    """Each field has one writer: `Worker` for tasks, `GuestKeeper` for standalone containers."""
+    """Each field has one writer: `Worker` for tasks, `AttachmentManager` for standalone containers."""
 
     tasks: dict[str, LocalTask] = field(default_factory=dict)
     """Tasks by ID. Updated in place, never replaced."""

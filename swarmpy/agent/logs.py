@@ -1,4 +1,4 @@
-"""Sending the output of this node's tasks to the manager that asked for it (`logs.publish`)."""
+"""Streaming of task logs to the subscribing manager over `logs.publish`."""
 
 from __future__ import annotations
 
@@ -26,41 +26,39 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 RETRY_INTERVAL = 1.0
-"""Seconds until the Engine is asked again for the output of a container that runs on though it has ended."""
+"""Seconds before reopening a log stream that ended while its container is still running."""
 TASK_WAIT_TIMEOUT = 10.0
-"""Seconds within which this node hears of a task that others know to be here."""
+"""Seconds to wait for the assignment of a task that has not reached this node yet."""
 MAX_SUBSCRIPTIONS = 400
-"""Subscriptions at once: each has a connection, and a manager takes 512 of one node."""
+"""Maximum concurrent subscriptions. Each uses a connection, and a manager accepts 512 per node."""
 MAX_CHUNK_BYTES = 1 << 19
-"""Bytes of output in one message."""
+"""Maximum bytes of log data per message."""
 
 
 class LogSender:
-    """One subscription at a time per task of asyncio; `worker` knows the tasks and their containers."""
+    """Serves log subscriptions, each in its own asyncio task."""
 
     def __init__(self, transport: RpcTransport, engine: Engine, worker: Worker) -> None:
         self._transport, self._engine, self._worker = transport, engine, worker
         self._subscriptions: dict[str, asyncio.Task[None]] = {}
 
     def subscribe(self, request: LogsSubscribe) -> None:
-        """Serve a subscription until it is done or ended."""
+        """Start serving a subscription, until it completes or is cancelled."""
         if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
-            logger.warning(
-                "%d readers follow logs of this node already: another one gets none", MAX_SUBSCRIPTIONS
-            )
+            logger.warning("log subscription dropped, too many are active: limit=%d", MAX_SUBSCRIPTIONS)
         elif request.subscription not in self._subscriptions:
             task = asyncio.create_task(self._serve(request), name="logs")
             self._subscriptions[request.subscription] = task
             task.add_done_callback(lambda _: self._subscriptions.pop(request.subscription, None))
 
     def unsubscribe(self, subscription: str) -> None:
-        """Nobody reads it any more."""
+        """Cancel a subscription."""
         task = self._subscriptions.get(subscription)
         if task is not None:
             task.cancel()
 
     async def stop(self) -> None:
-        """End all."""
+        """Cancel all subscriptions and wait for them to end."""
         tasks = list(self._subscriptions.values())
         for task in tasks:
             task.cancel()
@@ -72,16 +70,16 @@ class LogSender:
                 request.address, "logs.publish", {"subscription": request.subscription}
             )
         except (TransportError, RemoteError) as error:
-            logger.info("logs cannot be sent to %s: %s", request.address, error)
+            logger.info("cannot open log stream: manager=%s error=%s", request.address, error)
             return
         sending = asyncio.ensure_future(self._send_all(channel, request))
-        hangup = asyncio.ensure_future(channel.recv())  # readers say nothing: it ends when they hang up
+        hangup = asyncio.ensure_future(channel.recv())  # subscribers send nothing: this ends on disconnect
         try:
             await asyncio.wait({sending, hangup}, return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
                 sending.result()
         except (TransportError, RemoteError) as error:
-            logger.info("the reader of logs at %s went away: %s", request.address, error)
+            logger.info("log subscriber disconnected: manager=%s error=%s", request.address, error)
         finally:
             sending.cancel()
             hangup.cancel()
@@ -95,7 +93,7 @@ class LogSender:
             follow=request.follow,
             tail=request.tail,
             since=request.since,
-            timestamps=request.timestamps or request.follow,  # by them it is told where to go on
+            timestamps=request.timestamps or request.follow,  # needed to resume the stream
         )
         sending = [asyncio.ensure_future(self._send(channel, task, query)) for task in request.tasks]
         try:
@@ -110,19 +108,16 @@ class LogSender:
         container = await self._wait_for_container(task) if query.follow else self._worker.container_of(task)
         if container is None and not query.follow:
             try:
-                await self._engine.version()  # while it is away, nothing is known of any container
+                await self._engine.version()  # report an outage, during which no container is known
             except EngineError as error:
                 await self._send_error(channel, task, error)
         while container is not None:
             try:
                 async for frame in self._engine.logs(container.id, query):
-                    if query.follow and (
-                        at := parse_timestamp(frame.time)
-                    ):  # what the Engine itself says has none
+                    # The Engine's own messages have no timestamp.
+                    if query.follow and (at := parse_timestamp(frame.time)):
                         query = replace(query, tail=-1, since=at + 1)
-                    for start in range(
-                        0, len(frame.data), MAX_CHUNK_BYTES
-                    ):  # a terminal's line may have any length
+                    for start in range(0, len(frame.data), MAX_CHUNK_BYTES):  # a TTY line can have any length
                         data = frame.data[start : start + MAX_CHUNK_BYTES]
                         await channel.send(
                             {"task": task, "stream": frame.stream, "time": frame.time, "data": data}
@@ -135,18 +130,18 @@ class LogSender:
 
     @staticmethod
     async def _send_error(channel: Channel, task: str, error: EngineError) -> None:
-        problem = f"the output of task {task} cannot be read: {error}"
-        logger.info("%s", problem)
+        problem = f"cannot read the logs of task {task}: {error}"
+        logger.info("cannot read task logs: task=%s error=%s", task, error)
         await channel.send({"task": task, "problem": problem})
 
     async def _surviving_container(self, task: str) -> Container | None:
-        """The task's container where it outlived an Engine that was restarted, which ends all output."""
+        """Return the task's container if it is still running: an Engine restart ends all log streams."""
         await asyncio.sleep(RETRY_INTERVAL)
         container = await self._wait_for_container(task)
         return container if container is not None and container.state in ("running", "paused") else None
 
     async def _wait_for_container(self, task: str) -> Container | None:
-        """The task's container once it has run, which may be a while; None where there will be none."""
+        """Wait until the task's container has started and return it, or None if it never will."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + TASK_WAIT_TIMEOUT
         while True:

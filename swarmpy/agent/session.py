@@ -1,7 +1,7 @@
-"""The agent's end of its one session with the leader: finding the leader, beating, reporting, listening.
+"""The agent's session with the leader: leader discovery, heartbeats, status reports and incoming messages.
 
-Statuses are kept until the leader acknowledged them, latest per task; a fresh session begins with all of
-them, so nothing is lost with a leader. What does not belong here: what to do with assignments (tasks/worker.py).
+The latest status of each task is kept until the leader acknowledges it. A new session resends all statuses,
+so none is lost in a leader change.
 """
 
 from __future__ import annotations
@@ -21,37 +21,39 @@ from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, Transport
 logger = logging.getLogger(__name__)
 
 BATCH_DELAY = 0.05
-"""Seconds for which new statuses are gathered into one message."""
+"""Seconds for which new statuses are batched into one message."""
 TRANSIENT_STATES = frozenset({TaskState.ACCEPTED, TaskState.PREPARING, TaskState.STARTING})
-"""States that nobody waits for..."""
+"""Intermediate states that nothing waits for."""
 TRANSIENT_BATCH_DELAY = 1.0
-"""...so that they are gathered for longer: each message is a write of the managers' log."""
+"""Seconds for which transient states are batched. Each message costs a Raft log write."""
 MAX_BATCH_SIZE = 1000
-"""Statuses in one message."""
+"""Maximum statuses per message."""
 MAX_UNACKED_BATCHES = 4
-"""Messages with statuses that the leader has not acknowledged, at most: while its log is slow, statuses are
-gathered, and the leader goes on reading what else this node says."""
+"""Maximum unacknowledged status batches. While Raft is slow, statuses accumulate here and the leader keeps
+reading this node's other messages.
+"""
 MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.1, 2.0
-"""Seconds between attempts to find the leader; doubling, with jitter."""
+"""Bounds in seconds of the reconnect delay, which doubles and has jitter."""
 MAX_MISSED_HEARTBEATS = 3.0
-"""Beats without an answer after which the session is given up."""
+"""Heartbeat periods without a message from the leader before the session is abandoned."""
 DIAL_TIMEOUT = 2.0
-"""Seconds for opening a session."""
+"""Seconds allowed for opening a session."""
 ADDRESS_POLL_INTERVAL, ADDRESS_STABLE_POLLS = 0.5, 3
-"""Seconds between looks where this node is, and how many in a row must find it at the same new place: a cable
-that was out for a moment changes nothing."""
+"""Seconds between polls of the node's address, and the consecutive polls that must see the same new one. A
+brief link flap is ignored.
+"""
 
 REVOKED_CODE = "revoked"
 UNKNOWN_NODE_CODE = "NotFound"
 
 
 class NodeRemovedError(Exception):
-    """The cluster does not know this node any more."""
+    """The node has been removed from the cluster."""
 
 
 @asynccontextmanager
 async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
-    """When this half of the session ends, all of it does: one that beats and does not report would lie."""
+    """Close the channel when the block exits. A session must not send heartbeats once it stops reporting."""
     try:
         with suppress(TransportError):
             yield
@@ -60,9 +62,12 @@ async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
 
 
 class Session:
-    """See the file's charter. `on_message` hears what the leader says; `all_statuses` is asked when a
-    session begins. `door` returns the address at which this node reaches its own manager, or "" to use the
-    advertised one. `lost` returns the addresses of unreachable overlay peers, sent with each heartbeat."""
+    """Maintains the session with the leader, reconnecting as needed.
+
+    `on_message` receives the leader's messages. `all_statuses` is called when a session begins.
+    `local_manager` returns the address of this node's own manager, or "" to use the advertised one.
+    `lost_peers` returns the addresses of unreachable overlay peers, sent with each heartbeat.
+    """
 
     def __init__(  # noqa: PLR0913  ports and callbacks
         self,
@@ -84,28 +89,28 @@ class Session:
         self.managers = managers
         self.connected = False
         self.unknown_node_error = ""
-        """What a leader said that does not know this node; "" while none does."""
+        """The error from a leader that does not know this node, or ""."""
         self._dialed_address = self._last_leader_address = ""
-        """Where a leader was reached the last time: it may have told an address by which it is not."""
+        """Where a leader was last reached. Its advertised address may be unreachable."""
         self._advertised = ""
         self._pending: dict[str, TaskStatus] = {}
         self._unacked: dict[int, dict[str, TaskStatus]] = {}
         self._batch_number = 0
         self._backlogged = False
-        """Whether statuses wait for an acknowledgement of earlier ones."""
+        """Whether statuses are waiting for earlier batches to be acknowledged."""
         self._report_due = asyncio.Event()
         self._transient_timer: asyncio.TimerHandle | None = None
         self._seq = 0
         self._applied_seq = self._reported_seq = 0
         self._partial_tasks: tuple[m.AssignedTask, ...] = ()
-        """Tasks of assignments that go on."""
+        """The tasks received so far of an assignment that spans several messages."""
         self._last_received = 0.0
         self._heartbeat_period, self._welcomed = 1.0, asyncio.Event()
         self._period_changed = asyncio.Event()
         self._description_changed = False
 
     def report(self, task_id: str, status: TaskStatus) -> None:
-        """A new status; replaces an older one that is not acknowledged yet."""
+        """Queue a task status, replacing any unacknowledged older one."""
         self._pending[task_id] = status
         if status.state not in TRANSIENT_STATES:
             self._report_due.set()
@@ -117,8 +122,8 @@ class Session:
             )
 
     def report_applied(self, seq: int) -> None:
-        """The kernel is as all tables up to this sequence number of the present session say."""
-        if self.connected and seq > self._applied_seq:  # an earlier session's number says nothing in this one
+        """Report that this session's network tables up to `seq` are in effect in the kernel."""
+        if self.connected and seq > self._applied_seq:  # sequence numbers are per session
             self._applied_seq = seq
             self._report_due.set()
 
@@ -128,12 +133,12 @@ class Session:
             self.managers = [(manager.node_id, manager.address) for manager in managers]
 
     def report_description(self) -> None:
-        """The node's description changed."""
+        """Queue the current node description for the leader."""
         self._description_changed = True
         self._report_due.set()
 
     async def run(self) -> None:
-        """Hold a session until cancelled. Raises NodeRemovedError."""
+        """Maintain a session until cancelled. Raises NodeRemovedError."""
         delay = MIN_RECONNECT_DELAY
         while True:
             for address in self._candidates():
@@ -157,8 +162,7 @@ class Session:
         )
 
     async def _try_manager(self, address: str) -> bool:
-        """A session with the manager at the address, or with the leader that it points to; whether there
-        was one."""
+        """Run a session with `address`, following leader redirects. Return whether one was established."""
         tried: set[str] = set()
         while address and address not in tried:
             tried.add(address)
@@ -172,11 +176,11 @@ class Session:
                         rejected.message if rejected.code == UNKNOWN_NODE_CODE else "",
                     )
                     level = logging.DEBUG if previous == rejected.message else logging.INFO
-                    logger.log(level, "manager at %s refused the session: %s", address, rejected.message)
+                    logger.log(level, "session rejected: manager=%s error=%s", address, rejected.message)
                     return False
                 address = str(rejected.data.get("leader") or "")
             except TransportError as error:
-                logger.debug("no session with %s: %s", address, error)
+                logger.debug("cannot open session: manager=%s error=%s", address, error)
                 return False
         return False
 
@@ -204,7 +208,7 @@ class Session:
         except RemoteError:
             raise
         except (TransportError, ValueError) as error:
-            logger.info("the session with %s ended: %s", address, error)
+            logger.info("session ended: manager=%s error=%s", address, error)
             return self.connected
         finally:
             self.connected = False
@@ -214,7 +218,7 @@ class Session:
             await channel.close()
 
     def _handle(self, message: m.LeaderMessage) -> bool:
-        """Take in one message; False ends the session."""
+        """Handle one message. Return False to end the session."""
         match message:
             case m.Welcome():
                 self.connected, self.unknown_node_error, self._last_leader_address = (
@@ -232,7 +236,11 @@ class Session:
                 self.update_managers(message.managers)
             case m.Assignments() | m.NetworkUpdates():
                 if message.seq != self._seq + 1:
-                    logger.warning("message %d came after %d: reconnecting", message.seq, self._seq)
+                    logger.warning(
+                        "session message out of sequence, reconnecting: seq=%d previous=%d",
+                        message.seq,
+                        self._seq,
+                    )
                     return False
                 self._seq = message.seq
                 if isinstance(message, m.Assignments):
@@ -257,7 +265,7 @@ class Session:
             self._report_due.set()
 
     def _set_heartbeat_period(self, seconds: float) -> None:
-        """Another pace begins with a beat at once, by which the leader knows that it is kept."""
+        """Change the period and send a heartbeat at once, which confirms the change to the leader."""
         if seconds not in (0, self._heartbeat_period):
             self._heartbeat_period = seconds
             self._period_changed.set()
@@ -265,7 +273,7 @@ class Session:
     async def _heartbeat_loop(self, channel: Channel) -> None:
         loop = asyncio.get_running_loop()
         async with _close_on_exit(channel):
-            # The welcome says how often; the leader before may have wanted less.
+            # Wait for the period in the Welcome: the previous leader's may have been shorter.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._heartbeat_period):
                     await self._welcomed.wait()
@@ -278,7 +286,7 @@ class Session:
                     loop.time() - self._last_received > MAX_MISSED_HEARTBEATS * self._heartbeat_period
                     and not channel.has_partial_message
                 ):
-                    logger.info("the leader is silent: looking for another")
+                    logger.info("leader is unresponsive, reconnecting")
                     break
                 await channel.send(
                     m.to_body(
@@ -289,8 +297,10 @@ class Session:
                 )
 
     async def _watch_address(self, channel: Channel) -> None:
-        """End the session once this node is elsewhere. The connection may be dead with the old address, which
-        does not show, and a node that is silent for long is taken for lost."""
+        """End the session when the node's address changes.
+
+        The connection from the old address may be dead without any error, and the node would be marked down.
+        """
         previous, stable_polls = self._advertised, 0
         async with _close_on_exit(channel):
             while stable_polls < ADDRESS_STABLE_POLLS:
@@ -300,7 +310,7 @@ class Session:
                     0 if current in ("", self._advertised) else stable_polls + 1 if current == previous else 1
                 )
                 previous = current
-            logger.info("this node has another address: connecting anew to tell it")
+            logger.info("node address changed, reconnecting")
 
     async def _report_loop(self, channel: Channel) -> None:
         async with _close_on_exit(channel):
@@ -318,13 +328,13 @@ class Session:
                 await self._send_statuses(channel)
 
     async def _send_applied(self, channel: Channel) -> None:
-        """A task may wait for this answer before it stops: it is sent without gathering."""
+        """Send the applied sequence number without batching, because a task's stop may be waiting for it."""
         if self.connected and self._applied_seq > self._reported_seq:
             self._reported_seq = self._applied_seq
             await channel.send(m.to_body(m.Applied(seq=self._reported_seq)))
 
     async def _send_statuses(self, channel: Channel) -> None:
-        if self._transient_timer is not None:  # they go along
+        if self._transient_timer is not None:  # transient statuses go out with this batch
             self._transient_timer.cancel()
             self._transient_timer = None
         in_flight = {key: status for batch in self._unacked.values() for key, status in batch.items()}

@@ -1,7 +1,4 @@
-"""A node's whole agent on a simulated Engine, disk and wire, and managers that say what a test wants.
-
-What belongs here: putting the pieces together, and waiting in virtual time. What does not: any expectation.
-"""
+"""Test harness: a whole agent on a simulated Engine, disk and transport, with scripted managers."""
 
 from __future__ import annotations
 
@@ -49,7 +46,7 @@ def make_task(
 
 
 class SpyEngine(SimEngine):
-    """Calls `before(method)` as the agent asks for something, and counts what is under way."""
+    """Calls `before(method)` on each request from the agent, and counts the requests in flight."""
 
     def __init__(self, rig: AgentRig, process: Process) -> None:
         super().__init__(rig.dockerd, process)
@@ -94,7 +91,7 @@ class SpyEngine(SimEngine):
 
 
 class FakeManager:
-    """A manager. `want` is what the node should run; `statuses` what it reported; switches say how it errs."""
+    """A scripted manager. It holds the node's assignments and reported statuses; flags inject faults."""
 
     def __init__(self, rig: AgentRig, host: str, node_id: str) -> None:
         self.rig, self.node_id = rig, node_id
@@ -111,11 +108,11 @@ class FakeManager:
         self.seq = 0
         self.error: RemoteError | None = None
         self.unresponsive = False
-        """Takes sessions and says nothing."""
+        """Whether it accepts sessions but never responds."""
         self.acknowledging = True
         self.managers: tuple[m.ManagerPeer, ...] = ()
         self.tables: tuple[NetworkTable, ...] = ()
-        """Networks that a node is told of as it comes."""
+        """The networks sent to a node when it connects."""
         self.logs: list[Body] = []
         self.transport.on_channel("session", self._serve)
         self.transport.on_channel("logs.publish", self._serve_logs)
@@ -180,12 +177,12 @@ class FakeManager:
         await self.send(m.Assignments(seq=self.seq, full=full, tasks=tasks, removed=removed))
 
     async def assign(self, *tasks: m.AssignedTask) -> None:
-        """Tell of new or changed tasks, now or when the node comes."""
+        """Send new or changed tasks, now or when the node connects."""
         self.assignments.update({task.id: task for task in tasks})
         await self._send_if_connected(tasks=tasks)
 
     async def unassign(self, *keys: str) -> None:
-        """The tasks are none of the node's any more."""
+        """Remove tasks from the node's assignment."""
         for key in keys:
             del self.assignments[key]
         await self._send_if_connected(removed=keys)
@@ -198,7 +195,7 @@ class FakeManager:
                 self.channel = None
 
     def state(self, key: str) -> str:
-        """The task's state as it was reported, "" where it was not."""
+        """Return the task's reported state, or ""."""
         return self.statuses[key].state.api_name if key in self.statuses else ""
 
 
@@ -207,8 +204,10 @@ async def _no_leader(_method: str, _body: Body) -> Body:
 
 
 class AgentRig:
-    """See the file's charter. Lives of the agent come and go; everything else stays. `woven`: the Engine
-    asks for networks."""
+    """A node whose agent can be restarted while everything else persists.
+
+    With `with_libnetwork`, the Engine calls the network driver.
+    """
 
     def __init__(self, seed: str = "rig", *, with_libnetwork: bool = False) -> None:
         self.loop = SimLoop()
@@ -234,16 +233,16 @@ class AgentRig:
         self.max_in_flight: dict[str, int] = {}
         self.before_call: Callable[[str], Exception | None] = lambda name: None
         self.list_gate: asyncio.Event | None = None
-        """Until it is set, the Engine does not say what it runs; it does all else."""
+        """Container listings block until this is set; other requests are unaffected."""
         self.list_latency = 0.0
-        """Seconds that it takes to say what it runs."""
+        """Seconds that a container listing takes."""
         self.leader, self.second_manager = (
             FakeManager(self, HOSTS[0], "m1"),
             FakeManager(self, HOSTS[1], "m2"),
         )
         self.known_managers = [("m1", self.leader.address)]
         self.call_leader: CallLeader = _no_leader
-        """What answers for the leader where the node asks for places of users' own containers."""
+        """The handler for the node's attach and detach calls to the leader."""
         self.boot_count = 0
         self.mounts = SimMounts()
         self.removed: list[int] = []
@@ -263,7 +262,7 @@ class AgentRig:
         return result
 
     async def boot(self, engine: dict[str, Any] | None = None) -> None:
-        """A new life of the agent; `engine`: what the Engine said of itself just before."""
+        """Start a new agent process. `engine` is a prefetched result of GET /info."""
         self.boot_count += 1
         self.process = Process("agent", self.boot_count)
         self.transport = SimTransport(self.net, "10.0.0.9", self.process, Peer("n1", "worker", CLUSTER, "n1"))
@@ -283,7 +282,7 @@ class AgentRig:
         await self.loop.spawn(self.process, self.agent.start(engine))
 
     def crash(self) -> None:
-        """kill -9 of the agent."""
+        """Kill the agent, as with SIGKILL."""
         self.loop.kill(self.process)
         self.kernel.on_process_exit()
         self.transport.shut_down("killed")
@@ -302,13 +301,13 @@ class AgentRig:
         return self.leader.statuses[key]
 
     def containers_of(self, key: str) -> list[Container]:
-        """The containers of a task."""
+        """Return the containers of a task."""
         return [
             container for container in self.dockerd.all_containers if container.labels.get(TASK_LABEL) == key
         ]
 
     def running(self) -> set[str]:
-        """Tasks with a running container."""
+        """Return the IDs of the tasks with a running container."""
         return {
             container.labels[TASK_LABEL]
             for container in self.dockerd.all_containers
@@ -318,7 +317,7 @@ class AgentRig:
     def add_container(
         self, key: str, *, name: str = "", cluster: str = CLUSTER, start: bool = True, **labels: str
     ) -> str:
-        """A container that somebody made."""
+        """Create a container without going through the agent."""
         self.dockerd.images.add("web:1")
         swarm_labels = {CLUSTER_LABEL: cluster, TASK_LABEL: key} if cluster else {}
         container_id = self.dockerd.create(

@@ -1,4 +1,4 @@
-"""What an Engine makes or ends unheard, and what a cluster leaves on it."""
+"""Hung creates, exits during Engine outages, and cleanup after leaving a cluster."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.agent.rig import AgentRig, make_task
 
 
 @pytest.mark.parametrize("how", ["shutdown", "dropped"])
-def test_a_container_whose_making_hangs_keeps_no_task(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A volume's server is gone: the Engine waits for it for ever, and the service could not be removed."""
+def test_hung_create_does_not_block_task_removal(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The Engine waits indefinitely for a volume server that is down. The service must still be removable."""
     rig = AgentRig()
 
     async def hangs(self: SimEngine, name: str, config: Mapping[str, Any]) -> str:
@@ -36,15 +36,15 @@ def test_a_container_whose_making_hangs_keeps_no_task(how: str, monkeypatch: pyt
             await rig.wait_for_state("t1", "shutdown", 60)
         await rig.leader.unassign("t1")
         await rig.wait_until(lambda: "t1" not in rig.agent._worker.tasks, 60)
-        rig.add_container("t1", start=False)  # the server is back, and the Engine ends what it began
+        rig.add_container("t1", start=False)  # the server is back, and the create completes
         await rig.wait_until(lambda: not rig.dockerd.all_containers, 60)
         assert rig.engine_calls.count("create") == 1
 
     rig.run(scenario)
 
 
-def test_work_that_was_done_while_the_engine_was_upgraded_is_not_done_again() -> None:
-    """Its end was called a shutdown, after which a task with the policy on-failure is replaced."""
+def test_task_completed_during_engine_upgrade_is_not_rerun() -> None:
+    """Reporting SHUTDOWN would replace a task whose restart policy is on-failure."""
     rig = AgentRig()
     policy = {"ContainerSpec": {"Image": "web:1"}, "RestartPolicy": {"Condition": "on-failure"}}
 
@@ -62,13 +62,13 @@ def test_work_that_was_done_while_the_engine_was_upgraded_is_not_done_again() ->
         assert "shutdown" not in rig.leader.history["t1"]
         rig.dockerd.crash()
         rig.dockerd.exit_container(rig.containers_of("t2")[0], 0, quiet=True)
-        await rig.wait_for_state("t2", "shutdown", 300)  # nobody knows how long that Engine stays away
+        await rig.wait_for_state("t2", "shutdown", 300)  # the length of the outage is unknown
 
     rig.run(scenario)
 
 
-def test_what_docker_swarm_runs_is_no_remains_of_ours() -> None:
-    """A node that was removed from our cluster went back to Docker Swarm, and only then left."""
+def test_cleanup_ignores_docker_swarm_containers() -> None:
+    """The node was removed from the cluster, rejoined a Docker swarm, and only then ran `leave`."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -83,8 +83,8 @@ def test_what_docker_swarm_runs_is_no_remains_of_ours() -> None:
 
 
 @pytest.mark.parametrize("how", ["leaves", "is swept"])
-def test_one_network_that_is_in_use_keeps_no_other_on_a_node_that_leaves(how: str) -> None:
-    """They stayed at the Engine, in the way of the next cluster's networks of the same names."""
+def test_network_in_use_does_not_block_cleanup_of_others(how: str) -> None:
+    """Leftover Engine networks would conflict with the next cluster's networks of the same names."""
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
@@ -106,7 +106,7 @@ def test_one_network_that_is_in_use_keeps_no_other_on_a_node_that_leaves(how: st
     rig.run(scenario)
 
 
-def test_one_container_that_cannot_be_removed_keeps_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unremovable_container_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     rig, remove = AgentRig(), SimEngine.remove
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Few at a time, and none of them holds up the others for long."""
+"""Concurrency limits, and their behavior when operations hang."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def in_virtual_time(scene: Coroutine[Any, Any, None]) -> None:
         loop.close()
 
 
-def test_what_hangs_makes_room() -> None:
-    """Two volumes that are not mounted keep no other container of the node from starting."""
+def test_hung_permits_stop_counting() -> None:
+    """Two hung volume mounts must not keep other containers from starting."""
 
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(2), dict[int, float]()
         hanging = [asyncio.create_task(take(turns, started, number, 1e9)) for number in range(2)]
         await asyncio.gather(*(take(turns, started, number, 1) for number in range(2, 8)))
-        # One goes on; that it ends shows that it is not the machine that is slow.
+        # One extra is admitted. Its completion shows that the host is not just slow.
         expected = [0, 0, MAX_HOLD_TIME, *(MAX_HOLD_TIME + 1 + number // 2 for number in range(5))]
         assert [started[number] for number in range(8)] == pytest.approx(expected)
         for task in hanging:
@@ -50,9 +50,10 @@ def test_what_hangs_makes_room() -> None:
     in_virtual_time(scene())
 
 
-def test_looking_whether_anything_moves_takes_no_time() -> None:
-    """The sum of two times was compared with their difference, which is not always as much, and in a loop that does
-    nothing else time stands still."""
+def test_stall_check_does_not_spin() -> None:
+    """Floating-point rounding must not re-arm the timer at the same instant, which would freeze virtual
+    time.
+    """
 
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(1), dict[int, float]()
@@ -67,8 +68,8 @@ def test_looking_whether_anything_moves_takes_no_time() -> None:
     in_virtual_time(scene())
 
 
-def test_a_slow_machine_is_not_made_slower() -> None:
-    """Where every start took more than half a minute, each made room for another, and soon sixty were under way."""
+def test_slow_host_gets_no_extra_concurrency() -> None:
+    """If every start takes over 30 s, admitting another for each would soon put sixty in flight."""
 
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(2), dict[int, float]()
@@ -80,8 +81,8 @@ def test_a_slow_machine_is_not_made_slower() -> None:
     in_virtual_time(scene())
 
 
-def test_what_is_made_starts_before_more_is_made() -> None:
-    """40 containers were made first, and the first of them was long in starting, since all had to share a processor."""
+def test_starts_take_priority_over_creates() -> None:
+    """Creating 40 containers first would delay the first start, because they compete for CPU."""
 
     class Slow:
         def __init__(self) -> None:
@@ -109,8 +110,8 @@ def test_what_is_made_starts_before_more_is_made() -> None:
     in_virtual_time(scene())
 
 
-def test_what_hangs_while_it_is_made_holds_up_no_start() -> None:
-    """A volume whose server is gone: a task that waits for its turn to take over was down for half a minute."""
+def test_hung_create_does_not_block_starts() -> None:
+    """A volume whose server is down must not delay a prepared replacement task by 30 s."""
 
     class Hanging:
         async def create(self, name: str, _config: object) -> str:
@@ -135,8 +136,8 @@ def test_what_hangs_while_it_is_made_holds_up_no_start() -> None:
     in_virtual_time(scene())
 
 
-def test_starts_that_hang_keep_nothing_from_being_made() -> None:
-    """A volume that is mounted when its container starts: whoever gives up asks again, and there is always one."""
+def test_hung_starts_do_not_block_creates() -> None:
+    """Volumes are mounted at start, and abandoned starts are retried, so one is always hanging."""
 
     class Hanging:
         async def create(self, name: str, _config: object) -> str:
@@ -163,7 +164,7 @@ def test_starts_that_hang_keep_nothing_from_being_made() -> None:
     in_virtual_time(scene())
 
 
-def test_who_gives_up_waiting_takes_no_turn_along() -> None:
+def test_cancelled_waiter_leaks_no_permit() -> None:
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(1), dict[int, float]()
         first = asyncio.create_task(take(turns, started, 0, 2))
@@ -177,8 +178,8 @@ def test_who_gives_up_waiting_takes_no_turn_along() -> None:
     in_virtual_time(scene())
 
 
-def test_images_that_take_long_keep_no_other_from_being_pulled() -> None:
-    """Three of many gigabytes, or of a registry that does not answer."""
+def test_slow_pulls_do_not_block_others() -> None:
+    """For example, three multi-gigabyte images or an unresponsive registry."""
 
     class Registry:
         async def pull(self, image: str, _auth: str) -> None:

@@ -1,4 +1,4 @@
-"""The agent's end of its session: finding the leader, being sure that what it says arrives, leaving."""
+"""The agent's session: leader discovery, status delivery, leaving and logs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def settled(rig: AgentRig) -> None:
 # ------------------------------------------------------------ finding the leader
 
 
-def test_a_follower_points_to_the_leader() -> None:
+def test_follower_redirects_to_leader() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -40,7 +40,7 @@ def test_a_follower_points_to_the_leader() -> None:
     rig.run(scenario)
 
 
-def test_two_managers_that_point_at_each_other_are_asked_with_pauses() -> None:
+def test_redirect_loop_backs_off() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -63,7 +63,7 @@ def test_two_managers_that_point_at_each_other_are_asked_with_pauses() -> None:
     rig.run(scenario)
 
 
-def test_a_silent_leader_is_left_for_another() -> None:
+def test_unresponsive_leader_is_abandoned() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -80,8 +80,8 @@ def test_a_silent_leader_is_left_for_another() -> None:
     rig.run(scenario)
 
 
-def test_managers_outlive_a_restart_of_the_agent() -> None:
-    """The manager that it joined through is gone; the others were learned, and remembered."""
+def test_manager_list_survives_restart() -> None:
+    """The manager that the node joined through is gone; the others come from the journal."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -97,7 +97,7 @@ def test_managers_outlive_a_restart_of_the_agent() -> None:
     rig.run(scenario)
 
 
-def test_an_empty_list_of_managers_forgets_none() -> None:
+def test_empty_manager_list_is_ignored() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -111,7 +111,7 @@ def test_an_empty_list_of_managers_forgets_none() -> None:
     rig.run(scenario)
 
 
-def test_a_cluster_message_brings_new_managers() -> None:
+def test_cluster_update_adds_managers() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -129,7 +129,7 @@ def test_a_cluster_message_brings_new_managers() -> None:
 # ------------------------------------------------------------ assignments
 
 
-def test_a_gap_in_the_numbers_means_a_fresh_session() -> None:
+def test_sequence_gap_restarts_session() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -144,7 +144,7 @@ def test_a_gap_in_the_numbers_means_a_fresh_session() -> None:
     rig.run(scenario)
 
 
-def test_an_assignment_that_comes_twice_means_a_fresh_session() -> None:
+def test_duplicate_assignment_restarts_session() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -157,9 +157,10 @@ def test_an_assignment_that_comes_twice_means_a_fresh_session() -> None:
     rig.run(scenario)
 
 
-def test_assignments_in_parts_are_one() -> None:
-    """Else a node that comes back would end what the first part does not name. A part of an earlier session is
-    not added to what the next one says."""
+def test_split_assignment_is_applied_atomically() -> None:
+    """Otherwise a returning node would stop the tasks missing from the first part. Parts from an earlier
+    session are discarded.
+    """
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -185,7 +186,7 @@ def test_assignments_in_parts_are_one() -> None:
     rig.run(scenario)
 
 
-def test_a_message_that_is_none_ends_the_session_and_not_the_agent() -> None:
+def test_malformed_message_ends_only_session() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -202,8 +203,8 @@ def test_a_message_that_is_none_ends_the_session_and_not_the_agent() -> None:
 # ------------------------------------------------------------ statuses
 
 
-def test_states_that_nobody_waits_for_are_told_together() -> None:
-    """Each message is a write of the managers' log; RUNNING is told at once."""
+def test_transient_states_are_batched() -> None:
+    """Each message costs a Raft log write. RUNNING is reported at once."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -219,7 +220,7 @@ def test_states_that_nobody_waits_for_are_told_together() -> None:
     rig.run(scenario)
 
 
-def test_statuses_are_sent_until_they_are_acknowledged() -> None:
+def test_statuses_are_resent_until_acknowledged() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -238,7 +239,7 @@ def test_statuses_are_sent_until_they_are_acknowledged() -> None:
     rig.run(scenario)
 
 
-def test_a_status_survives_the_crash_of_the_agent_before_its_acknowledgement() -> None:
+def test_unacknowledged_status_survives_crash() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -257,7 +258,7 @@ def test_a_status_survives_the_crash_of_the_agent_before_its_acknowledgement() -
 
 
 @pytest.mark.parametrize("number", [0, -1, 10_000])
-def test_acknowledgements_of_nothing_are_harmless(number: int) -> None:
+def test_unknown_ack_is_ignored(number: int) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -275,7 +276,7 @@ def test_acknowledgements_of_nothing_are_harmless(number: int) -> None:
     rig.run(scenario)
 
 
-def test_statuses_are_gathered_while_the_leader_is_slow() -> None:
+def test_statuses_accumulate_while_leader_is_slow() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -296,13 +297,13 @@ def test_statuses_are_gathered_while_the_leader_is_slow() -> None:
     rig.run(scenario)
 
 
-def test_what_the_kernel_followed_counts_for_the_session_in_which_it_was_told() -> None:
-    """Between two sessions the agent's network goes on saying how far it is, by the numbers of the earlier one."""
+def test_applied_seq_is_scoped_to_session() -> None:
+    """Between sessions, the reconciler keeps reporting the previous session's sequence numbers."""
     rig = AgentRig()
 
     async def scenario() -> None:
         await settled(rig)
-        rig.leader.unresponsive = True  # it takes the next session, and has not welcomed the node yet
+        rig.leader.unresponsive = True  # it accepts the next session but sends no Welcome
         rig.net.reset(HOSTS[0], "10.0.0.9")
         await rig.wait_until(lambda: len(rig.leader.hellos) == 2)
         session = rig.agent._session
@@ -312,7 +313,7 @@ def test_what_the_kernel_followed_counts_for_the_session_in_which_it_was_told() 
     rig.run(scenario)
 
 
-def test_statuses_of_many_tasks_go_together() -> None:
+def test_statuses_of_many_tasks_are_batched() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -327,7 +328,7 @@ def test_statuses_of_many_tasks_go_together() -> None:
     rig.run(scenario)
 
 
-def test_a_slow_network_orders_and_loses_nothing() -> None:
+def test_slow_network_preserves_order_and_loses_nothing() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -343,7 +344,7 @@ def test_a_slow_network_orders_and_loses_nothing() -> None:
 
 
 class Picky:
-    """A channel that refuses to carry statuses, as a real one does whose message would be too large."""
+    """A channel that rejects status batches, as a real one does when a message is too large."""
 
     peer = Peer("m1", "manager", "c", "1")
 
@@ -368,7 +369,7 @@ class Picky:
         self.inbox.put_nowait(None)
 
 
-def test_a_session_that_cannot_report_does_not_go_on_beating() -> None:
+def test_heartbeats_stop_when_reporting_fails() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -380,7 +381,7 @@ def test_a_session_that_cannot_report_does_not_go_on_beating() -> None:
                 return opened[-1]
 
         session = Session(
-            "n1", OneWire(), SimEntropy("s"), [("m1", "10.0.0.1:2377")], str, NodeDescription,  # type: ignore[arg-type]  # what the session uses of it
+            "n1", OneWire(), SimEntropy("s"), [("m1", "10.0.0.1:2377")], str, NodeDescription,  # type: ignore[arg-type]  # partial fake
             lambda message: None, lambda: [("t1", TaskStatus(state=TaskState.RUNNING))],
         )  # fmt: skip
         running = asyncio.create_task(session.run())
@@ -396,7 +397,7 @@ def test_a_session_that_cannot_report_does_not_go_on_beating() -> None:
 
 
 @pytest.mark.parametrize("how", ["goodbye", "revoked"])
-def test_a_removed_node_is_told_once(how: str) -> None:
+def test_removal_is_signalled_once(how: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -416,8 +417,8 @@ def test_a_removed_node_is_told_once(how: str) -> None:
     rig.run(scenario)
 
 
-def test_a_leader_that_does_not_know_this_node_ends_nothing() -> None:
-    """It may be of a cluster that was begun anew without it."""
+def test_unknown_node_error_stops_nothing() -> None:
+    """The leader may belong to a cluster that was re-created without this node."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -433,7 +434,7 @@ def test_a_leader_that_does_not_know_this_node_ends_nothing() -> None:
     rig.run(scenario)
 
 
-def test_a_plain_goodbye_means_come_back() -> None:
+def test_plain_goodbye_reconnects() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -445,7 +446,7 @@ def test_a_plain_goodbye_means_come_back() -> None:
     rig.run(scenario)
 
 
-def test_other_refusals_are_not_a_removal() -> None:
+def test_other_errors_are_not_removal() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -461,7 +462,7 @@ def test_other_refusals_are_not_a_removal() -> None:
     rig.run(scenario)
 
 
-def test_a_new_description_is_told() -> None:
+def test_changed_description_is_reported() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -473,12 +474,12 @@ def test_a_new_description_is_told() -> None:
         rig.dockerd.memory = 1 << 30
         await asyncio.sleep(45)
         (body,) = heard
-        assert m.decode_agent_message(body).description.memory_bytes == 1 << 30  # type: ignore[union-attr,arg-type]  # a Describe
+        assert m.decode_agent_message(body).description.memory_bytes == 1 << 30  # type: ignore[union-attr,arg-type]  # a DescriptionUpdate
 
     rig.run(scenario)
 
 
-def test_an_engine_that_was_asked_just_now_is_not_waited_for() -> None:
+def test_prefetched_engine_info_skips_request() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -492,7 +493,7 @@ def test_an_engine_that_was_asked_just_now_is_not_waited_for() -> None:
 
 
 def troubles(rig: AgentRig) -> list[str]:
-    """What the node says of its Engine from now on, each time that it describes itself."""
+    """Return a list that records the Engine problem of each later description."""
     heard: list[str] = []
     rig.net.on_message = lambda source, target, body: (
         heard.append(body["description"]["trouble"]) if body.get("type") == "describe" else None
@@ -501,7 +502,7 @@ def troubles(rig: AgentRig) -> list[str]:
 
 
 @pytest.mark.parametrize("trouble", ["dies", "hangs"])
-def test_a_node_whose_engine_went_says_so_until_it_is_back(trouble: str) -> None:
+def test_engine_outage_is_reported_until_recovery(trouble: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -509,7 +510,7 @@ def test_a_node_whose_engine_went_says_so_until_it_is_back(trouble: str) -> None
         heard = troubles(rig)
         rig.dockerd.crash() if trouble == "dies" else rig.dockerd.hang()
         await rig.wait_until(lambda: len(heard) == 1, 30)
-        assert ("does not answer" if trouble == "dies" else "has not answered for 15 seconds") in heard[0]
+        assert ("is not responding" if trouble == "dies" else "has not responded for 15 seconds") in heard[0]
         rig.dockerd.restart() if trouble == "dies" else rig.dockerd.unhang()
         await rig.wait_until(lambda: len(heard) == 2, 20)
         assert heard[1] == ""
@@ -517,8 +518,8 @@ def test_a_node_whose_engine_went_says_so_until_it_is_back(trouble: str) -> None
     rig.run(scenario)
 
 
-def test_an_engine_that_tells_what_it_is_but_not_what_it_runs_is_in_trouble_all_the_same() -> None:
-    """One container that is stuck in it is enough for that."""
+def test_hung_listing_is_reported_as_engine_problem() -> None:
+    """One stuck container is enough to block listings while GET /info still works."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -526,7 +527,7 @@ def test_an_engine_that_tells_what_it_is_but_not_what_it_runs_is_in_trouble_all_
         heard = troubles(rig)
         rig.list_gate = asyncio.Event()
         await rig.wait_until(lambda: len(heard) == 1, 30)
-        rig.dockerd.memory += 1 << 20  # news that are to be told, of another kind
+        rig.dockerd.memory += 1 << 20  # an unrelated description change
         await rig.wait_until(lambda: len(heard) == 2, 60)
         assert heard[1] == heard[0] != ""
         rig.list_gate.set()
@@ -556,8 +557,8 @@ def test_logs_are_sent_and_ended() -> None:
     rig.run(scenario)
 
 
-def test_logs_of_a_node_whose_engine_is_away_say_so() -> None:
-    """They were empty, as if the container had printed nothing."""
+def test_logs_report_engine_outage() -> None:
+    """An empty result would look as if the container had printed nothing."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -567,13 +568,13 @@ def test_logs_of_a_node_whose_engine_is_away_say_so() -> None:
         await rig.leader.send(wanted(rig, "s1", "t1"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs)
         assert [str(log["problem"]) for log in rig.leader.logs if "problem" in log] == [
-            "the output of task t1 cannot be read: the container engine of w1 does not answer"
+            "cannot read the logs of task t1: the container engine on w1 is not responding"
         ]
 
     rig.run(scenario)
 
 
-def test_followed_logs_end_with_the_container_and_with_the_reader() -> None:
+def test_followed_logs_end_on_exit_or_disconnect() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -593,8 +594,8 @@ def test_followed_logs_end_with_the_container_and_with_the_reader() -> None:
     rig.run(scenario)
 
 
-def test_output_without_a_time_does_not_begin_the_log_anew(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the Engine says of a terminal's damaged log has none: all of it was sent again every second."""
+def test_frame_without_timestamp_does_not_restart_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The Engine's error for a damaged TTY log has no timestamp. It must not cause a resend every second."""
     rig = AgentRig()
     asked: list[int] = []
 
@@ -616,7 +617,7 @@ def test_output_without_a_time_does_not_begin_the_log_anew(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("trouble", ["engine", "reader", "address"])
-def test_logs_that_break_leave_nothing(trouble: str) -> None:
+def test_broken_log_stream_leaks_nothing(trouble: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -629,7 +630,7 @@ def test_logs_that_break_leave_nothing(trouble: str) -> None:
         else:
             await rig.leader.send(wanted(rig, "s1", "t1", follow=True))
             await rig.wait_until(lambda: len(rig.leader.logs) == 2, 5)
-        if trouble == "engine":  # nothing is told twice once it is back
+        if trouble == "engine":  # nothing is sent twice after recovery
             rig.dockerd.crash()
             await asyncio.sleep(2)
             rig.dockerd.restart()

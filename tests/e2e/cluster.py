@@ -1,4 +1,4 @@
-"""What end-to-end tests say to a real cluster: commands through its sockets, and conditions with a deadline."""
+"""Helpers for end-to-end tests: commands against a real cluster, and waits with deadlines."""
 
 from __future__ import annotations
 
@@ -19,33 +19,33 @@ CommandResult = subprocess.CompletedProcess[str]
 
 
 class Cluster:
-    """A lab with a cluster, as its users see it."""
+    """A lab cluster, accessed as a user would."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self.managers = [node.name for node in lab.members if node.role == "manager"]
         self.workers = [node.name for node in lab.members if node.role == "worker"]
         self.destructive = True
-        """Whether the user of this cluster may kill its nodes."""
+        """Whether the current test may kill nodes."""
 
     # -------------------------------------------------- commands
 
     def swarmpy(self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45) -> CommandResult:
-        """The swarmpy command line against a node's daemon."""
+        """Run the swarmpy CLI against a node's daemon."""
         host = {"SWARMPY_HOST": self.socket(node, "SWARMPY_HOST")}
         return _run([sys.executable, "-m", "swarmpy", *args], host, check, seconds)
 
     def docker(self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45) -> CommandResult:
-        """The installed docker command line against a node's swarmpy daemon."""
+        """Run the docker CLI against a node's swarmpy daemon."""
         host = {"DOCKER_HOST": self.socket(node, "SWARMPY_HOST")}
         return _run(["docker", *args], host, check, seconds)
 
     def engine(self, *args: str, node: str, check: bool = True) -> CommandResult:
-        """The installed docker command line against a node's Docker Engine, past swarmpy."""
+        """Run the docker CLI directly against a node's Engine."""
         return _run(["docker", *args], {"DOCKER_HOST": self.socket(node, "ENGINE_HOST")}, check, 45)
 
     def exec_on(self, node: str, *args: str, check: bool = True) -> CommandResult:
-        """A program on a node, past swarmpy."""
+        """Run a program on a node."""
         command = [
             sys.executable,
             "-m",
@@ -76,8 +76,9 @@ class Cluster:
         self.swarmpy("service", "create", *flags, image, *command)
 
     def run_node_command(self, *args: str) -> None:
-        """A `node` command for a node whose state may change just now. Like Docker's, the command line writes
-        at the version that it read, and does not try again."""
+        """Run a `node` command, retrying on version conflicts. Like Docker's, the CLI itself does not
+        retry.
+        """
 
         def succeeded() -> bool:
             result = self.swarmpy("node", *args, check=False)
@@ -88,21 +89,21 @@ class Cluster:
 
     @contextmanager
     def long_heartbeat_period(self) -> Iterator[None]:
-        """In the block a node may be silent for most of a minute before it is down."""
+        """Within the block, a node can be unresponsive for most of a minute before it is marked down."""
         self.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
         try:
             yield
         finally:
-            self.start_all()  # what broke off may have left no manager to tell
+            self.start_all()  # a failure may have left no manager running
             args = ["swarm", "update", "--dispatcher-heartbeat", "5s"]
             wait_until(
                 lambda: self.swarmpy(*args, check=False).returncode == 0, 45, "the heartbeat is as usual"
             )
 
-    # -------------------------------------------------- what is to be seen
+    # -------------------------------------------------- queries
 
     def nodes(self, via: str = "m1") -> dict[str, dict[str, str]]:
-        """Rows of `node ls` by hostname."""
+        """Return the rows of `node ls` by hostname."""
         rows = self.swarmpy("node", "ls", "--format", "json", node=via).stdout.splitlines()
         return {row["Hostname"]: row for row in map(json.loads, rows)}
 
@@ -110,42 +111,45 @@ class Cluster:
         return next(name for name, row in self.nodes(via).items() if row["ManagerStatus"] == "Leader")
 
     def tasks(self, service: str, *, via: str = "m1", state: str = "Running") -> list[dict[str, str]]:
-        """Rows of `service ps` for tasks that shall run and are in the state."""
+        """Return the rows of `service ps` for tasks in `state` whose desired state is running."""
         args = ["--no-trunc", "--filter", "desired-state=running", "--format", "json"]
         rows = self.swarmpy("service", "ps", service, *args, node=via).stdout.splitlines()
         return [row for row in map(json.loads, rows) if row["CurrentState"].startswith(state)]
 
     def stopping_count(self, service: str) -> int:
-        """How many containers of a service run though they shall not."""
+        """Return the number of the service's containers that are running but should not be."""
         args = ["--filter", "desired-state=shutdown", "--format", "{{.CurrentState}}"]
         rows = self.swarmpy("service", "ps", service, *args).stdout.splitlines()
         return sum(row.startswith("Running") for row in rows)
 
     def containers(self, service: str, node: str) -> dict[str, str]:
-        """Running containers of a service on a node's Engine: id -> when it was started. Fails where one
-        is removed meanwhile: to wait for that, ask `container_ids`."""
+        """Return the start times of the service's running containers on a node, by ID.
+
+        Fails if one is removed meanwhile; use `container_ids` to wait for that.
+        """
         ids = self.container_ids(service, node)
         args = ["inspect", "--format", "{{.Id}} {{.State.StartedAt}}", *ids]
         lines = self.engine(*args, node=node).stdout.splitlines() if ids else []
         return {line.split()[0]: line.split()[1] for line in lines}
 
     def container_ids(self, service: str, node: str) -> list[str]:
-        """Ids of the running containers of a service on a node's Engine; they may end at any moment."""
+        """Return the IDs of the service's running containers on a node. Safe while they exit."""
         label = f"label=com.docker.swarm.service.name={service}"
         return self.engine("ps", "-q", "--no-trunc", "--filter", label, node=node).stdout.split()
 
     def wait_running(
         self, service: str, count: int, *, via: str = "m1", seconds: float = 30
     ) -> list[dict[str, str]]:
-        """Wait until exactly `count` tasks of the service run; returns them."""
+        """Wait until exactly `count` tasks of the service are running, and return them."""
         wait_until(lambda: len(self.tasks(service, via=via)) == count, seconds, f"{count} run of {service}")
         return self.tasks(service, via=via)
 
-    # -------------------------------------------------- afterwards
+    # -------------------------------------------------- cleanup
 
     def reset(self) -> None:
-        """Whatever a test did: all nodes run and are Ready, active, with their first roles; no services,
-        and no container of one runs: the next test may use the same names."""
+        """Restore all nodes to Ready, active and their initial roles, and remove all services and their
+        containers, so that the next test can reuse names.
+        """
         labs.heal(self.lab)
         self.start_all()
         wait_until(self._is_healthy, 45, "all nodes are Ready again")
@@ -160,7 +164,7 @@ class Cluster:
             wait_until(lambda on=name: not self.engine(*args, node=on).stdout, 60, f"no task runs on {name}")
 
     def remove_networks(self) -> None:
-        """All overlay networks but `ingress`, as soon as their last tasks are gone."""
+        """Remove all overlay networks except `ingress`, once their last tasks are gone."""
         listed = self.swarmpy("network", "ls", "--filter", "driver=overlay", "--format", "{{.Name}}")
         for name in set(listed.stdout.split()) - {"ingress"}:
             self.remove_network(name)
@@ -171,7 +175,7 @@ class Cluster:
         )
 
     def start_all(self) -> None:
-        """Start whatever of the lab does not run."""
+        """Start every lab component that is not running."""
         for row in labs.status(self.lab):
             if row["state"] == "down":
                 self.start(row["node"], "node")
@@ -205,12 +209,11 @@ def _run(command: list[str], host_env: dict[str, str], check: bool, seconds: flo
 
 
 def wait_until(condition: Callable[[], object], seconds: float, description: str) -> float:
-    """Wait for a condition; returns the seconds it took. Fails at the deadline, which emulated machines put off
-    (`patience`)."""
+    """Wait for `condition` and return the seconds taken. The deadline is scaled by `timeout_scale`."""
     started = polled_at = time.monotonic()
     limit = 0.0
     while not condition():
-        limit = max(limit, seconds * timeout_scale())  # a machine may become slow meanwhile
+        limit = max(limit, seconds * timeout_scale())  # the host may slow down meanwhile
         assert time.monotonic() - started < limit, f"not within {limit:g} s: {description}"
         time.sleep(poll_delay(0.05, polled_at))
         polled_at = time.monotonic()

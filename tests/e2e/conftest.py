@@ -62,7 +62,7 @@ def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -
 
 @pytest.fixture
 def patience_with_nodes(cluster: Cluster) -> Iterator[None]:
-    """A daemon that takes long to start, on a machine with much else to do, costs its node no container."""
+    """Keep a slow daemon start on a busy host from getting its node's tasks rescheduled."""
     with cluster.long_heartbeat_period():
         yield
 

@@ -1,4 +1,4 @@
-"""Containers that users run themselves on an attachable network: with the docker client, on any node."""
+"""Standalone containers on an attachable network, run with the docker CLI on any node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def front(cluster: Cluster) -> Iterator[str]:
 
 
 def run(cluster: Cluster, node: str, name: str, *words: str, image: str = SLEEPER) -> str:
-    """Run a container on the network; returns its address."""
+    """Run a container on the network and return its address."""
     cluster.docker("run", "-d", "--label", "guest", "--name", name, *words, image, node=node)
     [shown] = json.loads(cluster.docker("inspect", name, node=node).stdout)
     return str(shown["NetworkSettings"]["Networks"]["front"]["IPAddress"])
@@ -43,7 +43,7 @@ def reaches(cluster: Cluster, node: str, name: str, other: str, address: str) ->
 
 
 @pytest.mark.destructive
-def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -> None:
+def test_standalone_containers_join_resolve_and_leave(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "2", WEB_1)
     cluster.wait_running("web", 2)
     far = run(cluster, "w1", "far", "--network", front)
@@ -58,7 +58,7 @@ def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -
         answers = wait_until_balanced(partial(inside, cluster, node, name, "sh", "-c", script), 4, 2)
         assert set(re.findall(r"client=(\S+)", answers)) == {own}
 
-    # The daemon's restart takes nothing from them.
+    # A daemon restart does not affect them.
     cluster.kill("w1", "daemon")
     cluster.start("w1", "daemon")
     wait_until(
@@ -68,7 +68,7 @@ def test_containers_of_users_join_find_and_leave(cluster: Cluster, front: str) -
     )
     assert reaches(cluster, "m1", "near", "far", far)
 
-    # In use by containers alone, it stays; the last to be removed frees it, whoever removes it.
+    # A network used only by containers cannot be removed until the last one is, by any client.
     cluster.swarmpy("service", "rm", "web")
     cluster.docker("rm", "-f", "near")
 
@@ -94,7 +94,7 @@ def test_connect_and_disconnect(cluster: Cluster, front: str) -> None:
     assert late not in inside(cluster, "w1", "late", "ip", "-4", "addr")
 
 
-def test_what_is_refused_says_so_in_dockers_words(cluster: Cluster, front: str) -> None:
+def test_errors_match_docker(cluster: Cluster, front: str) -> None:
     cluster.docker("network", "create", "-d", "overlay", "closed")
     try:
         for node in ("m1", "w1"):
@@ -107,5 +107,5 @@ def test_what_is_refused_says_so_in_dockers_words(cluster: Cluster, front: str) 
             unknown = cluster.docker("run", "--rm", "--network", "nope", SLEEPER, node=node, check=False)
             assert "network nope not found" in unknown.stderr
     finally:
-        # Nothing that was refused holds it.
+        # Rejected requests leave no attachments.
         cluster.docker("network", "rm", "closed")

@@ -1,4 +1,4 @@
-"""One case of each kind of fault that is quick, judged from outside: all of them are `python -m tests.faults`."""
+"""One quick case of each kind of fault, checked from outside. `python -m tests.faults` runs them all."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def field(cluster: Cluster) -> Iterator[Field]:
 @pytest.mark.lab
 @pytest.mark.timeout(240)
 @pytest.mark.full
-def test_nothing_acknowledged_is_lost_and_no_read_is_stale(field: Field, name: str) -> None:
+def test_no_lost_writes_or_stale_reads(field: Field, name: str) -> None:
     outcome = play(CASES[name], field)
     print(describe(outcome))
     assert outcome.problems == []
@@ -55,7 +55,7 @@ def test_nothing_acknowledged_is_lost_and_no_read_is_stale(field: Field, name: s
     assert outcome.reads > 10
 
 
-def test_damage_is_damage() -> None:
+def test_damage_changes_only_first_half() -> None:
     whole, rng = bytes(range(256)) * 8, random.Random(SEED)
     for _ in range(200):
         spoilt = damage(whole, rng)

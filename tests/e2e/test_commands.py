@@ -1,4 +1,4 @@
-"""Everyday commands against a real cluster, by swarmpy's command line and by Docker's own."""
+"""Everyday commands against a real cluster, with the swarmpy and docker CLIs."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def test_node_ls_shows_all_nodes_and_one_leader(cluster: Cluster) -> None:
         assert [name for name, row in rows.items() if row["Self"]] == [asked]
 
 
-def test_the_doctor_checks_managers_and_workers(cluster: Cluster) -> None:
+def test_doctor_checks_managers_and_workers(cluster: Cluster) -> None:
     for node, checks in (("m2", {"quorum", "certificate", "ports"}), ("w1", {"certificate", "ports"})):
         done = cluster.exec_on(node, sys.executable, "-m", "swarmpy", "doctor", "--format", "json")
         found = json.loads(done.stdout)["findings"]
         assert {item["check"] for item in found if item["status"] == "ok"} >= checks, found
 
 
-def test_a_task_gets_the_sysctls_of_its_interface(cluster: Cluster) -> None:
-    """Engine 28 takes them only as options of the endpoint."""
+def test_task_gets_interface_sysctls(cluster: Cluster) -> None:
+    """Engine 28 accepts them only as endpoint options."""
     cluster.swarmpy("network", "create", "-d", "overlay", "tuned")
     script = "cat /proc/sys/net/ipv4/conf/eth0/arp_ignore; exec sleep 1000"
     for name, words in (("overlay", ["--network", "tuned"]), ("bridge", [])):
@@ -73,7 +73,7 @@ def test_create_scale_ps_logs_rm(cluster: Cluster) -> None:
     wait_until(lambda: not cluster.container_ids("life", on), 30, "its container is gone")
 
 
-def test_the_docker_command_line_drives_the_cluster(cluster: Cluster) -> None:
+def test_docker_cli_manages_cluster(cluster: Cluster) -> None:
     nodes = cluster.docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}").stdout.splitlines()
     assert sorted(nodes) == [f"{name} Ready" for name in ("m1", "m2", "m3", "w1", "w2")]
     cluster.docker("service", "create", "--name", "byhand", "--replicas", "2", WEB_1)
@@ -91,7 +91,7 @@ def test_the_docker_command_line_drives_the_cluster(cluster: Cluster) -> None:
     assert replicas() == ""
 
 
-def test_update_of_the_image_rolls(cluster: Cluster) -> None:
+def test_rolling_image_update(cluster: Cluster) -> None:
     cluster.create("roll", "--replicas", "3", "--update-monitor", "1s")
     cluster.wait_running("roll", 3)
     cluster.swarmpy("service", "update", "--image", WEB_2, "roll", seconds=90)
@@ -101,7 +101,7 @@ def test_update_of_the_image_rolls(cluster: Cluster) -> None:
     assert state == "completed\n"
 
 
-def test_an_update_to_what_does_not_exist_costs_one_task_at_most(cluster: Cluster) -> None:
+def test_update_to_missing_image_stops_at_most_one_task(cluster: Cluster) -> None:
     cluster.create("typo", "--replicas", "3", "--update-monitor", "1s")
     cluster.wait_running("typo", 3)
     image = ["service", "update", "--no-resolve-image", "--image", "registry:5000/web:tpyo"]
@@ -118,7 +118,7 @@ def test_an_update_to_what_does_not_exist_costs_one_task_at_most(cluster: Cluste
     wait_until(lambda: cluster.swarmpy(*state).stdout == "rollback_completed\n", 30, "it is rolled back")
 
 
-def test_drain_moves_tasks_and_active_takes_new_ones(cluster: Cluster) -> None:
+def test_drain_and_reactivate_node(cluster: Cluster) -> None:
     cluster.create("drain", "--mode", "global")
     cluster.wait_running("drain", 5)
     cluster.swarmpy("node", "update", "--availability", "drain", "w1")
@@ -129,7 +129,7 @@ def test_drain_moves_tasks_and_active_takes_new_ones(cluster: Cluster) -> None:
     assert {task["Node"] for task in cluster.wait_running("drain", 5)} >= {"w1"}
 
 
-def test_a_pending_task_says_why(cluster: Cluster) -> None:
+def test_pending_task_shows_reason(cluster: Cluster) -> None:
     cluster.create("stuck", "--constraint", "node.labels.disk==ssd")
     wait_until(lambda: cluster.tasks("stuck", state="Pending"), 10, "it is pending")
 

@@ -1,4 +1,4 @@
-"""The doctor on a real cluster: health, what agents mend, and what only people can."""
+"""`net doctor` on a real cluster: healthy state, automatic repairs, and problems that need an operator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NETWORK = "ward"
 
 @pytest.fixture
 def ward(cluster: Cluster) -> Cluster:
-    """A cluster with a task of a service on every node, on a network of its own and behind a port."""
+    """A cluster with one task of a service on every node, with its own network and a published port."""
     cluster.docker("network", "create", "-d", "overlay", NETWORK)
     words = ["--mode", "global", "--network", NETWORK, "-p", "18081:80"]
     cluster.docker("service", "create", "-d", "-q", "--name", "patients", *words, "registry:5000/web:1")
@@ -30,7 +30,7 @@ def ward(cluster: Cluster) -> Cluster:
 
 
 def patient(cluster: Cluster, node: str) -> str | None:
-    """Id of the task that is known to run on the node."""
+    """Return the ID of the task reported as running on the node."""
     return next((task["ID"] for task in cluster.tasks("patients") if task["Node"] == node), None)
 
 
@@ -40,7 +40,7 @@ def inside(cluster: Cluster, node: str, *command: str) -> str:
 
 
 def examine(cluster: Cluster, *words: str) -> dict[str, Any]:
-    """What the doctor says; its exit code must fit."""
+    """Return the doctor's result, checking that the exit code matches it."""
     done = cluster.swarmpy("net", "doctor", *words, "--format", "json", check=False)
     found: dict[str, Any] = json.loads(done.stdout)
     assert done.returncode == (0 if found["healthy"] else 1), done.stderr
@@ -48,7 +48,7 @@ def examine(cluster: Cluster, *words: str) -> dict[str, Any]:
 
 
 def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
-    """What the doctor says once nothing is wrong, and nothing was left untried."""
+    """Return the doctor's result once there are no problems and every path was probed."""
     last: dict[str, Any] = {}
 
     def well() -> bool:
@@ -62,16 +62,16 @@ def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
     return last
 
 
-def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward: Cluster) -> None:
+def test_healthy_cluster_has_no_findings_and_nodes_are_in_sync(ward: Cluster) -> None:
     found = examine(ward, NETWORK)
     assert [item["name"] for item in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
     assert [item for item in examine(ward)["findings"] if "routing mesh" in item["what"]] == [], (
-        "nobody touched it"
+        "the mesh was not modified"
     )
-    assert found["tried"] == 5 * 4 * 2  # each node to each other one: underneath and through the network
-    assert "Everything is as it should be." in ward.swarmpy("net", "doctor", NETWORK).stdout
-    # How far the nodes are is shown to whoever asks our API, and no trouble for Docker's client.
+    assert found["tried"] == 5 * 4 * 2  # every ordered pair of nodes, on the underlay and the overlay
+    assert "No problems found." in ward.swarmpy("net", "doctor", NETWORK).stdout
+    # The API includes each node's sync status, which the docker CLI must tolerate.
     shown = json.loads(ward.docker("network", "inspect", "-v", NETWORK).stdout)[0]
     assert sorted(shown["Services"]) == ["patients"]
     raw = Client(ward.socket("m2", "SWARMPY_HOST")).get(f"/networks/{NETWORK}", verbose="1")
@@ -82,8 +82,8 @@ def test_a_healthy_cluster_is_said_to_be_and_every_node_follows_the_network(ward
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
-    """But for the Engine's own rules, which only the Engine makes anew."""
+def test_flushed_rules_are_repaired_and_reported(ward: Cluster) -> None:
+    """The exception is the Engine's rules, which only the Engine can recreate."""
     key = ward.docker("network", "inspect", "-f", "{{.Id}}", NETWORK).stdout.strip()
     space = f"/run/netns/{namespace_name(key)}"
     entry = inside(
@@ -98,24 +98,24 @@ def test_what_others_flush_is_mended_and_told(ward: Cluster) -> None:
             (item["node"], item["what"]) for item in examine(ward)["findings"] if item["kind"] == "problem"
         ]
         return (
-            len(left) == 1 and left[0][0] == "w1" and "the Engine's own firewall rules are gone" in left[0][1]
+            len(left) == 1 and left[0][0] == "w1" and "the Engine's firewall rules are missing" in left[0][1]
         )
 
-    wait_until(only_engines_rules_are_gone, 30, "all else is mended")
+    wait_until(only_engines_rules_are_gone, 30, "everything else is repaired")
     ward.kill("w1", "engine")
     ward.start("w1", "engine")
     found = healthy(ward)
     since = time.monotonic() - flushed
 
     def repaired(network: str) -> str:
-        """Since the flush: what other tests broke is told, too, for ten minutes."""
+        """Return the repairs since the flush. Those from other tests are reported for ten minutes too."""
         notes = [
             item["what"] for item in found["findings"] if (item["node"], item["network"]) == ("w1", network)
         ]
         return "\n".join(note for note in notes if int(re.findall(r"(\d+) s ago", note)[0]) <= round(since))
 
     assert "forwarding entries were missing or wrong" in repaired(NETWORK), found
-    assert "the routing mesh was changed by others" in repaired(""), found
+    assert "the routing mesh was modified externally" in repaired(""), found
     entries = inside(ward, "w1", "nsenter", f"--net={space}", "bridge", "fdb", "show", "dev", "vx0")
     assert f"{entry[0]} dst" in entries
 
@@ -125,13 +125,13 @@ BLOCK = "add table inet ill; add chain inet ill in { type filter hook input prio
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_blocked_vxlan_port_is_named_with_its_node(ward: Cluster) -> None:
+def test_blocked_vxlan_port_is_reported_with_node(ward: Cluster) -> None:
     inside(ward, "w2", "nft", BLOCK.replace("{}", "4789"))
     try:
         found = examine(ward, NETWORK)
         [finding] = [item for item in found["findings"] if item["kind"] == "problem"]
         assert (finding["node"], finding["network"]) == ("w2", NETWORK)
-        assert "nothing passes between it and any other node" in finding["what"]
+        assert "no traffic passes between this node and any other node" in finding["what"]
         assert "UDP port 4789" in finding["help"]
     finally:
         inside(ward, "w2", "nft", "delete", "table", "inet", "ill")
@@ -140,30 +140,30 @@ def test_a_blocked_vxlan_port_is_named_with_its_node(ward: Cluster) -> None:
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_killed_machine_is_missed_by_its_peers_and_named_by_the_doctor(ward: Cluster) -> None:
+def test_killed_host_is_detected_by_peers_and_doctor(ward: Cluster) -> None:
     dead = patient(ward, "w2")
 
     def missed() -> bool:
         done = ward.swarmpy("net", "doctor", NETWORK, "--format", "json", check=False)
         problems = [item["what"] for item in json.loads(done.stdout)["findings"] if item["node"] == "m1"]
-        return any("does not hear w2" in problem for problem in problems)
+        return any("w2 is unreachable" in problem for problem in problems)
 
-    # Who misses a node is not told once it is down. The end of the block starts the machine again.
+    # Lost peers are not reported once the node is down. The host is restarted at the end of the block.
     with ward.long_heartbeat_period():
         ward.kill("w2", "node")
         killed = time.monotonic()
-        wait_until(missed, 30, "m1 misses w2")
-        print(f"w2 missed by m1, as the doctor says it, {time.monotonic() - killed:.1f} s after its end")
+        wait_until(missed, 30, "m1 reports w2 as unreachable")
+        print(f"m1 reported w2 as unreachable {time.monotonic() - killed:.1f} s after the kill")
         found = examine(ward)
         assert [item["name"] for item in found["silent"]] == ["w2"]
-        assert any(item["node"] == "w2" and "did not answer" in item["what"] for item in found["findings"])
-    # Where the machine is back before it was taken for down, its dead task counts as running until it reports.
+        assert any(item["node"] == "w2" and "did not respond" in item["what"] for item in found["findings"])
+    # If the host returns before it is marked down, its dead task counts as running until it reports.
     wait_until(lambda: patient(ward, "w2") not in (None, dead), 45, "another task runs on w2")
     healthy(ward)
 
 
 @pytest.mark.full
-def test_a_node_whose_task_waits_for_its_restart_is_said_to_be_untried(ward: Cluster) -> None:
+def test_node_without_serving_task_is_reported_as_unprobed(ward: Cluster) -> None:
     ward.docker("network", "create", "-d", "overlay", "waiting")
     words = ["--mode", "global", "--constraint", "node.role==worker", "--restart-delay", "1h"]
     ward.create("sleepers", "--network", "waiting", *words)
@@ -174,9 +174,11 @@ def test_a_node_whose_task_waits_for_its_restart_is_said_to_be_untried(ward: Clu
 
         def told() -> bool:
             said = ward.swarmpy("net", "doctor", "waiting", check=False).stdout
-            return "NOTE w2 (waiting): the ways to and from it" in said and "see the notes" in said
+            return (
+                "NOTE w2 (waiting): overlay paths to and from this node" in said and "see the notes" in said
+            )
 
-        wait_until(told, 30, "the doctor says that w2 was not tried")
+        wait_until(told, 30, "w2 is reported as not probed")
     finally:
         ward.swarmpy("service", "rm", "sleepers")
         ward.remove_network("waiting")

@@ -17,7 +17,7 @@ from tests.e2e.cluster import Cluster, wait_until
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 
 
-def test_a_killed_container_is_replaced(cluster: Cluster) -> None:
+def test_killed_container_is_replaced(cluster: Cluster) -> None:
     cluster.create("phoenix")
     [task] = cluster.wait_running("phoenix", 1)
     [container] = cluster.containers("phoenix", task["Node"])
@@ -34,7 +34,7 @@ def test_a_killed_container_is_replaced(cluster: Cluster) -> None:
 
 
 @pytest.mark.destructive
-def test_the_leaders_daemon_is_killed_and_writes_go_on(cluster: Cluster) -> None:
+def test_writes_continue_after_leader_is_killed(cluster: Cluster) -> None:
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
     cluster.kill(leader, "daemon")
@@ -55,14 +55,14 @@ def test_the_leaders_daemon_is_killed_and_writes_go_on(cluster: Cluster) -> None
 
 @pytest.mark.parametrize("node", [pytest.param("m2", marks=pytest.mark.full), "w1"])
 @pytest.mark.destructive
-def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -> None:
+def test_daemon_restart_keeps_containers(cluster: Cluster, node: str) -> None:
     cluster.create("steady", "--replicas", "2", "--constraint", f"node.hostname=={node}")
     cluster.wait_running("steady", 2)
     before = cluster.containers("steady", node)
     cluster.kill(node, "daemon")
     cluster.start(node, "daemon")
     wait_until(lambda: cluster.nodes()[node]["Status"] == "Ready", 30, f"{node} is Ready")
-    # A change that the new daemon carries out proves that it has taken up its tasks.
+    # A change applied by the new daemon proves that it has adopted its tasks.
     cluster.swarmpy("service", "scale", "-d", "steady=3")
     cluster.wait_running("steady", 3)
     after = cluster.containers("steady", node)
@@ -72,8 +72,8 @@ def test_a_restarted_daemon_restarts_no_container(cluster: Cluster, node: str) -
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) -> None:
-    """Longer than one that just disappears; see tests/sim/scenarios/test_membership.py for how long in all."""
+def test_graceful_daemon_stop_gets_grace_period(cluster: Cluster) -> None:
+    """It is longer than for a crash. tests/sim/scenarios/test_membership.py checks the full length."""
     cluster.create("steady", "--replicas", "5")
     spread = {task["Node"] for task in cluster.wait_running("steady", 5)}
     before = cluster.containers("steady", "w1")
@@ -94,7 +94,7 @@ def test_a_daemon_that_is_told_to_end_may_be_away_for_a_while(cluster: Cluster) 
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
+def test_killed_engine_keeps_containers(cluster: Cluster) -> None:
     cluster.create("outlive", "--constraint", "node.hostname==w1")
     cluster.wait_running("outlive", 1)
     before = cluster.containers("outlive", "w1")
@@ -108,7 +108,7 @@ def test_a_killed_engine_leaves_its_containers_alone(cluster: Cluster) -> None:
 
 
 @pytest.mark.destructive
-def test_a_dead_workers_replicas_run_elsewhere_and_it_may_come_back(cluster: Cluster) -> None:
+def test_dead_worker_is_rescheduled_and_can_return(cluster: Cluster) -> None:
     cluster.create("exodus", "--replicas", "5")
     assert "w2" in {task["Node"] for task in cluster.wait_running("exodus", 5)}
     cluster.kill("w2", "node")
@@ -125,7 +125,7 @@ def test_a_dead_workers_replicas_run_elsewhere_and_it_may_come_back(cluster: Clu
     wait_until(lambda: not cluster.container_ids("exodus", "w2"), 30, "w2 runs nothing it should not")
 
 
-def test_the_daemon_goes_before_the_containers_of_its_node(cluster: Cluster) -> None:
+def test_daemon_stops_before_its_containers(cluster: Cluster) -> None:
     cluster.create("busy", "--constraint", "node.hostname==w1")
     cluster.wait_running("busy", 1)
     rows = [line.split(None, 1) for line in cluster.exec_on("w1", "ps", "-eo", "ni,args").stdout.splitlines()]

@@ -1,4 +1,4 @@
-"""Nodes that come, go and change roles; and every word the cluster refuses: one sentence, and nothing changed."""
+"""Joins, leaves and role changes. Rejected commands print one error and change nothing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.e2e.cluster import WEB_1, Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]
 USAGE = 125
-"""Exit status for flags that cannot be parsed, as Docker's."""
+"""Exit status for invalid flags, as in Docker."""
 
 
 def token(cluster: Cluster, role: str) -> str:
@@ -22,7 +22,7 @@ def address(cluster: Cluster, node: str) -> str:
 
 
 def stand_ins(cluster: Cluster, node: str) -> list[str]:
-    """Processes that answer names for a daemon that is away."""
+    """Return the node's standby DNS server processes."""
     return cluster.exec_on(node, "pgrep", "-f", "swarmpy[.]standin", check=False).stdout.split()
 
 
@@ -42,7 +42,7 @@ def outsider(cluster: Cluster) -> Iterator[str]:
 
 
 @pytest.mark.destructive
-def test_a_worker_becomes_a_manager_and_a_worker_again(cluster: Cluster) -> None:
+def test_promote_and_demote(cluster: Cluster) -> None:
     cluster.run_node_command("promote", "w1")
     wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "Reachable", 45, "w1 is a manager")
     wait_until(
@@ -52,15 +52,17 @@ def test_a_worker_becomes_a_manager_and_a_worker_again(cluster: Cluster) -> None
     cluster.run_node_command("demote", "w1")
     wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "", 45, "w1 is a worker")
     wait_until(
-        lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 1, 30, "w1 says so"
+        lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 1,
+        30,
+        "w1 rejects manager commands",
     )
     cluster.create("onw1", "--constraint", "node.hostname==w1")
     assert len(cluster.wait_running("onw1", 1)) == 1
 
 
 def move(cluster: Cluster, node: str, old: str, new: str) -> None:
-    """Give a manager's machine another address, and wait until all know it there."""
-    # In one go: a machine that is without an address for some seconds is down, and rightly.
+    """Change a manager's address and wait until the cluster knows the new one."""
+    # One command, because a host without an address for a few seconds is correctly marked down.
     script = f"ip address del {old}/24 dev eth0; ip address replace {new}/24 dev eth0"
     script += f" && ip route replace default via {old.rpartition('.')[0]}.254"
     cluster.exec_on(node, "sh", "-c", script)
@@ -74,8 +76,8 @@ def move(cluster: Cluster, node: str, old: str, new: str) -> None:
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_manager_that_gets_another_address_stays_one(cluster: Cluster) -> None:
-    """While it runs: a new lease, say. Its containers are not touched, and it moves back the same way."""
+def test_manager_survives_address_change(cluster: Cluster) -> None:
+    """For example after a new DHCP lease. Its containers are untouched, and it can move back the same way."""
     cluster.create("stays", "--constraint", "node.hostname==m3")
     cluster.wait_running("stays", 1)
     before = cluster.containers("stays", "m3")
@@ -89,18 +91,18 @@ def test_a_manager_that_gets_another_address_stays_one(cluster: Cluster) -> None
 
 
 @pytest.mark.destructive
-def test_a_node_that_left_is_removed_and_may_join_again(cluster: Cluster, outsider: str) -> None:
+def test_node_can_rejoin_after_leave(cluster: Cluster, outsider: str) -> None:
     assert sorted(cluster.nodes()) == ["m1", "m2", "m3", "w1"]
     assert cluster.swarmpy("info", node=outsider, check=False).returncode == 0
     rejoin(cluster, outsider)
     cluster.swarmpy("network", "create", "-d", "overlay", "named")
     cluster.create("back", "--constraint", "node.hostname==w2", "--network", "named")
     assert len(cluster.wait_running("back", 1)) == 1
-    wait_until(lambda: len(stand_ins(cluster, outsider)) == 1, 10, "one stands in for the daemon")
+    wait_until(lambda: len(stand_ins(cluster, outsider)) == 1, 10, "one standby DNS server is running")
     cluster.swarmpy("service", "rm", "back")
     cluster.swarmpy("leave", node=outsider)
     wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
-    wait_until(lambda: not stand_ins(cluster, outsider), 10, "nobody answers names there any more")
+    wait_until(lambda: not stand_ins(cluster, outsider), 10, "the standby DNS server has exited")
     cluster.swarmpy("node", "rm", "w2")
     removed = ("network", "rm", "named")
     wait_until(lambda: cluster.swarmpy(*removed, check=False).returncode == 0, 30, "the network is removed")
@@ -108,13 +110,13 @@ def test_a_node_that_left_is_removed_and_may_join_again(cluster: Cluster, outsid
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_joins_that_are_refused(cluster: Cluster, outsider: str) -> None:
+def test_rejected_joins(cluster: Cluster, outsider: str) -> None:
     good, at = token(cluster, "worker"), address(cluster, "m1")
     table = [
         (["--token", "SWMTKN-1-foo-bar", at], "invalid join token: it should look like"),
-        (["--token", good[:-5] + "aaaaa", at], "this one's secret is not current"),
-        (["--token", good, address(cluster, "c1")], "nothing listens on"),
-        (["--token", good, "192.0.2.1:2377"], "cannot be reached"),
+        (["--token", good[:-5] + "aaaaa", at], "this token is not current"),
+        (["--token", good, address(cluster, "c1")], "connection refused by"),
+        (["--token", good, "192.0.2.1:2377"], "no route to host"),
         ([at], "a join token is required"),
     ]
     for words, message in table:
@@ -149,7 +151,7 @@ REFUSED: list[tuple[list[str], int, str]] = [
 ]
 
 
-def test_words_that_are_refused(cluster: Cluster) -> None:
+def test_rejected_commands(cluster: Cluster) -> None:
     cluster.create("taken", "--replicas", "0")
     before = picture(cluster)
     for words, status, message in REFUSED:
@@ -161,9 +163,9 @@ def test_words_that_are_refused(cluster: Cluster) -> None:
 
 
 @pytest.mark.full
-def test_an_ambiguous_start_of_an_id_is_refused(cluster: Cluster) -> None:
+def test_ambiguous_id_prefix_is_rejected(cluster: Cluster) -> None:
     starts: set[str] = set()
-    for number in range(40):  # 36 letters: two of 37 ids begin alike
+    for number in range(40):  # 36 characters: two of 37 IDs share the first
         name = f"many{number}"
         cluster.create(name, "--replicas", "0")
         identity = cluster.swarmpy("service", "inspect", "--format", "{{.ID}}", name).stdout
@@ -177,7 +179,7 @@ def test_an_ambiguous_start_of_an_id_is_refused(cluster: Cluster) -> None:
 
 
 def picture(cluster: Cluster) -> list[str]:
-    """What must not change when a command is refused: nodes, and services with their versions."""
+    """Return the state that a rejected command must not change: nodes, and services with their versions."""
     services = cluster.swarmpy("service", "ls", "-q").stdout.split()
     words = ["inspect", "--format", "{{.ID}} {{.Version.Index}}"]
     versions = cluster.swarmpy("service", *words, *services).stdout if services else ""

@@ -1,4 +1,4 @@
-"""Overlay networks on real Engines: names, virtual addresses, the routing mesh, and no request that fails."""
+"""Overlay networks on real Engines: DNS, VIPs, the routing mesh and zero-downtime changes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def field(answer: str, key: str) -> str:
 
 
 def inside(cluster: Cluster, service: str, *words: str) -> str:
-    """Run something in a container of the service."""
+    """Run a command in one of the service's containers."""
     node = cluster.tasks(service)[0]["Node"]
     container = next(iter(cluster.containers(service, node)))
     return cluster.engine("exec", container, *words, node=node, check=False).stdout
@@ -42,7 +42,7 @@ def front(cluster: Cluster) -> str:
     return "front"
 
 
-def test_services_find_each_other_by_name_and_are_balanced(cluster: Cluster, front: str) -> None:
+def test_service_discovery_and_load_balancing(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "3", WEB_1)
     cluster.docker("service", "create", "-d", "--name", "client", "--network", front, "registry:5000/sleeper")
     cluster.wait_running("web", 3)
@@ -53,13 +53,13 @@ def test_services_find_each_other_by_name_and_are_balanced(cluster: Cluster, fro
     tasks = inside(cluster, "client", "nslookup", "tasks.web")
     assert len(set(re.findall(r"10\.\d+\.\d+\.\d+", tasks))) == 3, tasks
     assert re.search(r"10\.\d", inside(cluster, "client", "nslookup", "1.web"))
-    # A task may reach its own service, itself included.
+    # A task can reach its own service, including itself.
     wait_until_balanced(lambda: inside(cluster, "web", *asks(3)), 3, 3)
 
 
 @pytest.mark.full
-def test_what_a_network_and_a_service_say_of_ways_names_and_ports(cluster: Cluster, front: str) -> None:
-    """The way out, and none from an internal network; aliases; several addresses of one name; ports of one node."""
+def test_network_and_service_options(cluster: Cluster, front: str) -> None:
+    """Covers egress, internal networks, aliases, names with several addresses, and host-mode ports."""
     outside = f"http://{cluster.lab.node('r1').address}:5000/v2/"
     cluster.docker("network", "create", "-d", "overlay", "--internal", "closed")
     words = ["--network", f"name={front},alias=www", "--endpoint-mode", "dnsrr", "--replicas", "2"]
@@ -83,7 +83,7 @@ def test_what_a_network_and_a_service_say_of_ways_names_and_ports(cluster: Clust
     )
 
 
-def test_services_of_a_dual_stack_network_are_found_and_balanced_over_both(cluster: Cluster) -> None:
+def test_dual_stack_discovery_and_load_balancing(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "--ipv6", "both")
     for name, replicas in (("web", 3), ("client", 1)):
         words = ["--name", name, "--network", "both", "--replicas", str(replicas)]
@@ -100,8 +100,8 @@ def test_services_of_a_dual_stack_network_are_found_and_balanced_over_both(clust
 
 
 @pytest.mark.full
-def test_tasks_in_different_subnets_of_a_network_reach_each_other(cluster: Cluster) -> None:
-    """The first subnet has room for three of them and the service's address."""
+def test_tasks_in_different_subnets_reach_each_other(cluster: Cluster) -> None:
+    """The first subnet has addresses for three tasks and the VIP."""
     subnets = ("--subnet", "10.211.0.0/29", "--subnet", "10.211.1.0/29")
     cluster.swarmpy("network", "create", "-d", "overlay", *subnets, "split")
     cluster.create("web", "--network", "split", "--replicas", "6")
@@ -113,7 +113,7 @@ def test_tasks_in_different_subnets_of_a_network_reach_each_other(cluster: Clust
             assert len(set(re.findall(r"client=(10\.211\.\S+)", answers))) == 1, answers
 
 
-def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(cluster: Cluster) -> None:
+def test_every_node_serves_published_port_and_preserves_client_address(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", WEB_1)
     cluster.wait_running("web", 2)
     client = cluster.lab.node("c1").address
@@ -133,7 +133,7 @@ def test_every_node_answers_a_published_port_and_the_clients_address_is_seen(clu
 
 
 @pytest.mark.full
-def test_a_port_may_be_for_the_nodes_own_tasks_or_on_one_interface(cluster: Cluster) -> None:
+def test_local_only_and_interface_bound_ports(cluster: Cluster) -> None:
     words = ["-p", f"published={PORT},target=80,source=local", "-p", f"eth0:{PORT + 1}:80"]
     cluster.create("web", *words, "--constraint", "node.hostname==w1")
     cluster.wait_running("web", 1)
@@ -147,8 +147,8 @@ def test_a_port_may_be_for_the_nodes_own_tasks_or_on_one_interface(cluster: Clus
 
 
 @pytest.mark.full
-def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster) -> None:
-    """The ingress network with which a cluster begins has both; one port is published on one address only."""
+def test_mesh_serves_ipv6_and_preserves_client_address(cluster: Cluster) -> None:
+    """The default ingress network is dual-stack. One port is published on a single address."""
     alone = cluster.lab.node("w2").address6
     words = ["-p", f"{PORT}:80", "-p", f"[{alone}]:{PORT + 1}:80", "--replicas", "2"]
     cluster.swarmpy("service", "create", "-d", "--name", "web", *words, WEB_1)
@@ -167,7 +167,7 @@ def test_nodes_answer_over_ipv6_and_the_clients_address_is_seen(cluster: Cluster
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
 @pytest.mark.full
-def test_no_request_fails_while_a_service_is_updated(cluster: Cluster, order: str) -> None:
+def test_no_request_fails_during_update(cluster: Cluster, order: str) -> None:
     words = ["-p", f"{PORT}:80", "--replicas", "3", "--update-order", order, "--update-parallelism", "1"]
     cluster.docker("service", "create", "-d", "--name", "web", *words, WEB_1)
     cluster.wait_running("web", 3)
@@ -188,7 +188,7 @@ def test_no_request_fails_while_a_service_is_updated(cluster: Cluster, order: st
     assert set(load.result["seen"]["version"]) == {"1", "2"}
 
 
-def test_no_request_fails_while_a_service_is_scaled_and_a_node_drained(cluster: Cluster) -> None:
+def test_no_request_fails_during_scale_and_drain(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "4", WEB_1)
     cluster.wait_running("web", 4)
     targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1")]
@@ -209,7 +209,7 @@ def test_no_request_fails_while_a_service_is_scaled_and_a_node_drained(cluster: 
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_no_request_fails_while_daemons_and_the_leader_are_killed(cluster: Cluster) -> None:
+def test_no_request_fails_when_daemons_and_leader_are_killed(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "4", WEB_1)
     cluster.wait_running("web", 4)
     targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1", "w2")]
@@ -221,7 +221,7 @@ def test_no_request_fails_while_daemons_and_the_leader_are_killed(cluster: Clust
         for node in ("w1", leader):
             cluster.kill(node, "daemon")
             cluster.start(node, "daemon")
-        # A new leader takes all nodes for unknown before it writes anything else: until then Ready is old news.
+        # A new leader first marks all nodes unknown, so Ready is stale until it has written something.
         write = ["service", "update", "-d", "--label-add", "leader=new", "web"]
         wait_until(
             lambda: cluster.swarmpy(*write, node=other, check=False).returncode == 0, 30, "a write works"
@@ -244,7 +244,7 @@ done
 
 @pytest.mark.usefixtures("patience_with_nodes")
 @pytest.mark.destructive
-def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Cluster, front: str) -> None:
+def test_dns_works_across_daemon_restart(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front, "--replicas", "2")
     cluster.create(
         "client", "--network", front, "--constraint", "node.hostname==w1", image="registry:5000/sleeper"
@@ -264,7 +264,7 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
 
     def goes_on(what: str) -> None:
         before = asked()
-        wait_until(lambda: asked() > before + 5, 20, f"names are answered {what}")
+        wait_until(lambda: asked() > before + 5, 20, f"DNS responds {what}")
 
     run("sh", "-c", ASKING.replace("VIP", vip.replace(".", "[.]")), detach=True)
     goes_on("at first")
@@ -275,18 +275,18 @@ def test_names_are_answered_while_the_daemon_is_away_and_comes_back(cluster: Clu
         cluster.start("w1", "daemon")
         goes_on("after it came back")
         wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Ready", 60, "w1 is Ready")
-    # By the daemon, not by what was written down before:
+    # A new name proves that the daemon answers, not the saved tables.
     cluster.create("late", "--network", front)
     wait_until(lambda: "Name:" in run("nslookup", "late"), 30, "the daemon answers")
     run("touch", "/tmp/enough")
     told = run("cat", "/tmp/asked")
-    print(f"{asked()} questions were answered")
+    print(f"{asked()} queries were answered")
     assert "bad" not in told, told
 
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_flushed_rules_are_mended(cluster: Cluster) -> None:
+def test_flushed_rules_are_repaired(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", WEB_1)
     cluster.wait_running("web", 1)
     target = f"{address(cluster, 'w1')}:{PORT}"
@@ -300,7 +300,7 @@ def test_flushed_rules_are_mended(cluster: Cluster) -> None:
 
     before = handle()
     assert before
-    # Ours only: Docker does not mend its own.
+    # Only swarmpy's table: Docker does not repair its own.
     cluster.exec_on("w1", "nft", "delete", "table", "inet", "swarmpy_mesh")
     wait_until(lambda: handle() not in ("", before), 20, "another table is there")
     wait_for_response(cluster, "c1", target)
@@ -308,7 +308,7 @@ def test_flushed_rules_are_mended(cluster: Cluster) -> None:
 
 @pytest.mark.destructive
 @pytest.mark.full
-def test_a_container_whose_link_somebody_removes_is_replaced(cluster: Cluster, front: str) -> None:
+def test_container_is_replaced_after_link_removal(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front)
     [before] = cluster.wait_running("web", 1)
     node = before["Node"]
@@ -325,10 +325,10 @@ def test_a_container_whose_link_somebody_removes_is_replaced(cluster: Cluster, f
     words = ["--no-trunc", "--filter", "desired-state=shutdown", "--format", "json"]
     [row] = map(json.loads, cluster.swarmpy("service", "ps", "web", *words).stdout.splitlines())
     assert row["CurrentState"].startswith("Failed")
-    assert f"link to network {front} is gone from this node" in row["Error"]
+    assert f"the container lost its link to network {front};" in row["Error"]
 
 
-def test_a_network_in_use_stays_and_shows_who_uses_it(cluster: Cluster, front: str) -> None:
+def test_network_in_use_cannot_be_removed_and_lists_users(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, WEB_1)
     [task] = cluster.wait_running("web", 1)
     refused = cluster.docker("network", "rm", front, check=False)

@@ -1,5 +1,4 @@
-"""Bad days of networks on a real cluster: two at once, nodes cut off, networks that go while they are needed, a
-rack of containers at once."""
+"""Network faults on a real cluster: concurrent creates, partitions, removal races and mass starts."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(420)]
 
 PORT = 8090
 CROWD = int(os.environ.get("SWARMPY_TEST_CROWD", "100"))
-"""Containers that are started at once; 200 take a slow machine twice as long."""
+"""Containers started at once. 200 take twice as long on a slow host."""
 
 
 def doctor_finds_nothing(cluster: Cluster) -> bool:
@@ -28,7 +27,7 @@ def doctor_finds_nothing(cluster: Cluster) -> bool:
     return done.returncode == 0 and bool(json.loads(done.stdout)["healthy"])
 
 
-def test_of_two_who_create_one_name_at_once_one_is_told(cluster: Cluster) -> None:
+def test_one_of_two_concurrent_creates_fails(cluster: Cluster) -> None:
     def create(node: str) -> tuple[int, str]:
         done = cluster.docker("network", "create", "-d", "overlay", "twice", node=node, check=False)
         return done.returncode, done.stderr
@@ -43,12 +42,12 @@ def test_of_two_who_create_one_name_at_once_one_is_told(cluster: Cluster) -> Non
 
 
 @pytest.mark.destructive
-def test_a_node_that_is_cut_off_for_a_minute_costs_one_second_and_comes_back(cluster: Cluster) -> None:
+def test_partitioned_node_is_bypassed_in_a_second_and_recovers(cluster: Cluster) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "5", WEB_1)
     cluster.wait_running("web", 5)
     target = f"{cluster.lab.node('w1').address}:{PORT}"
     wait_for_response(cluster, "c1", target)
-    # The node is cut off from the cluster, not from the client: what it answers is of its own.
+    # The node is cut off from the cluster but not from the client, so it serves from its own tasks.
     labs.partition(cluster.lab, ["w2"], [*cluster.managers, "w1"], one_way=False)
     cut = time.monotonic()
     time_of_answer = wait_until(
@@ -69,7 +68,7 @@ def test_a_node_that_is_cut_off_for_a_minute_costs_one_second_and_comes_back(clu
     assert missed == 0
 
 
-def test_a_network_that_goes_while_its_tasks_start_leaves_nothing(cluster: Cluster) -> None:
+def test_network_removed_during_task_start_leaves_nothing(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "brief")
     key = cluster.docker("network", "inspect", "-f", "{{.Id}}", "brief").stdout.strip()
     cluster.docker(
@@ -95,7 +94,7 @@ def test_a_network_that_goes_while_its_tasks_start_leaves_nothing(cluster: Clust
 
 
 @pytest.mark.destructive
-def test_a_namespace_that_somebody_removes_is_made_anew_and_its_containers_replaced(cluster: Cluster) -> None:
+def test_deleted_namespace_is_recreated_and_containers_replaced(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "torn")
     key = cluster.docker("network", "inspect", "-f", "{{.Id}}", "torn").stdout.strip()
     cluster.create("web", "--network", "torn", "--constraint", "node.hostname==w1")
@@ -121,7 +120,7 @@ def test_a_namespace_that_somebody_removes_is_made_anew_and_its_containers_repla
 
 @pytest.mark.timeout(120 + 8 * CROWD)
 @pytest.mark.destructive
-def test_a_crowd_of_containers_at_once(cluster: Cluster) -> None:
+def test_many_containers_start_at_once(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "crowd")
     words = ["--network", "crowd", "--replicas", str(CROWD), "-p", f"{PORT}:80"]
     started = time.monotonic()
@@ -143,7 +142,7 @@ def test_a_crowd_of_containers_at_once(cluster: Cluster) -> None:
 
 
 def _addresses(cluster: Cluster, network: str) -> list[str]:
-    """Of the service's tasks, as each node shows those that it has."""
+    """Return the addresses of the service's tasks, as reported by each node."""
     found: list[str] = []
     for name in (*cluster.managers, *cluster.workers):
         [shown] = json.loads(cluster.docker("network", "inspect", network, node=name).stdout)

@@ -1,4 +1,4 @@
-"""No request fails because of a deploy: programs that take two seconds to listen, on real Engines."""
+"""Zero-downtime deploys of programs that take two seconds to listen, on real Engines."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ PORT = 8080
 SLOW = ("sh", "-c", "sleep 2; exec /bin/serve")
 """A program that listens two seconds after its start."""
 SLOWER = ("sh", "-c", "sleep 8; exec /bin/serve")
-"""One that a slow machine, too, has in its mesh before it listens; the usual wait of 10 s would cover it."""
+"""Enters the mesh before it listens, even on a slow host. The default wait of 10 s would cover it."""
 NODES = ("m1", "w1", "w2")
 
 
 def deploy(cluster: Cluster, *words: str, program: tuple[str, ...] = SLOW) -> list[str]:
-    """The service web, two tasks of it in traffic; returns where it answers."""
+    """Deploy the service web with two serving tasks, and return its addresses."""
     command = ["service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", "--replicas", "2", *words]
     cluster.docker(*command, WEB_1, *program)
     cluster.wait_running("web", 2)
@@ -30,7 +30,7 @@ def deploy(cluster: Cluster, *words: str, program: tuple[str, ...] = SLOW) -> li
 
 
 @pytest.mark.parametrize("order", [pytest.param("stop-first", marks=pytest.mark.full), "start-first"])
-def test_no_request_fails_while_a_slow_program_is_scaled_and_updated(cluster: Cluster, order: str) -> None:
+def test_no_request_fails_while_slow_program_is_scaled_and_updated(cluster: Cluster, order: str) -> None:
     targets = deploy(cluster, "--update-order", order, "--update-parallelism", "1")
     with traffic(cluster, *targets) as load:
         cluster.docker("service", "scale", "-d", "web=4")
@@ -48,8 +48,8 @@ def test_no_request_fails_while_a_slow_program_is_scaled_and_updated(cluster: Cl
 
 
 @pytest.mark.full
-def test_without_waiting_requests_are_refused(cluster: Cluster) -> None:
-    """What the wait is for, and that this traffic would see it: such a service with the wait turned off."""
+def test_requests_are_refused_without_readiness_wait(cluster: Cluster) -> None:
+    """Control case: with the wait disabled, the same traffic sees failures."""
     targets = deploy(cluster, "--label", "io.swarmpy.listen-wait=0s", program=SLOWER)
     hosts: set[str] = set()
 

@@ -1,4 +1,4 @@
-"""The managers' majority is lost for good: one manager goes on alone, and others are given new seats."""
+"""Recovery from permanent quorum loss: one manager forces a new cluster, and the others rejoin Raft."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
 @pytest.mark.usefixtures("patience_with_nodes")
 @pytest.mark.destructive
-def test_one_manager_begins_anew_with_all_that_the_cluster_was(cluster: Cluster) -> None:
+def test_force_new_cluster_keeps_state(cluster: Cluster) -> None:
     cluster.create(
         "kept", "--replicas", "2", "--constraint", "node.hostname!=m2", "--constraint", "node.hostname!=m3"
     )
@@ -30,26 +30,28 @@ def test_one_manager_begins_anew_with_all_that_the_cluster_was(cluster: Cluster)
     cluster.create("new", "--constraint", "node.role==worker")
     cluster.wait_running("new", 1)
 
-    # They come back with the old log, in which they are a majority, and learn that their seats are spent.
+    # They return with the old log, in which they have a quorum, and learn that their membership has ended.
     for back in ("m2", "m3"):
         cluster.start(back, "node")
     wait_until(
-        lambda: "has lost its seat" in cluster.swarmpy("node", "ls", node="m3", check=False).stderr,
+        lambda: "is no longer a Raft member" in cluster.swarmpy("node", "ls", node="m3", check=False).stderr,
         30,
         "m3 knows",
     )
     daemon = nodes.log_path(cluster.lab, cluster.lab.node("m3"), "daemon")
-    wait_until(lambda: "lost its seat" in daemon.read_text(), 30, "m3 asked for its seat and was refused")
+    wait_until(
+        lambda: "is no longer a Raft member" in daemon.read_text(), 30, "m3's membership request was rejected"
+    )
     kept = json.loads(cluster.exec_on("m3", "cat", "/var/lib/swarmpy/node.json").stdout)["record"]
     assert (kept["seat"], kept["logged"], kept["spent"]) == (0, True, False), (
-        "it may know more: its log stays"
+        "the log is kept because it may hold newer entries"
     )
     assert ".log" in cluster.exec_on("m3", "ls", "/var/lib/swarmpy/raft/journal").stdout
     for back in ("m2", "m3"):
         cluster.run_node_command("demote", back)
-        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "", 30, f"{back} is a worker")  # noqa: B023 - at once
+        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "", 30, f"{back} is a worker")  # noqa: B023 - called immediately
         cluster.run_node_command("promote", back)
-        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "Reachable", 45, f"{back} has a seat")  # noqa: B023
+        wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "Reachable", 45, f"{back} is a voter")  # noqa: B023
     cluster.kill("m1", "daemon")
     wait_until(
         lambda: cluster.swarmpy("service", "ls", node="m2", check=False).returncode == 0,

@@ -46,14 +46,14 @@ volumes:
 
 
 def get(cluster, port, path="/", host="whoami.localhost"):
-    """The body of a reply from the routing mesh, "" for an error."""
+    """Return the body of a response from the routing mesh, or "" on error."""
     url = f"http://{cluster.lab.node('w2').address}:{port}{path}"
     words = ["timeout", "5", "busybox", "wget", "-q", "-O", "-", "--header", f"Host: {host}", url]
     return cluster.exec_on("c1", *words, check=False).stdout
 
 
 def inside_task(cluster, service, *words):
-    """The output of a command in the service's first running task."""
+    """Return the output of a command in the service's first running task."""
     node = cluster.tasks(service)[0]["Node"]
     return cluster.engine("exec", cluster.container_ids(service, node)[0], *words, node=node).stdout
 
@@ -63,7 +63,7 @@ def task_ids(cluster, *services):
 
 
 def files_with(cluster, text):
-    """Files on the nodes' disks that hold the text: state directories, Engine data and logs."""
+    """Return the files on the nodes that contain `text`: state directories, Engine data and logs."""
     patterns = ["-e", text, "-e", base64.b64encode(text.encode()).decode()[:28]]
     homes = [cluster.lab.home(node) for node in cluster.lab.members]
     words = ["grep", "-rlF", "-D", "skip", "--exclude=traefik", "--exclude-dir=image", *patterns, *homes]
@@ -73,7 +73,7 @@ def files_with(cluster, text):
 @pytest.mark.traefik
 @pytest.mark.destructive
 @pytest.mark.usefixtures("patience_with_nodes")
-def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, tmp_path, monkeypatch):
+def test_traefik_stack_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch):
     loader = re.findall(r"^\s/(\S+)", subprocess.check_output(["ldd", "/bin/sh"], text=True), re.MULTILINE)
     archive = ["tar", "-ch", "-C", TRAEFIK.parent, "traefik", "-C", "/", *loader]
     with subprocess.Popen(archive, stdout=subprocess.PIPE) as tar:
@@ -140,7 +140,7 @@ def test_a_stack_with_traefik_serves_requests_and_both_clis_manage_it(cluster, t
     wait_until(lambda: not cluster.exec_on("m1", "ls", "/run/swarmpy-tasks").stdout, 15, "the tmpfs is empty")
 
 
-def test_a_changed_secret_rolls_its_services_and_a_rollback_restores_it(cluster, tmp_path):
+def test_secret_change_rolls_services_and_rollback_restores_it(cluster, tmp_path):
     shutil.copy(SAMPLES / "hello/compose.yaml", tmp_path)
     (tmp_path / "fast.yaml").write_text(
         "services: {web: {deploy: {replicas: 1, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}}}"
@@ -181,7 +181,7 @@ def test_a_changed_secret_rolls_its_services_and_a_rollback_restores_it(cluster,
     cluster.swarmpy("stack", "rm", "hello")
 
 
-def test_jobs_run_to_completion_and_a_failed_deployment_says_so(cluster, tmp_path):
+def test_jobs_complete_and_failed_deployment_is_reported(cluster, tmp_path):
     words = ["--name", "job", "--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]
     assert "job complete" in cluster.docker("service", "create", *words, BUSYBOX, "true").stdout
     done = cluster.swarmpy("service", "create", "--name", "all", "--mode", "global-job", BUSYBOX, "true")
@@ -198,7 +198,7 @@ def test_jobs_run_to_completion_and_a_failed_deployment_says_so(cluster, tmp_pat
     assert "service s_bad failed: task: non-zero exit (3)" in failed.stderr
 
 
-def test_a_task_gets_the_cluster_api_on_the_docker_socket_unless_it_opts_out(cluster):
+def test_task_gets_cluster_api_on_docker_socket_unless_it_opts_out(cluster):
     mount = [
         "--mount",
         "type=bind,src=/var/run/docker.sock,dst=/run/docker.sock",
@@ -228,7 +228,7 @@ def test_a_task_gets_the_cluster_api_on_the_docker_socket_unless_it_opts_out(clu
     assert stored["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Source"] == "/var/run/docker.sock"
 
 
-def test_a_swarm_scoped_network_of_another_driver_exists_on_each_node(cluster):
+def test_swarm_scoped_network_of_other_driver_exists_on_each_node(cluster):
     cluster.docker("network", "create", "--config-only", "--subnet", "172.29.7.0/24", "lan-config", node="w1")
     cluster.docker(
         "network", "create", "--scope", "swarm", "-d", "bridge", "--config-from", "lan-config", "lan"
@@ -250,7 +250,7 @@ def test_a_swarm_scoped_network_of_another_driver_exists_on_each_node(cluster):
 @pytest.mark.full
 @pytest.mark.destructive
 @pytest.mark.usefixtures("patience_with_nodes")
-def test_a_task_keeps_its_secret_over_a_restart_and_gets_it_again_after_a_reboot(cluster, tmp_path):
+def test_secret_survives_restart_and_is_restored_after_reboot(cluster, tmp_path):
     (tmp_path / "secret").write_text(CANARY)
     cluster.docker("secret", "create", "s", str(tmp_path / "secret"))
     cluster.create(

@@ -1,4 +1,4 @@
-"""Requests from outside the cluster while something happens to it."""
+"""Client traffic from outside the cluster."""
 
 from __future__ import annotations
 
@@ -18,27 +18,30 @@ HTTP_GET_SCRIPT = "import sys, urllib.request as r; a = sys.argv; print(r.urlope
 
 
 class Traffic:
-    """The load generator on the client node. `result` is there after the block, also after one that broke off."""
+    """The load generator on the client node. `result` is set after the block, even if it raised."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
         self.result: dict[str, Any] = {}
 
     def stop(self) -> None:
-        out, err = self._process.communicate(timeout=60 * timeout_scale())  # the end of its input ends it
+        out, err = self._process.communicate(timeout=60 * timeout_scale())  # closing its stdin stops it
         assert out, err
         self.result = json.loads(out.splitlines()[-1])
 
     def assert_no_failures(self, *, min_requests: int) -> None:
-        """That enough was asked to mean something, and that all was answered."""
+        """Assert that at least `min_requests` were sent and that none failed."""
         assert self.result["sent"] >= min_requests, self.result
         assert self.result["failed"] == 0, self.result
 
 
 @contextmanager
 def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool = False) -> Iterator[Traffic]:
-    """Requests in turn to the targets (HOST:PORT) for the length of the block; `keep`: over kept connections.
-    On an emulated machine (`patience`) fewer, which may take longer."""
+    """Send requests round-robin to `targets` (HOST:PORT) for the duration of the block.
+
+    `keep_alive` reuses connections. On an emulated host (`timeout_scale`), the rate is lower and timeouts are
+    longer.
+    """
     rate, seconds = rate / timeout_scale(), 5 * timeout_scale()
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, CLIENT, "--"]
     command += [
@@ -61,21 +64,21 @@ def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool 
     try:
         yield generator
     except BaseException:
-        with suppress(Exception):  # what is told already is worse
+        with suppress(Exception):  # do not mask the original error
             generator.stop()
         raise
     generator.stop()
 
 
 def http_get(cluster: Cluster, node: str, target: str, seconds: float = 5) -> str:
-    """One request from a node; "" where it failed."""
+    """Send one request from a node and return the response, or "" on failure."""
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, node, "--"]
     command += [sys.executable, "-c", HTTP_GET_SCRIPT, f"http://{target}/", str(seconds * timeout_scale())]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
 def wait_for_response(cluster: Cluster, node: str, target: str, seconds: float = 20) -> str:
-    """The first answer of a port that was published just now."""
+    """Return the first response from a newly published port."""
     responses: list[str] = []
 
     def responds() -> bool:
@@ -87,8 +90,11 @@ def wait_for_response(cluster: Cluster, node: str, target: str, seconds: float =
 
 
 def wait_until_balanced(send_requests: Callable[[], str], requests: int, replicas: int) -> str:
-    """Send requests until every replica answers some of them; returns the last answers. None may fail meanwhile,
-    but who reaches a service already is told of its further replicas some seconds later (agent/network/reconciler.py)."""
+    """Send requests until every replica has answered some, and return the last responses.
+
+    None may fail meanwhile. New replicas of a reachable service can take a few seconds to be added
+    (agent/network/reconciler.py).
+    """
     responses = ""
 
     def all_replicas_respond() -> bool:

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Node networking: the reconciler, the network driver's handler, attachments, probes and diagnostics."""

@@ -1,8 +1,7 @@
-"""The agent's guests: containers that users of this node put into networks of the cluster.
+"""Network attachments of standalone containers.
 
-They are found at the Engine by their endpoints' options, whoever made them. What belongs here: looking,
-telling the leader, waiting until this node carries a network. What does not: what is told
-(plan/agent/network/attachments.py), the API.
+Standalone containers are discovered by their endpoint options, regardless of what created them. This module
+polls the Engine and syncs the attachments with the leader, as decided by `plan.agent.network.attachments`.
 """
 
 from __future__ import annotations
@@ -41,17 +40,20 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL = 10.0
-"""Seconds between looks at the Engine when no event came: events may be lost."""
+"""Seconds between fallback polls of the Engine, because events can be lost."""
 RETRY_INTERVAL = 1.0
-"""Seconds before the leader is asked again."""
+"""Seconds before retrying after a failure."""
 ATTACH_TIMEOUT = 10.0
-"""Seconds until this node knows a network that a container was attached to."""
+"""Seconds to wait for the network tables after the leader grants an attachment."""
 
 CallLeader = Callable[[str, Body], Awaitable[Body]]
 
 
 class AttachmentManager:
-    """`call` calls the leader, wherever it is; it raises RefusedError or WireError."""
+    """Attaches standalone containers to cluster networks and releases stale attachments.
+
+    `call_leader` sends an RPC to the current leader and raises RemoteError or TransportError.
+    """
 
     def __init__(
         self,
@@ -71,21 +73,24 @@ class AttachmentManager:
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
 
     def tables_changed(self) -> None:
-        """The leader told of networks."""
-        if self._networks.stale:  # before any is removed, look who is there by now
+        """Handle an update of the network tables."""
+        if self._networks.stale:  # poll which networks are in use before pruning any
             self._networks.used = None
         for event in self._table_waiters:
             event.set()
         self.wake_up()
 
     def wake_up(self) -> None:
-        """Look at the Engine again, soon."""
+        """Request a poll of the Engine."""
         self._wake.set()
 
-    # ------------------------------------------------------------ for the API
+    # ------------------------------------------------------------ API operations
 
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
-        """See ports.LocalNode. Raises Refusal."""
+        """Attach a container and return it with its networks by ID. Raises ClusterError.
+
+        The attachments are kept without a container until `attach_finished` is called.
+        """
         self._expected[request.standalone_id] += 1
         try:
             return await self._attach(request)
@@ -94,9 +99,9 @@ class AttachmentManager:
             raise
 
     def attach_finished(self, standalone_id: str) -> None:
-        """See ports.LocalNode."""
+        """Record that the container of a successful `attach` has been created, or never will be."""
         self._expected[standalone_id] -= 1
-        self._expected += Counter()  # without those that are at zero
+        self._expected += Counter()  # drops zero counts
         self.wake_up()
 
     async def _attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
@@ -112,8 +117,8 @@ class AttachmentManager:
                 await self._wait_for_tables(standalone.id, network_ids)
         except TimeoutError:
             raise Unavailable(
-                "this node was not told of the network in time: its session with the managers is broken or "
-                "slow; try again"
+                "timed out waiting for the network to reach this node: its session with the managers "
+                "is broken or slow; try again"
             ) from None
         local_networks = {
             key: network for key, network in self._reconciler.local_networks().items() if key in network_ids
@@ -126,12 +131,12 @@ class AttachmentManager:
         return standalone, local_networks
 
     async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
-        """See ports.LocalNode. Raises Refusal."""
+        """Release the attachments to `networks` (full IDs), or all if empty. Raises ClusterError."""
         command = DetachContainer(id=standalone_id, node=self._node_id, networks=networks)
         await self._send_command("node.detach", msgspec.to_builtins(command))
 
     async def _wait_for_tables(self, standalone_id: str, networks: Collection[str]) -> None:
-        """Return once the tables of all these networks are here and have the guest."""
+        """Wait until the table of each of `networks` lists the container."""
 
         def is_listed(network_id: str) -> bool:
             table = self._reconciler.tables.get(network_id)
@@ -151,7 +156,7 @@ class AttachmentManager:
         try:
             standalone: StandaloneContainer = codec.decode_lenient(StandaloneContainer, reply["guest"])
         except (KeyError, ValueError) as error:
-            raise Unavailable(f"the leader's answer cannot be understood: {error}") from None
+            raise Unavailable(f"invalid response from the leader: {error}") from None
         return standalone
 
     async def _send_command(self, method: str, command: Body) -> Body:
@@ -161,12 +166,12 @@ class AttachmentManager:
             name = "Unavailable" if rejected.code == "NotLeader" else rejected.code
             raise error_from_name(name, rejected.message) from None
         except TransportError as error:
-            raise Unavailable(f"no manager answers: {error}") from None
+            raise Unavailable(f"no manager is reachable: {error}") from None
 
-    # ------------------------------------------------------------ the loop
+    # ------------------------------------------------------------ reconciliation loop
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Reconcile attachments until cancelled."""
         clock = asyncio.get_running_loop().time
         while True:
             self._wake.clear()
@@ -176,16 +181,16 @@ class AttachmentManager:
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await self._wake.wait()
-            if not self._expected:  # tasks' containers wake it, too
+            if not self._expected:  # throttle, because task containers wake this loop too
                 await asyncio.sleep(self._throttle.delay(clock()))
 
     async def _reconcile(self) -> float:
-        """One look; returns after how many seconds to look again."""
+        """Run one pass and return the delay in seconds before the next."""
         started = asyncio.get_running_loop().time()
         try:
             containers = await self._engine.connected_containers(without=TASK_LABEL)
         except EngineError as error:
-            logger.debug("guests cannot be seen: %s", error)
+            logger.debug("cannot list standalone containers: error=%s", error)
             return RETRY_INTERVAL
         standalones = {
             container.id: standalone
@@ -212,8 +217,8 @@ class AttachmentManager:
                 ok &= await self._register(action.standalone)
             for release in decision.release:
                 ok &= await self._release(release)
-        except Unavailable as rejection:  # each further call would take as long, and nobody looks meanwhile
-            logger.info("managers are not told of all containers yet: %s", rejection)
+        except Unavailable as rejection:  # further calls would be as slow, and would delay the next poll
+            logger.info("cannot sync attachments with the leader, will retry: error=%s", rejection)
             ok = False
         return min(POLL_INTERVAL if ok else RETRY_INTERVAL, decision.recheck_after or POLL_INTERVAL)
 
@@ -224,7 +229,7 @@ class AttachmentManager:
         standalones: Mapping[str, p.ObservedStandalone],
     ) -> None:
         def sandbox_key(one: ObservedContainer) -> str:
-            # Whose guest it is may not be known at the moment: its links are in use all the same.
+            # The standalone ID may be temporarily unknown, but the container's links are still in use.
             return standalones[one.id].id if one.id in standalones else one.id
 
         upstreams: dict[str, tuple[str, ...]] = {}
@@ -243,7 +248,7 @@ class AttachmentManager:
         self._networks.set_used({name for item in containers for name, _ in item.networks})
 
     def _unconfirmed(self, containers: list[ObservedContainer]) -> frozenset[str]:
-        """Guests whose container is there, and does not show at the moment that it has their place."""
+        """Return the IDs of standalone containers that exist but whose endpoint options are not visible."""
         unconfirmed: dict[str, set[str]] = {}
         for container in containers:
             for network in {name for name, _ in container.networks} - container.options.keys():
@@ -257,8 +262,10 @@ class AttachmentManager:
         )
 
     async def _register(self, standalone: p.ObservedStandalone) -> bool:
-        """Have the leader know it as it is; where it may not keep its place it is disconnected: another
-        container may have its address by now. Raises Unavailable."""
+        """Register the container's attachments with the leader and return success. Raises Unavailable.
+
+        A rejected attachment is disconnected, because its address may have been reassigned.
+        """
         command = AttachContainer(
             id=standalone.id, node=self._node_id, name=standalone.name, hostname=standalone.hostname,
             container_id=standalone.container_id, networks=tuple(standalone.attachments.values()),
@@ -268,17 +275,24 @@ class AttachmentManager:
         except Unavailable:
             raise
         except Internal as error:
-            logger.info("container %s is not told of yet: %s", standalone.name, error)
+            logger.info(
+                "cannot register standalone container, will retry: container=%s error=%s",
+                standalone.name,
+                error,
+            )
             return False
         except ClusterError as error:
-            if len(standalone.attachments) > 1:  # all are granted or none: which one is it?
+            if len(standalone.attachments) > 1:  # requests are all-or-nothing: find the rejected one
                 per_network = [
                     replace(standalone, attachments={key: one})
                     for key, one in sorted(standalone.attachments.items())
                 ]
                 return all([await self._register(item) for item in per_network])
             logger.warning(
-                "container %s loses network %s: %s", standalone.name, *standalone.attachments, error
+                "attachment rejected, disconnecting container: container=%s network=%s error=%s",
+                standalone.name,
+                *standalone.attachments,
+                error,
             )
             return await self._disconnect(standalone)
         return True
@@ -289,27 +303,32 @@ class AttachmentManager:
             try:
                 await self._engine.disconnect(standalone.container_id, network)
             except EngineError as error:
-                logger.warning("container %s cannot leave network %s: %s", standalone.name, network, error)
+                logger.warning(
+                    "cannot disconnect container: container=%s network=%s error=%s",
+                    standalone.name,
+                    network,
+                    error,
+                )
                 ok = False
         return ok
 
     async def _release(self, action: p.Release) -> bool:
-        """Give places up. Raises Unavailable."""
+        """Release attachments and return success. Raises Unavailable."""
         try:
             await self.detach(action.standalone_id, action.networks)
         except Unavailable:
             raise
         except ClusterError as error:
-            logger.info("a place of a container that is gone is not free yet: %s", error)
+            logger.info("cannot release attachment, will retry: error=%s", error)
             return False
         return True
 
     async def wipe(self) -> None:
-        """The node leaves: no container stays in a network of the cluster."""
+        """Disconnect all standalone containers from cluster networks when the node leaves."""
         try:
             containers = await self._engine.connected_containers(without=TASK_LABEL)
         except EngineError as error:
-            logger.warning("containers in the cluster's networks cannot be seen: %s", error)
+            logger.warning("cannot list standalone containers to disconnect: error=%s", error)
             return
         for container in containers:
             standalone = _parse_standalone(container)

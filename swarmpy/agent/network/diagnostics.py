@@ -1,7 +1,7 @@
-"""The agent under examination: it looks at all its networks at once, mends them, tries them out, and reports.
+"""The node's side of `swarmpy net doctor`.
 
-What belongs here: asking the network's worker, the probes, the trials and the Engine, and sending what they
-say to the manager that asked (`net.report`). What does not: what it means (plan/network/diagnostics).
+Reconciles all networks, probes the underlay, the overlays and DNS, checks the Engine, and sends the results
+to the requesting manager over `net.report`. `plan.network.diagnostics` interprets them.
 """
 
 from __future__ import annotations
@@ -24,22 +24,25 @@ from swarmpy.ports import Engine, EngineError, NetworkError, RemoteError, RpcTra
 logger = logging.getLogger(__name__)
 
 RECONCILE_TIMEOUT = 5.0
-"""Seconds within which the network must come to rest."""
+"""Seconds to wait for the reconciliation pass."""
 PROBE_TIMEOUT = 2.5
-"""Seconds for which a trial is repeated: the other side may still be mending."""
+"""Seconds for which a probe is retried, because the peer may still be repairing its side."""
 SMALL_PACKET_BYTES = 84
-"""Bytes of a small packet, as `ping` sends it."""
+"""Size in bytes of a small probe packet, the same as `ping`'s."""
 REPORT_TIMEOUT = 5.0
 MAX_CONCURRENT_RUNS = 4
-"""Examinations at a time; what comes more is not answered."""
+"""Maximum concurrent runs. Further requests are ignored."""
 MAX_FINDINGS = 200
-"""Failures of one kind in a report: it says enough."""
+"""Maximum failures of each kind in a report."""
 
 T = TypeVar("T")
 
 
 class NodeDiagnostics:
-    """See the file's charter. `guests()`: the containers of users that run and are in networks."""
+    """Runs network diagnostics on request.
+
+    `running_standalones` returns the IDs of the running standalone containers that have attachments.
+    """
 
     def __init__(
         self,
@@ -58,23 +61,23 @@ class NodeDiagnostics:
         )
         self._running: set[asyncio.Task[None]] = set()
         self._had_engine_rules = False
-        """Whether the Engine was ever seen to have firewall rules: it may be told to make none."""
+        """Whether the Engine ever had firewall rules. It can be configured to create none."""
 
     async def record_baseline(self) -> None:
-        """Look at the node as it is while all is well."""
+        """Record whether the Engine has firewall rules, so that their loss can be detected."""
         self._had_engine_rules = self._had_engine_rules or bool(
             await self._reconciler.ports.path_prober.has_engine_rules()
         )
 
     def start(self, request: DiagnoseRequest) -> None:
-        """Look, and report to whoever asked."""
+        """Run diagnostics in the background and report to the requesting manager."""
         if len(self._running) < MAX_CONCURRENT_RUNS:
-            task = asyncio.create_task(self._run_and_report(request), name="examination")
+            task = asyncio.create_task(self._run_and_report(request), name="diagnostics")
             self._running.add(task)
             task.add_done_callback(self._running.discard)
 
     async def stop(self) -> None:
-        """End all."""
+        """Cancel all runs and wait for them to end."""
         running = list(self._running)
         for task in running:
             task.cancel()
@@ -88,23 +91,27 @@ class NodeDiagnostics:
         try:
             await self._transport.call(request.address, "net.report", body, timeout=REPORT_TIMEOUT)
         except (TransportError, RemoteError) as error:
-            logger.info("the report for %s cannot be delivered: %s", request.address, error)
+            logger.info("cannot deliver diagnostics report: manager=%s error=%s", request.address, error)
 
     async def diagnose(self, networks: tuple[str, ...]) -> NodeReport:
-        """Everything about these networks, about all where none is named."""
+        """Return the report for `networks`, or for all networks if it is empty."""
         findings: list[NetworkProblem] = []
         try:
             async with asyncio.timeout(RECONCILE_TIMEOUT):
                 await self._reconciler.reconcile_now()
         except TimeoutError:
             findings.append(
-                NetworkProblem("", f"its network did not come to rest within {RECONCILE_TIMEOUT:g} s")
+                NetworkProblem("", f"network reconciliation did not finish within {RECONCILE_TIMEOUT:g} s")
             )
         tables = {key: one for key, one in self._reconciler.tables.items() if not networks or key in networks}
         paths, overlay_paths, *results = await asyncio.gather(
-            self._probe_underlay(tables), self._probe_overlays(tables), self._check_dns(tables), self._check_engine_networks(tables),
-            self._check_standalone_links(tables), self._check_engine_rules(),
-        )  # fmt: skip
+            self._probe_underlay(tables),
+            self._probe_overlays(tables),
+            self._check_dns(tables),
+            self._check_engine_networks(tables),
+            self._check_standalone_links(tables),
+            self._check_engine_rules(),
+        )
         findings += [
             *self._known_problems(),
             *(item for batch in results for item in batch),
@@ -123,7 +130,7 @@ class NodeDiagnostics:
         )
 
     def _known_problems(self) -> list[NetworkProblem]:
-        """What worker and probes could not do; paths are tried anew instead of quoted."""
+        """Return the reconciler's and the peer monitor's errors, except for paths, which are probed again."""
         findings: list[NetworkProblem] = []
         for key, text in sorted(self._reconciler.problems.items()):
             subject = key.partition(" ")[2]
@@ -144,7 +151,7 @@ class NodeDiagnostics:
         return [item for batch in results for item in batch]
 
     async def _probe_overlay(self, table: NetworkTable) -> list[OverlayPath]:
-        """Through one network to each other node."""
+        """Probe each other node through one overlay network."""
         source, peers = diagnostics.probe_targets(table, self._node_id)
         if source is None or not peers:
             return []
@@ -177,17 +184,17 @@ class NodeDiagnostics:
             self._reconciler.ports.path_prober.probe_dns(namespace, addresses, name, PROBE_TIMEOUT)
         )
         return [
-            NetworkProblem(table.id, f"its name server at {address} does not answer")
+            NetworkProblem(table.id, f"the DNS server at {address} does not respond")
             for address in addresses
             if address not in (answered or ())
         ]
 
     async def _check_engine_networks(self, tables: Mapping[str, NetworkTable]) -> list[NetworkProblem]:
-        """The Engine's own networks, through which containers that run here are on ours."""
+        """Check that the Engine has each network on which local tasks are serving."""
         try:
             engine_networks = await self._engine.networks()
         except EngineError as error:
-            return [NetworkProblem("", f"its Engine does not say which networks it has: {error}")]
+            return [NetworkProblem("", f"cannot list the Engine's networks: {error}")]
         in_use = [
             table
             for table in tables.values()
@@ -195,14 +202,14 @@ class NodeDiagnostics:
         ]
         return [
             NetworkProblem(
-                table.id, f"its Engine has no network {table.name} of this cluster, though tasks on it run"
+                table.id, f"network {table.name} is missing from the Engine, although tasks are running on it"
             )
             for table in in_use
             if engine_networks.get(table.name) != table.id
         ]
 
     async def _check_standalone_links(self, tables: Mapping[str, NetworkTable]) -> list[NetworkProblem]:
-        """Containers of users without their link. Tasks that lost theirs are replaced."""
+        """Find standalone containers that lost their link. Tasks that lose theirs are replaced instead."""
         try:
             links = await self._reconciler.ports.overlay.observe()
         except NetworkError as error:
@@ -214,7 +221,7 @@ class NodeDiagnostics:
             findings += [
                 NetworkProblem(
                     key,
-                    f"container {endpoint.name} has lost its link to it",
+                    f"container {endpoint.name} has lost its link to the network",
                     f"docker restart {endpoint.name}",
                 )
                 for endpoint in table.endpoints
@@ -234,9 +241,9 @@ class NodeDiagnostics:
         return [
             NetworkProblem(
                 "",
-                "the Engine's own firewall rules are gone (nft flush ruleset?): containers do not get out of "
-                "it, and ports published with mode=host do not answer",
-                "restart the Engine there, which makes them anew (systemctl restart docker)",
+                "the Engine's firewall rules are missing (nft flush ruleset?): containers have no "
+                "outbound connectivity, and ports published with mode=host are unreachable",
+                "restart the Engine on that node to recreate them (systemctl restart docker)",
             )
         ]
 
@@ -244,9 +251,9 @@ class NodeDiagnostics:
         return [
             NetworkProblem(
                 "",
-                f"the firewall chain `{chain}` drops forwarded packets, so published ports do not "
-                "answer there",
-                f"let the routing mesh pass: nft insert rule {chain} iifname gwi accept, and the same "
+                f"the firewall chain `{chain}` drops forwarded packets, so published ports are "
+                "unreachable on this node",
+                f"allow routing mesh traffic: nft insert rule {chain} iifname gwi accept, and the same "
                 "with oifname",
             )
             for chain in await self._reconciler.ports.path_prober.mesh_blockers()
@@ -254,9 +261,9 @@ class NodeDiagnostics:
 
 
 async def _or_none(probe: Awaitable[T]) -> T | None:
-    """The result, None where the kernel refused: that nothing answers is what is reported then."""
+    """Return the probe's result, or None on a NetworkError, which is then reported as no response."""
     try:
         return await probe
     except NetworkError as error:
-        logger.info("a trial could not be made: %s", error)
+        logger.info("diagnostic probe failed: error=%s", error)
         return None

@@ -1,8 +1,4 @@
-"""What others changed in the node's kernel, and was mended: kept for a while, so that somebody can be told.
-
-What belongs here: seeing that something is not as it was left, and remembering it. What does not: mending it
-(reconciler.py).
-"""
+"""Drift detection, and a bounded log of recent repairs for diagnostics."""
 
 from __future__ import annotations
 
@@ -18,34 +14,38 @@ logger = logging.getLogger(__name__)
 
 MAX_ENTRIES = 50
 RETENTION = 600.0
-"""Seconds for which it is told."""
+"""Seconds for which a repair is reported."""
 
 
 class DriftLog:
-    """See the file's charter."""
+    """Recent repairs of kernel state that was modified externally."""
 
     def __init__(self) -> None:
         self._entries: deque[tuple[float, str, str]] = deque(maxlen=MAX_ENTRIES)
         self._suspected: dict[str, str] = {}
 
     def record(self, network_id: str, description: str) -> None:
-        """It was found, and is being mended."""
-        logger.info("%s%s: mended", f"network {network_id}: " if network_id else "", description)
+        """Log and record a repair. `network_id` is "" if no single network is affected."""
+        logger.info(
+            "network drift repaired: network=%s drift=%s",
+            network_id or "-",
+            description,
+        )
         self._entries.append((asyncio.get_running_loop().time(), network_id, description))
 
     def suspect(self, path: str, description: str) -> None:
-        """It was found at a place that may just be going away: told once it is mended there."""
+        """Note drift in a namespace that may be going away. It is recorded only once it is repaired."""
         if len(self._suspected) >= MAX_ENTRIES:
             self._suspected.pop(next(iter(self._suspected)))
         self._suspected[path] = description
 
     def confirm_repaired(self, path: str) -> None:
-        """All is well at the place."""
+        """Record the suspected drift, if any, of a namespace that has been reprogrammed."""
         if description := self._suspected.pop(path, ""):
             self.record("", description)
 
     def recent(self) -> tuple[RepairRecord, ...]:
-        """What was found lately, newest first."""
+        """Return the repairs of the last `RETENTION` seconds, newest first."""
         now = asyncio.get_running_loop().time()
         return tuple(
             RepairRecord(network, description, now - at)
@@ -55,7 +55,7 @@ class DriftLog:
 
 
 async def fingerprint_matches(observe: Callable[[], Awaitable[str]], expected: str) -> bool:
-    """Whether the kernel holds what it should. It is asked twice: a look may fall into somebody's change."""
+    """Return whether `observe` yields `expected`. Tries twice, because a read can race with an update."""
     for _ in range(2):
         try:
             if await observe() == expected:

@@ -1,7 +1,7 @@
-"""The agent's answers to the Engine's network driver: addresses, links, and the namespace made ready.
+"""Endpoint operations behind the Engine's network driver: addresses, veth pairs and sandbox setup.
 
-An endpoint carries all that is needed in its own options (plan/agent/network/endpoints), so nothing is remembered
-between calls but what one start needs. What does not belong here: the driver's protocol (adapters/driver).
+An endpoint's options carry everything needed (see `plan.agent.network.endpoints`), so the only state kept
+between calls is what one container start requires.
 """
 
 from __future__ import annotations
@@ -13,30 +13,30 @@ from swarmpy.plan.agent.network.local_tables import on_link_subnets
 from swarmpy.ports import EndpointRequest, JoinResponse, NetworkError
 
 MAX_DETACHED_ENDPOINTS = 1000
-"""Endpoints that left and were not deleted yet."""
+"""Maximum number of endpoints tracked between the Engine's leave and delete calls."""
 
 
 class AgentEndpointHandler:
-    """ports.Plumber over the agent's network."""
+    """Implements `ports.EndpointHandler` on top of the network reconciler."""
 
     def __init__(self, reconciler: NetworkReconciler) -> None:
         self._reconciler = reconciler
         self._networks: dict[str, str] = {}
         self._detached: dict[str, None] = {}
-        """Endpoints that left. The Engine deletes each one after that: nothing is left to search for."""
+        """Endpoints that have left. The Engine's delete call that follows needs no search."""
 
     async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
-        """Addresses and MAC, as the leader gave them."""
+        """Return the addresses and MAC assigned by the leader."""
         addresses = self._addresses(endpoint)
         if not addresses:
-            raise NetworkError("the endpoint has no address: only tasks of the cluster can use this network")
+            raise NetworkError("the endpoint has no address: only cluster tasks can use this network")
         return addresses, self._option(endpoint, "mac")
 
     async def join(self, endpoint: EndpointRequest) -> JoinResponse:
-        """Plug it in, and program its namespace before its process runs."""
+        """Create the endpoint's veth pair and arrange to program its sandbox before the process starts."""
         network_id = self._option(endpoint, "network")
         task_id = endpoint.options.get(OPTION_PREFIX + "task", "")
-        self._networks[endpoint.endpoint_id] = network_id  # also where this fails: it is deleted then
+        self._networks[endpoint.endpoint_id] = network_id  # set first: a failed join is followed by a delete
         self._detached.pop(endpoint.endpoint_id, None)
         table = await self._reconciler.ensure_network(network_id)
         veth = VethPort(
@@ -54,7 +54,7 @@ class AgentEndpointHandler:
         return JoinResponse(link, prefix, isolated, on_link_subnets(table, self._addresses(endpoint)))
 
     async def leave(self, endpoint_id: str) -> None:
-        """Unplug it, on whatever network it is."""
+        """Remove the endpoint's veth pair, searching all networks if its own is unknown."""
         if endpoint_id in self._detached:
             del self._detached[endpoint_id]
             return
@@ -65,7 +65,7 @@ class AgentEndpointHandler:
                 await self._reconciler.links.remove_veth(candidate, endpoint_id)
         self._networks.pop(endpoint_id, None)
         self._detached[endpoint_id] = None
-        while len(self._detached) > MAX_DETACHED_ENDPOINTS:  # of Engines that died before they deleted them
+        while len(self._detached) > MAX_DETACHED_ENDPOINTS:  # the Engine may die before it deletes them
             del self._detached[next(iter(self._detached))]
         self._reconciler.endpoint_left(endpoint_id)
 
@@ -77,8 +77,8 @@ class AgentEndpointHandler:
         value = endpoint.options.get(OPTION_PREFIX + name)
         if value is None:
             raise NetworkError(
-                f"the endpoint lacks the option {OPTION_PREFIX}{name}: only swarmpy connects containers to its "
-                "networks; ask its socket instead of the Engine's "
-                "(docker -H unix:///run/swarmpy/swarmpy.sock run ...)"
+                f"the endpoint lacks the option {OPTION_PREFIX}{name}: only swarmpy can connect "
+                "containers to its networks; use its socket instead of the Engine's (docker -H "
+                "unix:///run/swarmpy/swarmpy.sock run ...)"
             )
         return value

@@ -1,8 +1,7 @@
-"""The Engine's networks: the names under which it connects containers to networks of the cluster.
+"""The Engine networks through which containers attach to cluster networks.
 
-What belongs here: making one for a container, and removing those of networks that the node carries no more
-(a name that stayed would be in the way of the next network that is called so). What does not: links
-(reconciler.py).
+They are created on demand and removed once the node no longer has the cluster network, because a leftover
+name would conflict with a later network of the same name.
 """
 
 from __future__ import annotations
@@ -18,33 +17,38 @@ logger = logging.getLogger(__name__)
 
 
 async def remove_engine_networks(engine: Engine) -> None:
-    """The Engine's networks of ours go with the cluster. What cannot be removed is said in the log."""
+    """Remove all of swarmpy's Engine networks, logging failures."""
     try:
         remaining = [
             name for name in sorted(await engine.networks()) if not await try_remove_network(engine, name)
         ]
     except EngineError as error:
-        logger.warning("networks of the Engine are left of the cluster: %s", error)
+        logger.warning("cannot remove the cluster's Engine networks: error=%s", error)
     else:
         if remaining:
-            logger.warning("networks of the Engine are left of the cluster: %s", ", ".join(remaining))
+            logger.warning("cannot remove the cluster's Engine networks: networks=%s", ", ".join(remaining))
 
 
 async def try_remove_network(engine: Engine, name: str) -> bool:
-    """Remove a network of ours, and tell whether it is gone: one that is in use keeps no other. Raises
-    EngineGoneError."""
+    """Remove an Engine network and return whether it is gone. Raises only EngineUnavailableError.
+
+    Other errors are logged, so that a network in use does not block the removal of the rest.
+    """
     try:
         await engine.remove_network(name)
     except EngineUnavailableError:
         raise
     except EngineError as error:
-        logger.info("network %s of the Engine is not removed yet: %s", name, error)
+        logger.info("cannot remove Engine network: network=%s error=%s", name, error)
         return False
     return True
 
 
 class EngineNetworks:
-    """`local_networks` tells of the networks that the node carries, by id; `wake` wakes who calls `tidy`."""
+    """Creates and prunes Engine networks.
+
+    `local_networks` returns the node's cluster networks by ID. `wake` wakes the caller of `prune`.
+    """
 
     def __init__(
         self, engine: Engine, local_networks: Callable[[], Mapping[str, LocalNetwork]],
@@ -53,19 +57,19 @@ class EngineNetworks:
         self._engine, self._local_networks, self._wake = engine, local_networks, wake
         self._lock = asyncio.Lock()
         self.stale = False
-        """Whether some may be left over."""
+        """Whether any network may need pruning."""
         self.used: Collection[str] | None = None
-        """Names of those on which users' own containers are, running or not; None while that is not known."""
+        """Names of the networks used by standalone containers, running or not; None while unknown."""
 
     def set_used(self, used: Collection[str]) -> None:
-        """Users' own containers are on those, running or not. Who removes the others is woken if need be."""
+        """Update `used`, and request a prune if one is due."""
         self.stale |= self.used not in (None, used)
         self.used = used
         if self.stale:
             self._wake()
 
     async def ensure(self, connection: Connection) -> None:
-        """Have the network of a container that is about to be made. Raises EngineError."""
+        """Create the Engine network for `connection` if it does not exist. Raises EngineError."""
         async with self._lock:
             try:
                 await self._engine.ensure_network(
@@ -73,24 +77,25 @@ class EngineNetworks:
                 )
             except EngineError as error:
                 if error.conflict and await self._is_being_removed(connection):
-                    raise EngineUnavailableError(
-                        str(error)
-                    ) from None  # the container waits: its turn will come
+                    # This makes the worker retry instead of rejecting the task.
+                    raise EngineUnavailableError(str(error)) from None
                 raise
 
     async def _is_being_removed(self, connection: Connection) -> bool:
-        """Whether the name is still that of a network which is gone, while its last containers end."""
+        """Return whether the name still belongs to a deleted network whose containers are stopping."""
         existing_id = (await self._engine.networks()).get(connection.network)
         return existing_id not in (None, connection.network_id)
 
     def _is_used(self, name: str) -> bool:
-        """Whether a user's own container may be on it. That can be in doubt again at any time."""
+        """Return whether a standalone container may be using the network. `used` can reset at any time."""
         return self.used is None or name in self.used
 
     async def prune(self, needed: Collection[str]) -> None:
-        """Remove those of networks that the node does not carry. `needed`: ids of networks for which a
-        container is just being made. The Engine would remove them under containers that do not run, and these
-        could not be started any more."""
+        """Remove the Engine networks of cluster networks that are no longer on this node.
+
+        The IDs in `needed` and the networks of standalone containers are kept. The Engine would allow
+        removing a network whose containers are not running, and those could then never start.
+        """
         async with self._lock:
             if self.used is None:
                 return
@@ -103,5 +108,5 @@ class EngineNetworks:
                     if not await try_remove_network(self._engine, name):
                         self.stale = True
             except EngineError as error:
-                logger.info("a network of the Engine is not removed yet: %s", error)
+                logger.info("cannot prune Engine networks, will retry: error=%s", error)
                 self.stale = True

@@ -1,8 +1,4 @@
-"""The guard and the encryption of the node's VXLAN ports: carried out, watched, and taken away.
-
-What belongs here: what is surely in the kernel. What does not: what should be (plan/agent/network/firewall), rules
-(adapters).
-"""
+"""Applies, verifies and removes the VXLAN firewall and IPsec."""
 
 from __future__ import annotations
 
@@ -17,11 +13,11 @@ from swarmpy.ports import NetworkError, NetworkPorts
 logger = logging.getLogger(__name__)
 
 CLEAR_ATTEMPTS, CLEAR_RETRY_INTERVAL = 3, 1.0
-"""How often links are to be removed by who leaves, and the seconds after each refusal."""
+"""Attempts to remove the overlay links on leave, and the seconds to wait after each failure."""
 
 
 class OverlaySecurity:
-    """What this run of the agent programmed, each with its fingerprint."""
+    """The firewall and IPsec tables that this process programmed, each with its fingerprint."""
 
     def __init__(self, ports: NetworkPorts) -> None:
         self._ports = ports
@@ -31,7 +27,7 @@ class OverlaySecurity:
         self._lock = asyncio.Lock()
 
     def state(self) -> firewall.SecurityState:
-        """For the planner."""
+        """Return the programmed state for the planner."""
         return firewall.SecurityState(
             self._firewall[0] if self._firewall else None,
             self._ipsec[0] if self._ipsec else None,
@@ -40,7 +36,7 @@ class OverlaySecurity:
         )
 
     async def apply(self, action: firewall.Action) -> None:
-        """Carry out. Raises FabricError."""
+        """Apply `action`. Raises NetworkError."""
         async with self._lock:
             await self._execute(action)
 
@@ -60,28 +56,28 @@ class OverlaySecurity:
                 self._ipsec = (ipsec_table, await self._ports.ipsec.apply(ipsec_table))
 
     async def verify_firewall(self) -> None:
-        """If it was changed behind our back it is to be programmed again."""
+        """Mark the firewall for reprogramming if it was modified externally."""
         async with self._lock:
             if (
                 self._firewall is not None
                 and await read_fingerprint(self._ports.firewall.observe()) != self._firewall[1]
             ):
-                logger.warning("the guard of the VXLAN ports was changed by others: mending it")
+                logger.warning("VXLAN firewall was modified externally, repairing")
                 self._firewall = None
 
     async def verify_ipsec(self) -> None:
-        """As `verify_guard`."""
+        """Mark IPsec for reprogramming if it was modified externally."""
         async with self._lock:
             if (
                 self._ipsec is not None
                 and await read_fingerprint(self._ports.ipsec.observe()) != self._ipsec[1]
             ):
-                logger.warning("the encryption between nodes was changed by others: mending it")
+                logger.warning("IPsec configuration was modified externally, repairing")
                 self._ipsec = None
 
 
 async def read_fingerprint(observation: Awaitable[str]) -> str:
-    """What the kernel holds; "" also where it cannot be seen."""
+    """Return the observed fingerprint, or "" if it cannot be read."""
     try:
         return await observation
     except NetworkError:
@@ -89,7 +85,7 @@ async def read_fingerprint(observation: Awaitable[str]) -> str:
 
 
 async def clear_dataplane(ports: NetworkPorts) -> None:
-    """Remove everything of ours from the node's kernel; what cannot be removed is said in the log."""
+    """Remove all of swarmpy's network state from the kernel, logging failures."""
     await _try_clear(ports.mesh.clear)
     for _ in range(CLEAR_ATTEMPTS):
         if await _try_clear(ports.overlay.clear):
@@ -97,13 +93,15 @@ async def clear_dataplane(ports: NetworkPorts) -> None:
             await _try_clear(ports.ipsec.clear)
             return
         await asyncio.sleep(CLEAR_RETRY_INTERVAL)
-    logger.warning("guard and encryption of the VXLAN ports stay: links that are left would send unguarded")
+    logger.warning(
+        "keeping VXLAN firewall and IPsec: overlay links could not be removed and would be unprotected"
+    )
 
 
 async def _try_clear(clear: Callable[[], Awaitable[None]]) -> bool:
     try:
         await clear()
     except NetworkError as error:
-        logger.warning("the node's network is not clean: %s", error)
+        logger.warning("network cleanup failed: error=%s", error)
         return False
     return True

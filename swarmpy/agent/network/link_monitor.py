@@ -1,7 +1,6 @@
-"""Whether running containers still have their links: asked after each look at the kernel's.
+"""Detection of running tasks that have lost a network link.
 
-What belongs here: remembering what was missed until it was looked for again. What does not: the judgement
-(plan/agent/network/link_monitor), the container's end (agent/tasks/worker.py).
+Keeps the state between polls for `plan.agent.network.link_monitor`. The worker stops the affected containers.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ logger = logging.getLogger(__name__)
 class LinkMonitor:
     """Detects running tasks whose network link has disappeared.
 
-    `look` requests a new container listing; `lost` is called when a container has lost a link permanently.
+    `refresh` requests a new container listing. `on_lost` is called when a link is permanently lost.
     """
 
     def __init__(self, state: LocalState, refresh: Callable[[], None], on_lost: Callable[[], None]) -> None:
@@ -32,13 +31,13 @@ class LinkMonitor:
         self._errors: dict[str, str] = {}
 
     def containers_polled(self, started_at: float) -> None:
-        """The worker has looked at the Engine, from this time of the loop on."""
+        """Record a container listing that began at event loop time `started_at`."""
         self._containers_polled_at = started_at
 
     def links_polled(
         self, links: Mapping[str, ObservedLink], tables: Mapping[str, NetworkTable], started_at: float
     ) -> None:
-        """The kernel's links were looked at, from this time of the loop on."""
+        """Check for lost links after a poll that began at event loop time `started_at`."""
         loop = asyncio.get_running_loop()
         running = {key: one.endpoints for key, one in (self._state.task_sandboxes or {}).items()}
         observed = p.LinkState(
@@ -55,11 +54,11 @@ class LinkMonitor:
             for key, network_ids in decision.lost.items()
         }
         for key in sorted(errors.keys() - self._errors.keys()):
-            logger.warning("task %s: %s", key, errors[key])
+            logger.warning("task lost a network link: task=%s error=%s", key, errors[key])
         self._errors = errors
         if errors:
             self._on_lost()
 
     def link_error(self, task_id: str) -> str:
-        """Why the task's container cannot run on, "" where it can."""
+        """Return why the task's container must be replaced, or ""."""
         return self._errors.get(task_id, "")

@@ -1,7 +1,6 @@
-"""The links of the node's networks: changed one network at a time, and known after each change.
+"""Write-through cache of the node's overlay links.
 
-What belongs here: knowing without looking, for a look reads every network of the node. What does not: what
-there is to be (plan/agent/network/reconcile), when it is looked at (reconciler.py).
+Polling the kernel reads every network on the node, so each change updates the cache instead.
 """
 
 from __future__ import annotations
@@ -17,22 +16,22 @@ from swarmpy.ports import NetworkError, Overlay
 
 
 class LinkCache:
-    """See the file's charter. All calls raise FabricError."""
+    """Changes overlay links and caches the result. All I/O methods raise NetworkError."""
 
     def __init__(self, overlay: Overlay) -> None:
         self._overlay = overlay
         self.cached: dict[str, ObservedLink] | None = None
-        """By network, None while nobody has looked. A change makes a new one: who kept this can compare."""
+        """Links by network ID; None before the first poll. Copied on write, so versions can be compared."""
         self.stale = False
-        """Whether some were mended, which may have cost them entries: one look at all is to tell."""
+        """Whether a full poll is needed, for example because a repair may have dropped entries."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def lock(self, network_id: str) -> asyncio.Lock:
-        """One change of a network's links at a time. Who makes or removes them holds it."""
+        """Return the lock to hold while creating or removing the network's links."""
         return self._locks.setdefault(network_id, asyncio.Lock())
 
     async def refresh(self) -> Mapping[str, ObservedLink]:
-        """Look at all networks."""
+        """Poll the links of all networks."""
         self.stale = False
         try:
             self.cached = dict(await self._overlay.observe())
@@ -42,7 +41,7 @@ class LinkCache:
         return self.cached
 
     async def ensure(self, link: Link) -> None:
-        """Make or mend a network's links."""
+        """Create or repair a network's links."""
         await self._overlay.ensure(link)
         observed = (self.cached or {}).get(link.network_id)
         self._update(
@@ -51,20 +50,20 @@ class LinkCache:
         self.stale |= observed is not None
 
     async def update_forwarding(self, action: UpdateForwarding) -> None:
-        """Change forwarding entries."""
+        """Add and remove forwarding entries."""
         await self._overlay.update_neighbors(action.network_id, action.add, action.remove)
         if observed := (self.cached or {}).get(action.network_id):
             self._update(action.network_id, apply_forwarding(observed, action))
 
     async def add_veth(self, veth: VethPort) -> str:
-        """Make a container's link; returns the name of its free end."""
+        """Create a container's veth pair and return the name of its container end."""
         peer_name = await self._overlay.add_veth(veth)
         if observed := (self.cached or {}).get(veth.network_id):
             self._update(veth.network_id, replace(observed, plugs={**observed.plugs, veth.endpoint_id: veth}))
         return peer_name
 
     async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
-        """Remove a link that no container has."""
+        """Remove an unused veth pair."""
         await self._overlay.remove_veth(network_id, endpoint_id)
         if observed := (self.cached or {}).get(network_id):
             veths = {key: one for key, one in observed.plugs.items() if key != endpoint_id}
@@ -72,7 +71,7 @@ class LinkCache:
 
     async def remove(self, network_id: str) -> None:
         """Remove a network's links."""
-        self._update(network_id, ObservedLink(network_id, None))  # what is left should this fail is not whole
+        self._update(network_id, ObservedLink(network_id, None))  # marks it damaged if removal fails
         await self._overlay.remove(network_id)
         self._update(network_id, None)
 
@@ -84,7 +83,7 @@ class LinkCache:
 
 
 def apply_forwarding(observed: ObservedLink, action: UpdateForwarding) -> ObservedLink:
-    """The links after the action."""
+    """Return `observed` with `action` applied."""
     removed = {item.mac for item in action.remove}
     neighbours = {mac: one for mac, one in observed.neighbours.items() if mac not in removed}
     neighbours |= {item.mac: item for item in action.add}

@@ -1,7 +1,7 @@
-"""The agent's questions to the other nodes of its networks, and what it makes of the answers.
+"""Liveness and path MTU probes of overlay peers.
 
-It runs plan/agent/network/probes on the node's Prober: peers that are lost go to the network's worker, paths that
-are too narrow are said. What does not belong here: rules (plan/agent/network/probes), sockets (adapters/prober).
+Drives `plan.agent.network.probes` with the node's `Prober`. Lost peers are passed to the reconciler, and
+paths that drop full-size packets are logged.
 """
 
 from __future__ import annotations
@@ -20,25 +20,29 @@ from swarmpy.ports import Entropy, NetworkError, Prober
 logger = logging.getLogger(__name__)
 
 REPLY_TIMEOUT = 2.0
-"""Seconds after which an answer says nothing any more."""
+"""Seconds after which a reply is ignored."""
 PATH_PROBE_INTERVAL = 0.25
-"""Seconds between two tries of a path."""
+"""Seconds between the packets of a path probe."""
 PATH_PROBE_TIMEOUT = 2.0
-"""Seconds for the trial of a path."""
+"""Seconds before a path probe fails."""
 PATH_RECHECK_INTERVAL = 60.0
-"""Seconds until a path that is too narrow, or does not answer, is tried again."""
+"""Seconds before a failed path is probed again."""
 BIND_RETRY_INTERVAL = 5.0
-"""Seconds until a port that could not be had is asked for again."""
+"""Seconds between attempts to bind the probe port."""
 PEER_REFRESH_INTERVAL = 1.0
-"""Seconds after which whom to ask is worked out again, though nobody said that anything changed."""
+"""Seconds after which the peer list is recomputed even without a wake-up."""
 MAX_CONCURRENT_PATH_PROBES = 32
-"""Paths tried at the same time."""
+"""Maximum number of paths probed at once."""
 IDLE_INTERVAL = 3600.0
 _SEQ_MODULUS = 2**64
 
 
 class PeerMonitor:
-    """`local` is this node's underlay address, `tables` its networks, `changed` hears who is lost."""
+    """Probes the other nodes on this node's networks.
+
+    `local_address` returns this node's underlay address and `tables` its network tables. `on_lost_changed`
+    receives the addresses of all lost peers whenever that set changes.
+    """
 
     def __init__(
         self,
@@ -57,10 +61,10 @@ class PeerMonitor:
         self._detector = p.DetectorState()
         self._seq = int.from_bytes(entropy.token(8))
         self._sent: dict[int, tuple[str, float]] = {}
-        """Whom a number was sent to, and when."""
+        """Peer and send time, by sequence number."""
         self._peers: tuple[str, ...] = ()
         self._awaited = set[int]()
-        """Those that nobody answered by itself."""
+        """Sequence numbers that have had no direct reply."""
         self._replies: list[tuple[str, float]] = []
         self._path_waiters: dict[int, asyncio.Future[None]] = {}
         self._checked: dict[str, tuple[int, float]] = {}
@@ -73,25 +77,25 @@ class PeerMonitor:
 
     @property
     def lost(self) -> tuple[str, ...]:
-        """Addresses of nodes that are not heard any more."""
+        """The addresses of the lost peers."""
         return tuple(sorted(self._detector.lost))
 
     @property
     def is_bound(self) -> bool:
-        """Whether it asks and answers."""
+        """Whether the probe port is bound."""
         return self._bound is not None
 
     def set_key(self, key: bytes) -> None:
-        """The cluster's key."""
+        """Set the cluster's probe key."""
         self._key = key
         self.wake_up()
 
     def wake_up(self) -> None:
-        """Something changed: look again, soon."""
+        """Request a refresh of the peer list."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Probe until cancelled."""
         path_checker = asyncio.ensure_future(self._check_paths_loop())
         clock, due = asyncio.get_running_loop().time, -inf
         try:
@@ -114,7 +118,7 @@ class PeerMonitor:
             path_checker.cancel()
             await asyncio.gather(path_checker, return_exceptions=True)
 
-    # ------------------------------------------------------------ questions
+    # ------------------------------------------------------------ liveness probes
 
     async def _bind(self) -> None:
         now, wanted = asyncio.get_running_loop().time(), (self._local_address(), self._key)
@@ -144,10 +148,10 @@ class PeerMonitor:
         if lost != previously_lost:
             for peer in sorted(lost - previously_lost):
                 logger.warning(
-                    "node at %s does not answer any more: its tasks get no traffic from here", peer
+                    "overlay peer unreachable, excluding its tasks from load balancing: peer=%s", peer
                 )
             for peer in sorted(previously_lost - lost):
-                logger.info("node at %s answers again", peer)
+                logger.info("overlay peer reachable again: peer=%s", peer)
             self._on_lost_changed(lost)
         return result.wake_at or now + (
             IDLE_INTERVAL if self._bound or not self._key else BIND_RETRY_INTERVAL
@@ -184,12 +188,12 @@ class PeerMonitor:
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
-    # ------------------------------------------------------------ paths
+    # ------------------------------------------------------------ path probes
 
     async def probe_paths(
         self, sizes: Mapping[str, int], timeout: float = PATH_PROBE_TIMEOUT
     ) -> list[UnderlayPath]:
-        """Try the ways to these peers with small and with full packets."""
+        """Probe each peer in `sizes` with a small and a full-size packet."""
         peers = sorted(sizes)
         paths: list[UnderlayPath] = []
         for start in range(0, len(peers), MAX_CONCURRENT_PATH_PROBES):
@@ -221,7 +225,7 @@ class PeerMonitor:
         return True
 
     async def _check_paths_loop(self) -> None:
-        """Try each path once it is there, and those that failed now and then."""
+        """Probe each new path once, and failed paths periodically."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(1.0)
@@ -245,7 +249,7 @@ class PeerMonitor:
     def _report_problem(self, key: str, message: str) -> None:
         if self.problems.get(key) != message:
             self.problems[key] = message
-            logger.warning("%s", message)
+            logger.warning("overlay probe failed: error=%s", message)
 
 
 def _path_key(peer: str) -> str:

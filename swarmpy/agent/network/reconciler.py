@@ -1,8 +1,7 @@
-"""The agent's network: keeps links, balancers, routing mesh and names as the tables say, for ever.
+"""The network reconciler: keeps links, load balancers, the routing mesh and DNS in line with the tables.
 
-It compares (plan/agent/network/reconcile), carries out, and looks again: at once when something changed, and every
-second so that what others broke is mended. What does not belong here: decisions (plan/), the Engine's
-questions (endpoints.py), the kernel (adapters).
+Applies the actions from `plan.agent.network.reconcile` as soon as an input changes, and polls the kernel
+periodically to repair drift.
 """
 
 from __future__ import annotations
@@ -36,16 +35,17 @@ from swarmpy.ports import Disk, NetworkError, NetworkPorts
 logger = logging.getLogger(__name__)
 
 VERIFY_INTERVAL = 0.5
-"""Seconds between looks at the guard of the ports: someone else may have changed it. What the kernel refused
-is tried again then, too."""
+"""Seconds between checks of the VXLAN firewall for drift. Failed actions are retried at the same interval."""
 RULES_VERIFY_TICKS = 2
-"""Looks at the guard between two looks at the balancers and the encryption."""
+"""Firewall checks per check of the load balancers and IPsec."""
 LINK_POLL_TICKS = 10
-"""Looks at the guard between two looks at links and forwarding."""
+"""Firewall checks per poll of links and forwarding entries."""
 MAX_CONCURRENT_SANDBOXES = 8
-"""Containers programmed at the same time: each waits for the kernel, for longer than the work takes."""
+"""Maximum sandboxes programmed at once. Each spends most of its time waiting for the kernel."""
 MAX_PASSES = 3
-"""In one turn: what the first made possible is done after the second, and mostly nothing is left then."""
+"""Maximum planning passes per iteration. The second does what the first enabled; the third is usually
+empty.
+"""
 
 
 class LinkListener(Protocol):
@@ -54,14 +54,15 @@ class LinkListener(Protocol):
     def links_polled(
         self, links: Mapping[str, ObservedLink], tables: Mapping[str, NetworkTable], started_at: float
     ) -> None:
-        """Handle a poll that started at event loop time `began`. Both mappings are keyed by network ID."""
+        """Handle a poll that began at event loop time `started_at`. Both mappings are keyed by network ID."""
 
 
 class NetworkReconciler:
     """Reconciles the node's kernel with the network tables, for the containers in `state`.
 
-    `wired` is called when the set of fully programmed containers changes, and `applied` with the sequence
-    number up to which all tables are in effect. `complete` is true once the leader has sent all networks.
+    `on_ready` is called when the set of fully programmed containers changes, and `on_applied` with the
+    sequence number up to which all tables are in effect. `complete` is true once the leader has sent all
+    networks.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class NetworkReconciler:
         self._ready_sandboxes = frozenset[str]()
         self._throttle, self._defer_additions = Throttle(idle_factor=3.0, max_delay=5.0), False
         self._converged_state: p.NetworkState | None = None
-        """The world in which nothing was left to do: the same one needs no plan."""
+        """The last state that needed no actions. An equal state skips planning."""
         self._wake = asyncio.Event()
         self._resolver: Resolver | None = None
         self._unsaved, self._inputs_changed, self.reserved_ports = False, True, frozenset[int]()
@@ -103,15 +104,15 @@ class NetworkReconciler:
         self._waiters: list[asyncio.Future[None]] = []
         ports.dns.set_resolver(self.resolve)
 
-    # ------------------------------------------------------------ what is wanted
+    # ------------------------------------------------------------ desired state
 
     def restore(self, saved: journal.SavedNetworks) -> None:
-        """Begin with what was known before the restart."""
+        """Restore the tables and the probe key from the journal."""
         self.tables, self.probe_key = dict(saved.tables), saved.probe_key
         self.changed()
 
     def update_tables(self, message: NetworkUpdates) -> None:
-        """Take over changes of tables."""
+        """Apply table updates from the leader."""
         if message.full:
             self.tables = {}
             self.complete = True
@@ -124,20 +125,20 @@ class NetworkReconciler:
         self.changed()
 
     def begin_session(self, probe_key: bytes) -> None:
-        """Sequence numbers begin anew."""
+        """Reset the sequence number for a new session and store its probe key."""
         self._seq = 0
         self._session_number += 1
         self._unsaved |= self.probe_key != probe_key
         self.probe_key = probe_key
 
     def set_lost_peers(self, lost_peers: frozenset[str]) -> None:
-        """Tasks on the nodes with these addresses get no traffic from here."""
+        """Stop sending traffic to tasks on the nodes with these addresses."""
         self._lost_peers = lost_peers
         self.changed()
 
     @property
     def effective_tables(self) -> dict[str, NetworkTable]:
-        """The tables as this node uses them: without the nodes that do not answer it."""
+        """The tables with the endpoints on lost peers marked as not serving."""
         if self._effective_tables is None:
             self._effective_tables = {
                 key: exclude_lost_peers(table, self._lost_peers) for key, table in self.tables.items()
@@ -145,38 +146,38 @@ class NetworkReconciler:
         return self._effective_tables
 
     def clear_tables(self) -> None:
-        """Nothing is wanted any more."""
+        """Drop all tables, so that every network is removed."""
         self.tables, self.complete = {}, True
         self.changed()
 
     def changed(self) -> None:
-        """What answers depend on, or containers, changed."""
+        """Invalidate derived state and request a pass, after a change to tables, peers or containers."""
         self._effective_tables, self._inputs_changed = None, True
         self.tasks_changed()
         self.wake_up()
 
     def tasks_changed(self) -> None:
-        """Containers may have other name servers of their own."""
+        """Invalidate the resolver and the DNS cache, because tasks can set their own upstream servers."""
         self._resolver = None
         self.ports.dns.invalidate_cache()
 
     def wake_up(self) -> None:
-        """Compare again, soon."""
+        """Request a reconciliation pass."""
         self._wake.set()
 
     def local_networks(self) -> Mapping[str, LocalNetwork]:
-        """What containers' creation needs to know of the networks."""
+        """Return the network details needed to create containers, by network ID."""
         return local_networks(self.tables, self._node_id)
 
     def is_ready(self, task_id: str) -> bool:
-        """Whether the task's container has everything that it needs of us."""
+        """Return whether the sandbox of the task's container is fully programmed."""
         sandbox = (self._state.sandboxes() or {}).get(task_id)
         return sandbox is not None and sandbox.path in self._ready_sandboxes
 
-    # ------------------------------------------------------------ names
+    # ------------------------------------------------------------ DNS
 
     def resolve(self, query: DnsQuery) -> DnsAnswer:
-        """The answer to a question of one of the node's containers."""
+        """Answer a DNS query from a local container."""
         if self._resolver is None:
             self._resolver = Resolver(self.effective_tables, self._upstreams())
         return self._resolver.answer(query)
@@ -185,16 +186,16 @@ class NetworkReconciler:
         tasks = (task.assigned for task in self._state.tasks.values())
         return upstreams(tasks, self.effective_tables) | self._state.standalone_upstreams
 
-    # ------------------------------------------------------------ the loop
+    # ------------------------------------------------------------ reconciliation loop
 
     async def run(self) -> None:
-        """Work until cancelled; what is programmed stays."""
+        """Reconcile until cancelled. Kernel state is left in place."""
         try:
             await self._run()
         finally:
             for task in self._preprogram_tasks:
                 task.cancel()
-            if self._preprogram_tasks:  # gathering nothing makes a loop where none runs any more
+            if self._preprogram_tasks:  # an empty gather() would create an event loop if none is running
                 await asyncio.gather(*self._preprogram_tasks, return_exceptions=True)
 
     async def _run(self) -> None:
@@ -220,12 +221,12 @@ class NetworkReconciler:
             if clean and seq and session == self._session_number:
                 self._on_applied(seq)
             await self._save()
-            # Where something was done, something else may wait for its turn.
+            # Wake up early if this pass may have deferred work.
             delay = self._throttle.delay(clock()) if clean and self._defer_additions else VERIFY_INTERVAL
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(min(verify_at, clock() + delay)):
                     await self._wake.wait()
-            if clock() >= verify_at:  # however often it is woken
+            if clock() >= verify_at:  # a deadline, so that frequent wake-ups cannot starve it
                 verify_at = clock() + VERIFY_INTERVAL
                 ticks += 1
                 await self._security.verify_firewall()
@@ -233,7 +234,7 @@ class NetworkReconciler:
                     await self._verify(full=False)
 
     async def reconcile_now(self) -> None:
-        """Look at everything at once and mend it; returns when that is done, or could not be."""
+        """Verify and repair everything now. Returns after the pass, even if some actions failed."""
         self._waiters.append(done := asyncio.get_running_loop().create_future())
         self.wake_up()
         await done
@@ -248,17 +249,16 @@ class NetworkReconciler:
             self._report_problem("links", error)
 
     async def _verify(self, *, full: bool) -> None:
-        """What was changed behind our back is programmed again. News cannot wait for all of it."""
+        """Mark drifted rules for reprogramming. Unless `full`, yield to pending updates."""
         running = {sandbox.path for sandbox in (self._state.sandboxes() or {}).values() if sandbox.path}
         if await self._rules.verify(running, None if full else self._wake.is_set):
             await self._security.verify_ipsec()
 
     def current_state(self) -> p.NetworkState:
-        """All that is known at the moment."""
+        """Return the planner's input."""
         running, rules, polled_at = self._state.sandboxes(), self._rules, self._state.standalone_polled_at
-        now = min(
-            asyncio.get_running_loop().time(), polled_at
-        )  # who joined and was not looked for yet is joining
+        # An endpoint that joined after the last poll is still pending.
+        now = min(asyncio.get_running_loop().time(), polled_at)
         sandboxes = {key: one.path for key, one in (running or {}).items() if one.path}
         endpoints = live_endpoints = None
         if running is not None:
@@ -271,24 +271,38 @@ class NetworkReconciler:
                 self.links.cached or {}, self._state.tasks, complete=self._state.tasks_complete
             )
         return p.NetworkState(
-            node_id=self._node_id, local=self.local_address(), tables=self.effective_tables, links=self.links.cached,
-            sandboxes=sandboxes, programmed=rules.tables(), mesh=rules.mesh, mesh_known=rules.mesh_known,
-            reserved_ports=self.reserved_ports, dns_addresses=rules.dns_addresses, endpoints=endpoints, live_endpoints=live_endpoints,
-            security=self._security.state(), complete=self.complete, defer_additions=self._defer_additions,
-        )  # fmt: skip
+            node_id=self._node_id,
+            local=self.local_address(),
+            tables=self.effective_tables,
+            links=self.links.cached,
+            sandboxes=sandboxes,
+            programmed=rules.tables(),
+            mesh=rules.mesh,
+            mesh_known=rules.mesh_known,
+            reserved_ports=self.reserved_ports,
+            dns_addresses=rules.dns_addresses,
+            endpoints=endpoints,
+            live_endpoints=live_endpoints,
+            security=self._security.state(),
+            complete=self.complete,
+            defer_additions=self._defer_additions,
+        )
 
     def local_address(self) -> str:
-        """This node's VXLAN address, as the others know it."""
+        """Return this node's VTEP address as other nodes know it."""
         return local_tables.local_vtep(self.tables, self._node_id) or self._address
 
     async def _reconcile(self) -> bool:
-        """Carry out what can be done; whether all went well. News may come faster than they are carried out:
-        what is left after some comparisons is another turn's, or nothing else would get one."""
+        """Plan and apply actions, and return whether all succeeded.
+
+        Updates can arrive faster than they are applied, so work left after `MAX_PASSES` waits for the next
+        iteration and does not starve the rest of the loop.
+        """
         state = self.current_state()
         if state == self._converged_state:
             self._inputs_changed = False
             return True
-        self._converged_state = None  # parts of it are changed in place from here on
+        self._converged_state = None  # parts of it are mutated from here on
         failed: set[str] = set()
         for _ in range(MAX_PASSES):
             if self.links.stale:
@@ -302,7 +316,7 @@ class NetworkReconciler:
                 async with asyncio.TaskGroup() as group:
                     for _ in range(MAX_CONCURRENT_SANDBOXES if is_balancer else 1):
                         group.create_task(self._execute(queue, failed))
-            self._defer_additions = True  # what came meanwhile and may wait is for another turn
+            self._defer_additions = True  # leave new non-urgent work to the next iteration
             state = self.current_state()
         else:
             self.wake_up()
@@ -315,10 +329,10 @@ class NetworkReconciler:
         return clean
 
     async def _execute(self, actions: Iterator[p.Action], failed: set[str]) -> None:
-        """One after the other; others may take from the same ones. What fails is added to `failed`."""
+        """Apply actions from a shared iterator in order, adding the keys of failures to `failed`."""
         for action in actions:
             if p.is_blocked(action, failed, self.tables):
-                continue  # something before it failed in this very turn
+                continue  # a prerequisite failed in this iteration
             try:
                 await self._apply(action)
                 if not self._inputs_changed and (description := p.describe_drift(action)):
@@ -328,26 +342,26 @@ class NetworkReconciler:
                 self._report_problem(p.action_key(action), error)
 
     def _update_ready(self, state: p.NetworkState) -> None:
-        """Containers whose namespace holds all that they need."""
+        """Update the set of fully programmed sandboxes, and call `on_ready` if it changed."""
         ready = p.ready_sandboxes(state)
         if ready != self._ready_sandboxes:
             self._ready_sandboxes = ready
             self._on_ready()
 
     def _report_problem(self, key: str, error: NetworkError) -> None:
-        """Once, and only of what lasts: a container that ends meanwhile is no trouble."""
+        """Log each new error once. The first is logged as info: the container may just have exited."""
         if self.problems.get(key) == str(error):
             return
         log = logger.warning if key in self.problems else logger.info
         self.problems[key] = str(error)
-        log("%s: %s", key, error)
+        log("network operation failed: operation=%s error=%s", key, error)
 
     async def _apply(self, action: p.Action) -> None:
         match action:
             case firewall.SetFirewall() | firewall.SetIpsec():
                 leftover = (self.links.cached or {}).keys() - self.tables.keys()
                 if action.table is None and leftover:
-                    raise NetworkError(f"it stays as long as there are links of network {min(leftover)}")
+                    raise NetworkError(f"cannot be removed while network {min(leftover)} still has links")
                 await self._security.apply(action)
             case p.EnsureLink(link):
                 async with self.links.lock(link.network_id):
@@ -364,18 +378,20 @@ class NetworkReconciler:
                 await self.links.remove_veth(network_id, endpoint_id)
             case p.RemoveLink(network_id):
                 async with self.links.lock(network_id):
-                    if network_id not in self.tables:  # it may be wanted again since this was planned
+                    if network_id not in self.tables:  # it may have been added again since planning
                         await self._rules.serve_dns(network_id, ())
                         await self.links.remove(network_id)
 
-    # ------------------------------------------------------------ for the plumber
+    # ------------------------------------------------------------ network driver operations
 
     async def ensure_network(self, network_id: str) -> NetworkTable:
-        """The network's table, its links made. Raises FabricError."""
-        async with self.links.lock(network_id):  # it may be about to go, or to be made, just now
+        """Create the network's links if necessary and return its table. Raises NetworkError."""
+        async with self.links.lock(network_id):  # the loop may be creating or removing it
             table = self.tables.get(network_id)
             if table is None:
-                raise NetworkError(f"network {network_id} is not known on this node: no task of it is here")
+                raise NetworkError(
+                    f"network {network_id} is not known on this node: none of its tasks is assigned here"
+                )
             observed = (self.links.cached or {}).get(network_id)
             link = local_tables.desired_link(
                 table, self._node_id, self.local_address(), observed.plugs.values() if observed else ()
@@ -388,9 +404,9 @@ class NetworkReconciler:
         return table
 
     def endpoint_joined(self, task_id: str, endpoint_id: str, path: str) -> None:
-        """A container joins. Its namespace is made later; its process must find its balancers there."""
+        """Track a new endpoint, and program its load balancer as soon as the namespace at `path` exists."""
         self._pending.add(endpoint_id, path, asyncio.get_running_loop().time())
-        task = asyncio.get_running_loop().create_task(self._preprogram(task_id, path), name="early")
+        task = asyncio.get_running_loop().create_task(self._preprogram(task_id, path), name="preprogram")
         self._preprogram_tasks.add(task)
         task.add_done_callback(self._preprogram_tasks.discard)
 
@@ -401,14 +417,14 @@ class NetworkReconciler:
             await self._rules.preprogram(path, table)
 
     def endpoint_left(self, endpoint_id: str) -> None:
-        """A container left."""
+        """Stop tracking an endpoint that has left."""
         self._pending.remove(endpoint_id)
         self.wake_up()
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ cleanup and persistence
 
     async def wipe(self) -> None:
-        """Remove everything of ours from the node."""
+        """Remove all of swarmpy's network state from the node."""
         self.clear_tables()
         await self.ports.dns.wipe()
         await clear_dataplane(self.ports)
@@ -421,5 +437,5 @@ class NetworkReconciler:
         saved = journal.SavedNetworks(
             tables=dict(self.tables), probe_key=self.probe_key, upstreams=standalone_upstreams
         )
-        if not await self._backoff.save("the agent's networks", self._disk, journal.save_networks, saved):
+        if not await self._backoff.save("network tables", self._disk, journal.save_networks, saved):
             self._unsaved = True

@@ -1,8 +1,4 @@
-"""What this process programmed into balancers, routing mesh and name servers, and whether it is still there.
-
-What belongs here: programming, remembering what the kernel surely holds, looking whether others changed it.
-What does not: what should be there (plan/agent/network/reconcile), when it is looked at (reconciler.py).
-"""
+"""Programs load balancers, the routing mesh and DNS servers, and checks the first two for drift."""
 
 from __future__ import annotations
 
@@ -20,36 +16,36 @@ logger = logging.getLogger(__name__)
 
 
 class RuleManager:
-    """See the file's charter. Namespaces are named by their paths."""
+    """Tracks what this process has programmed. Sandboxes are identified by their namespace path."""
 
     def __init__(self, ports: NetworkPorts, drift: DriftLog) -> None:
         self._ports, self._drift = ports, drift
         self._programmed: dict[str, tuple[SandboxTable, str]] = {}
         self._preprogrammed = set[str]()
-        """Those that were programmed while the Engine still made them."""
+        """Sandboxes that were programmed while the Engine was still setting them up."""
         self._mesh: tuple[MeshTable, str] | None = None
         self.mesh_known = False
-        """Whether the kernel surely has no other mesh: an earlier life may have left one."""
+        """Whether `mesh` is known to match the kernel. A previous run may have left another."""
         self.dns_addresses: dict[str, tuple[str, ...]] = {}
-        """Where names are served, by network."""
+        """The addresses on which DNS is served, by network ID."""
         self._throttle = Throttle(idle_factor=3.0, max_delay=2.0)
 
     @property
     def mesh(self) -> MeshTable | None:
-        """The routing mesh that the kernel surely holds."""
+        """The routing mesh known to be in the kernel."""
         return self._mesh[0] if self._mesh else None
 
     def tables(self) -> Mapping[str, SandboxTable]:
-        """What the namespaces' balancers surely hold."""
+        """Return the load balancer tables known to be in the kernel, by sandbox path."""
         return {path: table for path, (table, _) in self._programmed.items()}
 
     def retain(self, paths: Collection[str]) -> None:
-        """The other namespaces are gone."""
+        """Forget all sandboxes except `paths`."""
         self._programmed = {key: one for key, one in self._programmed.items() if key in paths}
         self._preprogrammed &= self._programmed.keys()
 
     async def program_balancer(self, path: str, table: SandboxTable, previous: SandboxTable | None) -> None:
-        """Program a namespace's balancer. Raises FabricError."""
+        """Program a sandbox's load balancer. Raises NetworkError."""
         try:
             fingerprint = await self._ports.balancer.apply(path, table, previous)
         except NetworkError:
@@ -60,8 +56,8 @@ class RuleManager:
         self._drift.confirm_repaired(path)
 
     async def preprogram(self, path: str, table: SandboxTable) -> None:
-        """Program what can be programmed in a namespace that the Engine still makes, and may change."""
-        # The link that replies of the routing mesh take is not there yet: that part comes after the start.
+        """Program the VIPs in a sandbox that the Engine is still setting up and may yet change."""
+        # The link for routing mesh replies does not exist yet, so return routes are added after the start.
         table = SandboxTable(services=table.services)
         current = self.tables().get(path)
         if current is not None and current.services == table.services:
@@ -70,10 +66,14 @@ class RuleManager:
             await self.program_balancer(path, table, current)
             self._preprogrammed.add(path)
         except NetworkError as error:
-            logger.info("%s is programmed after its start: %s", path, error)
+            logger.info(
+                "load balancer setup deferred until the container has started: sandbox=%s error=%s",
+                path,
+                error,
+            )
 
     async def set_mesh(self, table: MeshTable | None, previous: MeshTable | None) -> None:
-        """Program the routing mesh, None for no part in it. Raises FabricError."""
+        """Program the routing mesh, or remove it if `table` is None. Raises NetworkError."""
         self._mesh, self.mesh_known = None, False
         if table is None:
             await self._ports.mesh.clear()
@@ -82,7 +82,7 @@ class RuleManager:
         self.mesh_known = True
 
     async def serve_dns(self, network_id: str, addresses: tuple[str, ...]) -> None:
-        """Serve a network's names at these addresses only. Raises FabricError."""
+        """Serve the network's DNS on exactly these addresses. Raises NetworkError."""
         if addresses:
             namespace = self._ports.overlay.namespace(network_id)
             await self._ports.dns.serve(network_id, namespace, addresses)
@@ -92,8 +92,11 @@ class RuleManager:
             self.dns_addresses.pop(network_id, None)
 
     async def verify(self, running: Collection[str], should_yield: Callable[[], bool] | None) -> bool:
-        """Forget what others changed in running containers' namespaces, so that it is programmed again. Rests
-        in between, and ends early, with False, as soon as there is `hurry`; None: looks at all, now."""
+        """Forget drifted state in the `running` sandboxes and the mesh, so that it is reprogrammed.
+
+        With `should_yield`, the check is throttled and returns False as soon as the callback returns true.
+        With None, everything is checked at once.
+        """
         clock = asyncio.get_running_loop().time
         if should_yield and self._throttle.delay(clock()):
             return True
@@ -105,10 +108,12 @@ class RuleManager:
             current = self._programmed.get(path)
             if not intact and path in running and current is not None and current[1] == fingerprint:
                 if path not in self._preprogrammed:
-                    self._drift.suspect(path, f"the balancer of {path} was changed by others")
+                    self._drift.suspect(path, f"the load balancer in {path} was modified externally")
                 del self._programmed[path]
         if self._mesh is not None and not await fingerprint_matches(self._ports.mesh.observe, self._mesh[1]):
-            self._drift.record("", "the routing mesh was changed by others, or an interface's addresses were")
+            self._drift.record(
+                "", "the routing mesh was modified externally, or an interface's addresses changed"
+            )
             self._mesh, self.mesh_known = None, False
         self._throttle.record_run(started, clock())
         return True

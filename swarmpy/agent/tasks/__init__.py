@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Task execution: the worker loop, Engine actions, image pulls and readiness polling."""

@@ -1,8 +1,4 @@
-"""One action on the Engine: what it takes, and how many may be under way.
-
-What belongs here: a container with several networks, the bounds. What does not: images (images.py),
-what is done when (plan/agent/tasks/reconcile), what becomes of a task whose action fails (worker.py).
-"""
+"""Execution of Engine actions, with limits on their concurrency."""
 
 from __future__ import annotations
 
@@ -21,22 +17,24 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
 from swarmpy.ports import Engine, EngineError, NameConflictError, Sockets, TaskMounts
 
 MAX_CONCURRENT_STARTS = 2
-"""Starts in flight: about the cores of a small host; more only make every start slower."""
+"""Roughly the core count of a small host. More concurrency only slows every start."""
 MAX_CONCURRENT_CREATES = 1
-"""Containers made at a time. They have turns of their own: what hangs there must hold up no start."""
+"""Creates have their own limiter, so that a hung create never blocks a start."""
 CREATE_MAX_HOLD = 10.0
-"""Seconds for which one that is being made holds up the next, at most: its volume may be being filled."""
+"""Maximum seconds for which one create blocks the next, for example while a volume is populated."""
 CREATE_YIELD_TIMEOUT = 5.0
-"""Seconds for which none is made while others wait for their start, at most. All want the processor, and the
-first ones are to run soon; longer than this it takes only where starts hang."""
+"""Maximum seconds for which a create yields to queued starts.
+
+Both compete for CPU, and the first containers should run early. Only hung starts take longer than this.
+"""
 
 
 class AlreadyCreatedError(Exception):
-    """The container to be made is there, or on its way, by an earlier request that was given up."""
+    """The container exists, or is being created, as the result of an earlier abandoned request."""
 
 
 class TaskExecutor:
-    """`networks` makes the Engine know those that a container is connected to."""
+    """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
     def __init__(
         self, engine: Engine, networks: EngineNetworks, sockets: Sockets, mounts: TaskMounts
@@ -49,11 +47,13 @@ class TaskExecutor:
             ImagePuller(engine),
         )
         self.stalled_creates: set[str] = set()
-        """Tasks whose container takes long to make: for ever, where a volume's server is gone."""
+        """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
     async def execute(self, action: EngineAction) -> str:
-        """Carry it out; the id of the container that was made, if one was. Raises EngineError and
-        MadeAlreadyError."""
+        """Execute `action` and return the new container's ID, or "" if it creates none.
+
+        Raises EngineError or AlreadyCreatedError.
+        """
         match action:
             case Pull():
                 await self._puller.fetch(action.image, action.auth)
@@ -61,7 +61,7 @@ class TaskExecutor:
                 async with self._creates.acquire():
                     with suppress(TimeoutError):
                         async with asyncio.timeout(CREATE_YIELD_TIMEOUT), self._starts.acquire():
-                            pass  # there is room for a start that nobody wants
+                            pass  # no earlier start is still queued
                     return await self._create(action)
             case Start():
                 async with self._starts.acquire():
@@ -75,8 +75,10 @@ class TaskExecutor:
         return ""
 
     async def _create(self, action: Create) -> str:
-        """Create it, and connect it to its further networks: the Engine takes one with the request. Where
-        that fails half-way the container goes, so that the next one begins anew."""
+        """Create the container and connect its remaining networks; the create request takes only one.
+
+        If a connection fails, the container is removed so that the next attempt starts clean.
+        """
         config = await self._resolve_interfaces(action.config)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
@@ -111,18 +113,21 @@ class TaskExecutor:
             raise EngineError(f"cannot set up the task's secrets, configs or API socket: {error}") from None
 
     async def _is_own_container(self, action: Create) -> bool:
-        """Whether the name is taken by the task's own container: a request that was given up, by this life of
-        the agent or the last, may have been carried out after all. The next look finds it. While the Engine
-        still makes it (it fills new volumes first, for minutes) the name is taken, and nobody is listed."""
+        """Return whether the conflicting name belongs to the task's own container.
+
+        A request abandoned by this or a previous run of the agent may still have succeeded; the next poll
+        finds the container. While the Engine populates new volumes, which can take minutes, the name is taken
+        but no container is listed.
+        """
         expected: Any = action.config["Labels"]
         try:
             labels = (await self._engine.inspect(action.name)).labels
             return all(labels.get(item) == expected[item] for item in (CLUSTER_LABEL, TASK_LABEL))
         except EngineError:
-            return True  # still being made, or not known: asked again with the next look
+            return True  # still being created, or unknown: retry after the next poll
 
     async def _resolve_interfaces(self, config: Mapping[str, Any]) -> Mapping[str, Any]:
-        """The Engine publishes on addresses only: for an interface it is told those that it has now."""
+        """Replace interface names in port bindings with their current addresses, as the Engine requires."""
         if not (names := publishing.named_interfaces(config)):
             return config
         try:

@@ -1,8 +1,7 @@
-"""Whom this process saw alive, and what that tells where the Engine does not.
+"""Tracking of container processes, for facts that the Engine cannot supply.
 
-What belongs here: containers that end while the Engine is away, those that cannot have ended with their
-machine, and those that an earlier life of the daemon may be starting. What does not: what follows for their
-tasks (plan/agent/tasks/reconcile).
+Detects containers that exit during an Engine outage, containers that cannot have been stopped by a reboot,
+and containers that a previous run of the daemon may still be starting.
 """
 
 from __future__ import annotations
@@ -16,40 +15,46 @@ from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import Sockets
 
 OUTAGE_TIMEOUT = 15.0
-"""Seconds for which the Engine may be away before its containers are judged without it: one that is only
-restarted says itself how they ended."""
+"""Seconds of Engine outage before exits are inferred from PIDs. After a quick restart, the Engine reports the
+real exit status.
+"""
 FINITE_OUTAGE_TIMEOUT = 180.0
-"""The same for those that may have done their work, which would be done again: an upgrade takes longer."""
+"""The same for finite tasks, whose finished work would be repeated. Long enough for an Engine upgrade."""
 ADOPTED_START_DELAY = 1.0
-"""Seconds for which a container that an earlier life of the daemon made is not started: that life may have
-asked for it, and one that has ended by then would run once more..."""
+"""Seconds before starting a container created by a previous run of the daemon. That run may have requested
+the start already, and a container that had exited by then would run twice.
+"""
 DRIVER_RETRY_TIMEOUT = 30.0
-"""...and if it had surely begun the start, for as long as that is ago, up to this: so long an Engine asks for
-its network driver, which is the daemon, after pauses that double each time."""
+"""Seconds for which the Engine retries its network driver (this daemon), with doubling delays. A start that
+began less than this long ago adds its age to `ADOPTED_START_DELAY`.
+"""
 CREATED_TTL = 300.0
-"""Seconds after which a container that this process made, and that is nowhere to be seen, is gone."""
+"""Seconds after which a container that this process created, but that is not listed, is forgotten."""
 
 
 class ExitTracker:
-    """See the file's charter."""
+    """Tracks the containers that this process has created or seen running."""
 
     def __init__(
         self, sockets: Sockets, refresh: Callable[[], None], start_age: Callable[[str], float]
     ) -> None:
-        """`look`: ask the Engine again; `asked`: seconds since a task's start was begun, 0 for never."""
+        """`refresh` requests a listing. `start_age` returns the seconds since a task's start began, or 0."""
         self._sockets, self._refresh, self._start_age = sockets, refresh, start_age
         self._created: dict[str, float] = {}
-        """Containers that this process made, and when: a look that began before does not show them."""
+        """Creation times of this process's containers, which a listing that began earlier omits."""
         self._start_not_before: dict[str, float] = {}
-        """Containers that others made and nobody started yet, and until when others may do it."""
+        """Earliest start time of each unstarted container that another process created."""
         self._seen_alive: frozenset[str] = frozenset()
         self._processes: dict[int, str] = {}
-        """Tasks by their containers' processes, where this node can see those at all."""
+        """Task IDs by container PID, for the PIDs that are visible to this process."""
         self._outage_since: float | None = None
 
     async def update(self, containers: Iterable[Container]) -> tuple[Container, ...]:
-        """The Engine told of its containers. Whom this process saw alive did not go down with the machine,
-        whatever the clock was set to since: when they started is left out."""
+        """Record a container listing and return it annotated.
+
+        `started_at` is cleared on containers that this process has seen running: no reboot stopped them,
+        however the clock has changed since.
+        """
         containers, self._outage_since = tuple(map(self._mark_starting, containers)), None
         listed, cutoff = (
             {container.id for container in containers},
@@ -72,11 +77,11 @@ class ExitTracker:
         )
 
     def record_created(self, container_id: str) -> None:
-        """This process made the container."""
+        """Record that this process created the container."""
         self._created[container_id] = asyncio.get_running_loop().time()
 
     def _mark_starting(self, one: Container) -> Container:
-        """The container, marked for a moment if somebody else may have asked for its start."""
+        """Return the container with `maybe_starting` set while another process may be starting it."""
         if one.state != "created" or one.id in self._created:
             self._start_not_before.pop(one.id, None)
             return one
@@ -89,8 +94,10 @@ class ExitTracker:
         return replace(one, maybe_starting=loop.time() < self._start_not_before[one.id])
 
     async def exited_tasks(self, finite: Collection[str]) -> tuple[str, ...]:
-        """The Engine is away: tasks whose containers have ended, once it has been so for long; for longer
-        where they are `finite`, so that it matters how."""
+        """Return the tasks whose process has exited, once the Engine outage has lasted long enough.
+
+        The wait is longer for tasks in `finite`, whose exit status matters.
+        """
         now = asyncio.get_running_loop().time()
         self._outage_since = now if self._outage_since is None else self._outage_since
         if now - self._outage_since < OUTAGE_TIMEOUT:

@@ -1,8 +1,4 @@
-"""Getting images onto the node.
-
-What belongs here: Docker's rules of pulling, how many pulls are under way, and who shares one. What does not:
-when a task needs its image (plan/agent/tasks/reconcile).
-"""
+"""Image pulls, with Docker's pull policy, a concurrency limit and coalescing."""
 
 from __future__ import annotations
 
@@ -16,33 +12,36 @@ from swarmpy.ports import Engine, EngineError, EngineUnavailableError
 logger = logging.getLogger(__name__)
 
 MAX_CONCURRENT_PULLS = 3
-"""Pulls in flight."""
+"""Maximum number of pulls in flight."""
 
 
 @dataclass(slots=True)
 class _PullQueue:
-    """Who wants one image with the same credentials, numbered as they came."""
+    """Ticket counters for the requests with the same image and credentials."""
 
     requested: int = 0
     finished: int = 0
     satisfied: int = 0
-    """Those up to this number had come before a pull began that went well."""
+    """Tickets up to this number were issued before a successful pull began."""
 
 
 class ImagePuller:
-    """One pull does for all who asked before it began: registries count and limit requests. It does not for
-    who asked later (a tag may have moved), nor for who has other credentials."""
+    """Coalesces pulls, because registries rate-limit requests.
+
+    A pull satisfies all requests with the same credentials that arrived before it began. Later requests pull
+    again, because the tag may have moved.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine, self._limiter = engine, ConcurrencyLimiter(MAX_CONCURRENT_PULLS)
         self._queues: dict[tuple[str, str], _PullQueue] = {}
 
     async def fetch(self, image: str, auth: str) -> None:
-        """Return once the image is here. Raises EngineError."""
+        """Ensure that the image is present. Raises EngineError."""
         queue = self._queues.setdefault((image, auth), _PullQueue())
         ticket = queue.requested = queue.requested + 1
         try:
-            await asyncio.sleep(0)  # those of the same plan are counted before the first one begins
+            await asyncio.sleep(0)  # let all requests of the same plan take a ticket first
             async with self._limiter.acquire():
                 if ticket > queue.satisfied:
                     requested = queue.requested
@@ -54,8 +53,7 @@ class ImagePuller:
                 del self._queues[image, auth]
 
     async def _pull(self, image: str, auth: str) -> None:
-        """Docker's rule: always try, but a pinned image that is here needs no pull, and one that cannot be
-        pulled but is here will do."""
+        """Pull as Docker does: skip a pinned image that is present, and fall back to a local image."""
         if "@sha256:" in image and await self._engine.has_image(image):
             return
         try:
@@ -65,4 +63,4 @@ class ImagePuller:
         except EngineError as error:
             if not await self._engine.has_image(image):
                 raise
-            logger.info("%s cannot be pulled, the local image is used: %s", image, error)
+            logger.info("image pull failed, using the local image: image=%s error=%s", image, error)

@@ -1,8 +1,4 @@
-"""What the worker takes from the Engine's report.
-
-What belongs here: the part of an observed container that planning looks at, and where containers' network
-namespaces are. What does not: asking for it (worker.py), judging it (plan/agent/tasks/reconcile).
-"""
+"""Conversion of the Engine's container listing to planner input and sandboxes."""
 
 from __future__ import annotations
 
@@ -16,14 +12,14 @@ from swarmpy.ports import ObservedContainer
 
 @dataclass(frozen=True, slots=True)
 class Sandbox:
-    """A running container's namespace, and the Engine's endpoints in it."""
+    """A running container's network namespace path and its Engine endpoint IDs."""
 
     path: str
     endpoints: tuple[str, ...]
 
 
 def to_container(container: ObservedContainer) -> Container:
-    """The part of an observed container that planning looks at."""
+    """Return the planner's view of an observed container."""
     return Container(
         id=container.id,
         state=container.state,
@@ -40,7 +36,7 @@ def to_container(container: ObservedContainer) -> Container:
 
 
 def created_container(container_id: str, action: Create) -> Container:
-    """What a look will show of a container that was just made."""
+    """Return a newly created container as the next listing will show it."""
     labels = action.config.get("Labels")
     assert isinstance(labels, Mapping)
     return Container(
@@ -55,7 +51,7 @@ def running_sandboxes(
     containers: Iterable[ObservedContainer],
     key: Callable[[ObservedContainer], str] = lambda item: item.labels.get(TASK_LABEL, ""),
 ) -> dict[str, Sandbox]:
-    """Namespaces of running containers, by task id unless another `key` is given."""
+    """Return the sandboxes of running containers, by task ID unless `key` is given."""
     return {
         key(container): Sandbox(
             container.sandbox if container.pid else "",

@@ -1,12 +1,8 @@
-"""Looking at what containers listen on, for as long as a task waits for it.
+"""Polling of containers' listening sockets while their tasks wait for readiness.
 
-What belongs here: how often is looked, what was seen of which process and since when, and when planning is
-due again. What does not: for what is waited and how long (plan/agent/tasks/readiness), reading sockets
-(ports.Sockets).
-
-Level-triggered: each planning says anew what is awaited, and what it does not name is looked at no longer.
-Nothing is kept over a restart: a container that listens is seen to at the first look, and one that does not
-gets its whole bound again.
+Level-triggered: each plan replaces the set of awaited ports (see `plan.agent.tasks.readiness`). Nothing is
+persisted. After a restart, a listening container is detected by the first poll, and any other gets its full
+timeout again.
 """
 
 from __future__ import annotations
@@ -24,20 +20,22 @@ from swarmpy.ports import Sockets
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL = 0.05
-"""Seconds between two looks, while anything is awaited."""
+"""Seconds between polls while any port is awaited."""
 IDLE_FACTOR = 4.0
-"""How many times as long as a look took is rested after it at least: a node that starts a hundred containers
-must not spend itself on looking."""
+"""Minimum idle time after a poll, as a multiple of its duration. Bounds CPU use when many containers
+start.
+"""
 UNREADABLE_TIMEOUT = 1.0
-"""Seconds for which a namespace that cannot be looked into is believed to be that of a container that just
-ended, which the Engine will say. After that it is believed to be hidden from us."""
+"""Seconds for which an unreadable namespace is assumed to belong to a container that just exited. After that,
+it is treated as inaccessible.
+"""
 
 ProcessKey = tuple[str, int]
-"""A container and its process: one that is started again is looked at anew."""
+"""(container ID, PID). A restarted container is tracked afresh."""
 
 
 class ReadinessMonitor:
-    """See the file's charter. `wake`: plan again; `look`: ask the Engine again first."""
+    """Polls the awaited ports. `wake` requests a new plan; `refresh` requests a container listing first."""
 
     def __init__(self, sockets: Sockets, wake: Callable[[], None], refresh: Callable[[], None]) -> None:
         self._sockets, self._wake, self._refresh = sockets, wake, refresh
@@ -45,13 +43,13 @@ class ReadinessMonitor:
         """When each running process was first seen."""
         self._open_ports: dict[ProcessKey, frozenset[int]] = {}
         self._unreadable_since: dict[ProcessKey, float] = {}
-        """Since when the namespace cannot be looked into."""
+        """When each namespace became unreadable."""
         self._awaited: dict[ProcessKey, AwaitPorts] = {}
         self._deadlines: dict[ProcessKey, float] = {}
         self._has_work = asyncio.Event()
 
     def update(self, containers: Iterable[Container]) -> None:
-        """The Engine told of its containers: what is known of others is forgotten."""
+        """Record a container listing and forget processes that are no longer running."""
         now = asyncio.get_running_loop().time()
         alive = {_process_key(container) for container in containers if container.alive}
         self._first_seen = {key: self._first_seen.get(key, now) for key in alive}
@@ -60,7 +58,7 @@ class ReadinessMonitor:
         self._awaited = {key: one for key, one in self._awaited.items() if key in alive}
 
     def annotate(self, container: Container) -> Container:
-        """The container with what is known of its sockets by now."""
+        """Return the container with its current socket state."""
         key, now = _process_key(container), asyncio.get_running_loop().time()
         since = self._first_seen.get(key)
         if since is None:
@@ -70,7 +68,7 @@ class ReadinessMonitor:
         return replace(container, sockets=sockets)
 
     def set_awaited(self, waits: Iterable[AwaitPorts]) -> None:
-        """This, and nothing else, is awaited from now on."""
+        """Replace the set of awaited ports."""
         now = asyncio.get_running_loop().time()
         self._awaited = {(wait.container_id, wait.pid): wait for wait in waits}
         self._deadlines = {key: now + one.timeout for key, one in self._awaited.items()}
@@ -78,7 +76,7 @@ class ReadinessMonitor:
             self._has_work.set()
 
     async def run(self) -> None:
-        """Look until cancelled, whenever anything is awaited."""
+        """Poll whenever ports are awaited, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await self._has_work.wait()
@@ -106,9 +104,7 @@ class ReadinessMonitor:
                 self._refresh()
             done = now - self._unreadable_since[key] >= UNREADABLE_TIMEOUT
             if done:
-                logger.warning(
-                    "the sockets of container %s cannot be looked at: it is taken to listen", key[0]
-                )
+                logger.warning("cannot inspect listening sockets, assuming ready: container=%s", key[0])
         if done or now >= self._deadlines[key]:
             del self._awaited[key]
             self._wake()

@@ -1,9 +1,8 @@
-"""The worker: carries out what plan/agent/tasks/reconcile decides for this node, and keeps it true.
+"""The task worker: executes the actions from `plan.agent.tasks.reconcile`.
 
-Event-driven, with a slow look round as a safety net. At most one Engine action is under way per task, starts
-are bounded (a node that starts everything at once starts nothing for seconds). While the Engine is away
-nothing is concluded but from processes that are gone (exit_tracker.py): tasks are judged again when it answers.
-What does not belong here: decisions (plan/), talking to managers (agent/session.py).
+Event-driven, with a slow poll as a fallback. Each task has at most one Engine action in flight. Starts are
+limited, because starting everything at once delays every container by seconds. During an Engine outage, only
+process exits are acted on (see `exit_tracker`); planning resumes when the Engine responds.
 """
 
 from __future__ import annotations
@@ -53,12 +52,15 @@ from swarmpy.ports import Disk, Engine, EngineError, EngineUnavailableError, Nod
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL = 10.0
-"""Seconds between looks at the Engine when no event came: events may be lost."""
+"""Seconds between fallback polls of the Engine, because events can be lost."""
 ENGINE_SLOW_THRESHOLD = 15.0
-"""Seconds for which the Engine may think about what it has before the node is in trouble."""
-ENGINE_SLOW_MESSAGE = f"the container engine has not answered for {ENGINE_SLOW_THRESHOLD:.0f} seconds: see `systemctl status docker`"
+"""Seconds that a container listing may take before the node reports an Engine problem."""
+ENGINE_SLOW_MESSAGE = (
+    f"the container engine has not responded for {ENGINE_SLOW_THRESHOLD:.0f} seconds: see `systemctl "
+    "status docker`"
+)
 RETRY_INTERVAL = 0.5
-"""Seconds before an action that waits for the Engine is judged again."""
+"""Seconds before retrying a request that the Engine could not serve."""
 
 
 class Trigger:
@@ -144,30 +146,30 @@ class Worker:
         self._containers: tuple[Container, ...] | None = None
         self._in_flight: dict[str, tuple[asyncio.Task[None], EngineAction]] = {}
         self._just_finished: set[str] = set()
-        """Keys whose action ended since the last look began: that look may not show what came of it."""
+        """Keys whose action finished after the last poll began, which may therefore not show its result."""
         self._just_created: dict[str, Container] = {}
-        """New containers by task, until a look began that shows them: they need not wait for it to start."""
+        """New containers by task ID, kept until a poll includes them so that they can start at once."""
         self._empty = asyncio.Event()
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
         self._unsaved, self._backoff = False, Backoff(logger)
         self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
         self.polled = asyncio.Event()
-        """Set at the next look at the containers."""
+        """Set, and then replaced, after each container listing."""
         self._executor = TaskExecutor(engine, network.engine_networks, sockets, mounts)
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
-        """What the containers of starting tasks listen on; its `run` goes beside ours."""
+        """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
 
-    # ------------------------------------------------------------ what is wanted
+    # ------------------------------------------------------------ desired state
 
     def restore(self, saved: journal.SavedState) -> None:
-        """Begin with what was known before the restart."""
+        """Restore tasks from the journal."""
         for task in saved.tasks:
             if task.status.state < TaskState.READY:
-                continue  # it may need a pull, and credentials are not kept: the managers tell it again
+                continue  # a pull needs credentials, which are not saved: wait for the assignment
             self.tasks[task.assigned.id] = LocalTask(**asdict(task))
 
     def assign(self, message: Assignments) -> None:
-        """Take over assignments."""
+        """Apply a full or incremental assignment."""
         for assigned in message.tasks:
             self.tasks[assigned.id] = p.adopt(assigned, self.tasks.get(assigned.id))
         assigned_ids = {assigned.id for assigned in message.tasks}
@@ -181,14 +183,14 @@ class Worker:
         self._trigger.wake()
 
     def update_payloads(self, message: Payloads) -> None:
-        """Take over secrets and configs."""
+        """Apply an update of secrets and configs."""
         for key in message.removed:
             self.payloads.pop(key, None)
         self.payloads.update((item.id, item) for item in message.added)
         self._trigger.wake()
 
     def release_all(self) -> None:
-        """Nothing is wanted any more: everything of the cluster goes."""
+        """Unassign all tasks, so that all of the cluster's containers are removed."""
         for key in list(self.tasks):
             self._release(key)
         self._state.tasks_complete = True
@@ -197,7 +199,7 @@ class Worker:
         self._trigger.refresh()
 
     async def wait_empty(self) -> None:
-        """Return once nothing is known and nothing is to do."""
+        """Wait until no tasks, containers or actions remain."""
         await self._empty.wait()
 
     def _release(self, key: str) -> None:
@@ -210,14 +212,14 @@ class Worker:
         return not self.tasks and not self._in_flight and not self._just_created and self._containers == ()
 
     def save_soon(self) -> None:
-        """The memory changed."""
+        """Request a write of the journal."""
         self._unsaved = True
         self._trigger.wake()
 
-    # ------------------------------------------------------------ the loop
+    # ------------------------------------------------------------ reconciliation loop
 
     async def run(self) -> None:
-        """Work until cancelled; containers stay as they are then."""
+        """Reconcile until cancelled. Containers are left running."""
         loop = asyncio.get_running_loop()
         event_watcher = asyncio.create_task(self._watch_events(), name="engine-events")
         try:
@@ -245,7 +247,7 @@ class Worker:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _wait_for_work(self, now: float) -> None:
-        """Until something is to be done, or it is time to look."""
+        """Wait until the loop is triggered or the next poll is due."""
         throttled = self._trigger.stale and self._containers is not None
         interval = POLL_INTERVAL if self._containers is not None else RETRY_INTERVAL
         try:
@@ -263,7 +265,7 @@ class Worker:
                 containers = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
         except EngineError as error:
             if self._containers is not None:
-                logger.warning("the Engine does not answer: %s", error)
+                logger.warning("Engine unavailable: error=%s", error)
             self._on_engine_status(str(error))
             self._containers, self._trigger.stale = None, True
             for key in await self._exits.exited_tasks(p.finite_task_ids(self.tasks)):
@@ -282,7 +284,7 @@ class Worker:
         self.polled = asyncio.Event()
 
     def _start_age(self, task_id: str) -> float:
-        """How many seconds ago the task's start was begun, 0 for one that is only prepared."""
+        """Return the seconds since the task entered STARTING, or 0 if it is in another state."""
         local = self.tasks.get(task_id)
         if local is None or local.status.state is not TaskState.STARTING:
             return 0.0
@@ -291,22 +293,22 @@ class Worker:
     async def _watch_events(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            # What happened before the Engine heard of us is in no event: look once more when it surely has.
+            # Events from before the subscription are lost, so poll again once it is in place.
             refresh_timer = loop.call_later(RETRY_INTERVAL, self._trigger.refresh)
             try:
                 async for event in self._engine.events():
                     key = event.labels.get(TASK_LABEL)
                     if event.action != "create" or not (key in self._in_flight or key in self._just_created):
-                        self._trigger.refresh()  # but what is made here is known without
+                        self._trigger.refresh()  # the worker's own creates need no poll
             except EngineError as error:
-                logger.debug("Engine events ended: %s", error)
+                logger.debug("Engine event stream ended: error=%s", error)
             finally:
                 refresh_timer.cancel()
             self._trigger.refresh()
             await asyncio.sleep(RETRY_INTERVAL)
 
     def _annotate(self, one: Container) -> Container:
-        """The container, with what is known of its connections and sockets by now."""
+        """Return the container with its current network and socket state."""
         one = self.readiness.annotate(one)
         if not self._has_networks(one.task_id):
             return one
@@ -317,13 +319,13 @@ class Worker:
         )
 
     def _needed_networks(self) -> set[str]:
-        """Networks for which a container is being made, and the node-local ones of tasks."""
+        """Return the IDs of the networks of in-flight creates, and of tasks' node-local networks."""
         creates = [action for _, action in self._in_flight.values() if isinstance(action, Create)]
         node_local = {network.id for local in self.tasks.values() for network in local.assigned.node_networks}
         return node_local | {connection.network_id for action in creates for connection in action.connections}
 
     def _active_task_ids(self, containers: tuple[Container, ...]) -> set[str]:
-        """Tasks that run, or may yet."""
+        """Return the IDs of the tasks that are running or may still run."""
         wanted = {key for key, local in self.tasks.items() if local.status.state not in TERMINAL}
         return (
             wanted
@@ -336,8 +338,8 @@ class Worker:
         return local is not None and bool(local.assigned.networks)
 
     def _reconcile(self, containers: tuple[Container, ...]) -> None:
-        """Plan and set going until nothing more is decided at once."""
-        # The last look may have met a new one half-way, before it was connected to all of its networks.
+        """Plan and dispatch actions until a plan makes no more status changes."""
+        # The last poll may show a new container before all its networks were connected.
         new = {item.id: item for item in self._just_created.values()}
         listed = (container for container in containers if container.id not in new)
         containers = tuple(self._annotate(item) for item in (*listed, *new.values()))
@@ -377,7 +379,9 @@ class Worker:
                 )
                 self._unsaved = True
                 if action.warning:
-                    logger.warning("task %s runs, but %s", local.assigned.name, action.warning)
+                    logger.warning(
+                        "task started with a warning: task=%s warning=%s", local.assigned.name, action.warning
+                    )
                 self._session.report(action.key, action.status)
             case Forget():
                 self._engine_networks.stale |= bool(self.tasks.pop(action.key).assigned.node_networks)
@@ -385,9 +389,9 @@ class Worker:
             case Cancel():
                 self._in_flight[action.key][0].cancel()
             case AwaitPorts():
-                pass  # of all of them at once, when this turn is over
+                pass  # handled together at the end of the pass
             case Stop() | Remove() if self._backoff.is_backing_off(action.container_id):
-                pass  # it failed just now: there is a look when its pause is over
+                pass  # a poll is scheduled for the end of the backoff
             case _:
                 task = asyncio.create_task(self._execute(action), name=f"{type(action).__name__}")
                 self._in_flight[action.key] = (task, action)
@@ -403,16 +407,23 @@ class Worker:
                 self._just_created[action.key], needs_poll = created_container(container_id, action), False
                 self._exits.record_created(container_id)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
-            self._backoff.record_failure(action.key, f"{type(action).__name__} waits for the Engine: {error}")
+            self._backoff.record_failure(
+                action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"
+            )
             await asyncio.sleep(RETRY_INTERVAL)
         except EngineError as error:
             self._handle_error(action, error)
         except Exception as error:
-            # A defect: it ends this task, with a sentence, and is told; the others go on.
+            # A bug: report it and fail only this task.
             asyncio.get_running_loop().call_exception_handler(
-                {"message": f"{type(action).__name__} of {action.key} failed", "exception": error}
+                {
+                    "message": f"Engine action crashed: action={type(action).__name__} key={action.key}",
+                    "exception": error,
+                }
             )
-            message = f"this node failed in its {type(action).__name__.lower()} step ({error!r}): see its log"
+            message = (
+                f"internal error in the {type(action).__name__.lower()} step ({error!r}): see the node's log"
+            )
             self._handle_error(action, EngineError(message))
         finally:
             self._in_flight.pop(action.key, None)
@@ -425,8 +436,10 @@ class Worker:
     def _handle_error(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
             if not error.missing:
-                operation = f"{type(action).__name__} of {action.container_id}"
-                delay = self._backoff.record_failure(action.container_id, f"{operation} failed: {error}")
+                operation = f"action={type(action).__name__} container={action.container_id}"
+                delay = self._backoff.record_failure(
+                    action.container_id, f"Engine action failed: {operation} error={error}"
+                )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
         if isinstance(action, Start) and error.conflict and not self.tasks[action.key].unstartable_id:
@@ -439,7 +452,7 @@ class Worker:
         if local is not None:
             self.tasks[key] = replace(local, **changes)
 
-    # ------------------------------------------------------------ memory
+    # ------------------------------------------------------------ journal
 
     async def _save(self) -> None:
         if not self._unsaved:
@@ -447,11 +460,11 @@ class Worker:
         self._unsaved = False
         managers = tuple(ManagerPeer(*manager) for manager in self._session.managers)
         saved = journal.build_saved_state(self.tasks, managers)
-        if not await self._backoff.save("the agent's memory", self._disk, journal.save, saved):
+        if not await self._backoff.save("task journal", self._disk, journal.save, saved):
             self._unsaved = True
 
     def container_of(self, task_id: str) -> Container | None:
-        """The container of a task, as it was seen last."""
+        """Return the task's container from the last listing, or None."""
         return next((container for container in self._containers or () if container.task_id == task_id), None)
 
 

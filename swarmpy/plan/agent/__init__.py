@@ -1,1 +1,1 @@
-"""What a node does with its tasks and its network: from what it was told and what it sees to actions."""
+"""The agent's planners: pure functions from assignments and observed state to actions."""

@@ -1,7 +1,4 @@
-"""The agent's network worker on a simulated kernel, told its tables by the test.
-
-What belongs here: putting the pieces together, and waiting in virtual time. What does not: any expectation.
-"""
+"""Test harness: the network reconciler on a simulated kernel, in virtual time, with tables from the test."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ from swarmpy.sim.runtime.trace import Trace
 from tests.agent.stubs import StubState, fabric_worker
 
 MANY = 2000
-"""Looks at what there is within one turn that never comes to an end."""
+"""Number of state reads within one iteration that indicates an endless loop."""
 
 
 def table(key: str, subnet: str, **more: Any) -> NetworkTable:
@@ -40,7 +37,7 @@ MESHED = (
 
 
 class Place:
-    """A kernel and the worker on it."""
+    """A simulated kernel and its reconciler."""
 
     def __init__(self) -> None:
         self.loop = SimLoop()

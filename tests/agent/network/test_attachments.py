@@ -1,4 +1,4 @@
-"""Users' own containers on the cluster's networks: nothing but their users' will takes them off."""
+"""Standalone containers stay attached to cluster networks until the user detaches them."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from swarmpy.sim.fakes.engine import SimEngine
 from tests.agent.rig import AgentRig, make_task
 
 NETS = {"back": 1, "side": 2}
-"""Their names, each the id too, and what tells them apart."""
+"""Network names, which double as IDs, and a distinct value for each."""
 
 
 class Managers:
-    """They give each container the place that it asks for, and tell the node of it."""
+    """Fake managers that grant every requested attachment and send the tables to the node."""
 
     def __init__(self, rig: AgentRig) -> None:
         self.rig = rig
         self.standalones: dict[str, AttachContainer] = {}
         self.refused: set[str] = set()
-        """Networks in which nobody gets a place."""
+        """Networks on which attachments are rejected."""
         self.silent = False
         self.asked: list[str] = []
         rig.call_leader = self
@@ -72,7 +72,7 @@ class Managers:
         )  # fmt: skip
 
     async def tell(self) -> None:
-        """The networks that somebody on the node is on, and no others."""
+        """Send the tables of exactly the networks that the node's containers use."""
         tables = [item for item in map(self.table, NETS) if item.endpoints]
         self.rig.leader.seq += 1
         deltas = tuple(compute_delta(None, table) for table in tables)
@@ -90,7 +90,7 @@ def mac(key: str, network: str) -> str:
 
 
 async def attached(rig: AgentRig, managers: Managers, key: str, *networks: str, start: bool = True) -> str:
-    """A container of a user, made as the API makes it."""
+    """Create a standalone container the way the API does."""
     rig.dockerd.images.add("web:1")
     ends = {
         network: {
@@ -117,21 +117,22 @@ async def attached(rig: AgentRig, managers: Managers, key: str, *networks: str, 
 
 
 def seen(rig: AgentRig) -> set[str]:
-    """The networks that the node knows."""
+    """Return the networks known to the node."""
     assert rig.agent._reconciler is not None
     return set(rig.agent._reconciler.tables)
 
 
 def plugged(rig: AgentRig, network: str) -> int:
-    """How many containers have their link in the network."""
+    """Return the number of veth pairs on the network."""
     room = rig.kernel.stack.namespaces.get(namespace_name(network))
     return len(room.ports) if room is not None else 0
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_who_was_forgotten_while_his_node_was_away_keeps_his_networks(restarted: bool) -> None:
-    """After 24 hours the leader gives their places up. The node that came back was told of no networks, and removed the
-    links of running containers before it could ask for their places again, and the networks of stopped ones."""
+def test_attachments_released_during_outage_are_restored(restarted: bool) -> None:
+    """The leader releases attachments after 24 hours. The returning node gets no tables, but must keep the
+    links of running containers and the networks of stopped ones until it has registered them again.
+    """
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
 
@@ -157,7 +158,7 @@ def test_who_was_forgotten_while_his_node_was_away_keeps_his_networks(restarted:
     rig.run(scenario)
 
 
-def test_networks_go_with_the_last_container_on_them() -> None:
+def test_network_is_removed_with_its_last_container() -> None:
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
 
@@ -173,8 +174,8 @@ def test_networks_go_with_the_last_container_on_them() -> None:
     rig.run(scenario)
 
 
-def test_networks_go_though_the_leader_has_news_all_the_time() -> None:
-    """With each the node looks who is on them first; nobody went on after that."""
+def test_networks_are_pruned_under_constant_table_updates() -> None:
+    """Each update postpones pruning until the next poll, which must then resume it."""
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
 
@@ -196,7 +197,7 @@ def test_networks_go_though_the_leader_has_news_all_the_time() -> None:
 
 
 def blinded(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """While its only item is true, the Engine does not say which containers of users there are."""
+    """Return a one-item switch. While it is true, listing standalone containers fails."""
     blind, look = [True], SimEngine.connected_containers
 
     async def connected(engine: SimEngine, *, without: str) -> list[ObservedContainer]:
@@ -209,8 +210,8 @@ def blinded(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return blind
 
 
-def test_tasks_come_to_run_though_nobody_knows_of_users_containers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They stayed in "starting" without a balancer, for as long as one container did not answer."""
+def test_tasks_start_while_standalone_listing_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One unresponsive container must not keep tasks in STARTING without a load balancer."""
     rig = AgentRig(with_libnetwork=True)
     Managers(rig)
     blinded(monkeypatch)
@@ -230,8 +231,8 @@ def test_tasks_come_to_run_though_nobody_knows_of_users_containers(monkeypatch: 
     rig.run(scenario)
 
 
-def test_a_container_that_started_unseen_keeps_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The Engine was not heard of for more than a minute after its start: what it had just plugged was swept away."""
+def test_container_started_during_listing_outage_keeps_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its endpoint must survive even if no listing succeeds for more than a minute after the start."""
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
     blind = blinded(monkeypatch)
@@ -253,8 +254,8 @@ def test_a_container_that_started_unseen_keeps_its_link(monkeypatch: pytest.Monk
     rig.run(scenario)
 
 
-def test_who_cannot_be_looked_at_keeps_link_and_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After one failed inspect a running container was none on a network of the cluster any more, and lost its link."""
+def test_failed_inspect_keeps_link_and_attachment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One failed inspect must not make a running container look detached."""
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
     look = SimEngine.connected_containers
@@ -283,8 +284,8 @@ def test_who_cannot_be_looked_at_keeps_link_and_place(monkeypatch: pytest.Monkey
     rig.run(scenario)
 
 
-def test_managers_that_do_not_answer_are_asked_once_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each place that was to be given up took ten seconds, and meanwhile nobody looked who had started."""
+def test_unreachable_managers_are_called_once_per_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each release takes ten seconds to fail, during which new containers are not detected."""
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
     looks: list[float] = []
@@ -316,8 +317,8 @@ def longest(times: Iterable[float]) -> float:
     return max(after - before for before, after in pairwise(times))
 
 
-def test_who_is_refused_in_one_network_stays_in_the_others() -> None:
-    """All places were asked for at once, and are granted all or none: it lost them all."""
+def test_rejected_attachment_keeps_other_networks() -> None:
+    """Attach requests are all-or-nothing, so the agent must find the rejected network."""
     rig = AgentRig(with_libnetwork=True)
     managers = Managers(rig)
 

@@ -1,4 +1,4 @@
-"""A node under examination, on simulated kernels: it looks, tries, and reports what it cannot mend."""
+"""Node diagnostics on a simulated kernel: repairs, probes and the resulting report."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ HERE, THERE = "192.0.2.1", "192.0.2.2"
 
 
 class Ways:
-    """ports.Trials: packets up to `widest` bytes arrive, `servers` answer."""
+    """Fake `ports.PathProber`: packets of up to `widest` bytes arrive, and `servers` respond."""
 
     def __init__(self) -> None:
         self.widest, self.servers = 1450, frozenset({"10.0.1.100"})
@@ -55,7 +55,7 @@ class Ways:
 
 
 class Engine:
-    """The Engine's networks."""
+    """A fake Engine that only lists networks."""
 
     def __init__(self) -> None:
         self.known: dict[str, str] = {"front": "n" * 25}
@@ -65,7 +65,7 @@ class Engine:
 
 
 class Wire:
-    """The manager that asked."""
+    """A fake transport to the requesting manager."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, str, Mapping[str, Any]]] = []
@@ -79,7 +79,7 @@ class Wire:
 
 
 class Patient:
-    """A node with one task on a network; another task is on a second node."""
+    """A node with one task on a network that has another task on a second node."""
 
     def __init__(self, scene: Scene) -> None:
         whole = table("t1", "t2")
@@ -93,7 +93,7 @@ class Patient:
         self.other = SimProber(self.underlay)
         scene.ports = scene.worker.ports = type(scene.ports)(
             **{name: getattr(scene.ports, name) for name in scene.ports.__slots__}
-            | {"trials": self.ways, "prober": SimProber(self.underlay)}
+            | {"path_prober": self.ways, "prober": SimProber(self.underlay)}
         )
         self.probing = PeerMonitor(
             scene.ports.prober,
@@ -106,7 +106,7 @@ class Patient:
         self.standalones: list[str] = []
         self.doctor = NodeDiagnostics(
             "n1", self.transport, self.engine, scene.worker, self.probing, lambda: self.standalones
-        )  # type: ignore[arg-type]  # parts of them
+        )  # type: ignore[arg-type]  # partial fakes
 
     async def __aenter__(self) -> Patient:
         await self.other.serve(THERE, 7946, KEY)
@@ -123,7 +123,7 @@ class Patient:
         return [problem.what for problem in report.problems]
 
 
-def test_a_healthy_node_says_so_and_sends_it_to_whoever_asked():
+def test_healthy_report_is_sent_to_requester():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             patient.doctor.start(DiagnoseRequest(request_id="e1", address="m1:2377"))
@@ -145,7 +145,7 @@ def test_a_healthy_node_says_so_and_sends_it_to_whoever_asked():
     play(scenario)
 
 
-def test_what_is_wrong_is_in_the_report():
+def test_report_lists_problems():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             scene.balancer.refused = "/ns/t1"
@@ -160,17 +160,18 @@ def test_what_is_wrong_is_in_the_report():
             report = await patient.doctor.diagnose(())
             assert patient.wrong(report) == [
                 "no link has the ingress address (yet)",
-                "its name server at 10.0.1.100 does not answer",
-                "its Engine has no network front of this cluster, though tasks on it run",
-                "the Engine's own firewall rules are gone (nft flush ruleset?): containers do not get out of it, and "
-                "ports published with mode=host do not answer",
-                "the firewall chain `inet admin forward` drops forwarded packets, so published ports do not answer there",
+                "the DNS server at 10.0.1.100 does not respond",
+                "network front is missing from the Engine, although tasks are running on it",
+                "the Engine's firewall rules are missing (nft flush ruleset?): containers have no outbound "
+                "connectivity, and ports published with mode=host are unreachable",
+                "the firewall chain `inet admin forward` drops forwarded packets, so published ports are "
+                "unreachable on this node",
             ]
             [path] = report.paths
             assert (path.peer, path.small, path.full) == (THERE, True, False)
             [way] = report.overlay_paths
             assert (way.node_id, way.address, way.small, way.full) == ("n2", "10.0.1.2", True, False)
-            assert report.repairs == ()  # it is not mended yet: it is among what is wrong
+            assert report.repairs == ()  # not repaired yet, so it is listed as a problem
             patient.ways.refused = True
             again = await patient.doctor.diagnose(())
             assert [(path.small, path.full) for path in again.overlay_paths] == [(False, False)]
@@ -178,8 +179,8 @@ def test_what_is_wrong_is_in_the_report():
     play(scenario)
 
 
-def test_a_container_of_a_user_misses_its_link_only_while_it_runs():
-    """Each one that had been stopped was reported."""
+def test_missing_standalone_link_is_reported_only_while_running():
+    """Stopped containers have no link and must not be reported."""
 
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
@@ -191,13 +192,13 @@ def test_a_container_of_a_user_misses_its_link_only_while_it_runs():
             assert patient.wrong(await patient.doctor.diagnose(())) == []
             patient.standalones.append("g1")
             assert patient.wrong(await patient.doctor.diagnose(())) == [
-                "container debug has lost its link to it"
+                "container debug has lost its link to the network"
             ]
 
     play(scenario)
 
 
-def test_only_the_networks_that_are_asked_for_are_looked_at():
+def test_only_requested_networks_are_diagnosed():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             report = await patient.doctor.diagnose(("other",))
@@ -207,20 +208,20 @@ def test_only_the_networks_that_are_asked_for_are_looked_at():
     play(scenario)
 
 
-def test_a_network_that_does_not_come_to_rest_delays_the_report_only_so_long():
+def test_stuck_reconciliation_times_out():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             scene.kernel.hang()
             started = asyncio.get_running_loop().time()
             report = await patient.doctor.diagnose(())
             assert asyncio.get_running_loop().time() - started < 9
-            assert "its network did not come to rest within 5 s" in patient.wrong(report)
+            assert "network reconciliation did not finish within 5 s" in patient.wrong(report)
             scene.kernel.unhang()
 
     play(scenario)
 
 
-def test_a_manager_that_is_gone_and_too_many_who_ask_harm_nothing():
+def test_unreachable_manager_and_excess_requests_are_harmless():
     async def scenario(scene: Scene) -> None:
         async with Patient(scene) as patient:
             patient.transport.gone = True

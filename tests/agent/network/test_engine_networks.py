@@ -1,4 +1,4 @@
-"""The Engine's networks: made for containers, removed with the cluster's networks, never in the way."""
+"""Creation and pruning of Engine networks."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def config(network: str) -> dict[str, Any]:
     return {"Image": "web:1", "NetworkingConfig": {"EndpointsConfig": {network: {"DriverOpts": {}}}}}
 
 
-def test_a_name_is_free_again_once_its_network_is_gone() -> None:
-    """The Engine's network outlived the cluster's: no container could be made for the next one of that name."""
+def test_name_is_reusable_after_network_removal() -> None:
+    """A leftover Engine network would block containers on the next network of the same name."""
 
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
@@ -46,7 +46,7 @@ def test_a_name_is_free_again_once_its_network_is_gone() -> None:
     play(scenario)
 
 
-def test_while_the_old_network_is_in_use_the_new_one_waits() -> None:
+def test_new_network_waits_while_old_one_is_in_use() -> None:
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
     ) -> None:
@@ -62,7 +62,7 @@ def test_while_the_old_network_is_in_use_the_new_one_waits() -> None:
     play(scenario)
 
 
-def test_a_container_waits_while_a_removed_network_of_the_same_name_is_in_use() -> None:
+def test_container_waits_for_removed_network_of_same_name() -> None:
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
     ) -> None:
@@ -76,7 +76,7 @@ def test_a_container_waits_while_a_removed_network_of_the_same_name_is_in_use() 
     play(scenario)
 
 
-def test_what_is_carried_no_more_goes_and_what_is_needed_stays() -> None:
+def test_prune_removes_only_unneeded_networks() -> None:
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
     ) -> None:
@@ -96,8 +96,8 @@ def test_what_is_carried_no_more_goes_and_what_is_needed_stays() -> None:
     play(scenario)
 
 
-def test_a_network_that_is_in_use_keeps_no_other() -> None:
-    """The first one that could not be removed ended the work: all later ones stayed for as long."""
+def test_network_in_use_does_not_block_pruning_others() -> None:
+    """Pruning must continue after a removal fails."""
 
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
@@ -115,8 +115,8 @@ def test_a_network_that_is_in_use_keeps_no_other() -> None:
     play(scenario)
 
 
-def test_networks_of_users_containers_stay_whether_these_run_or_not() -> None:
-    """The Engine removes a network under a container that does not run, and then never starts it again."""
+def test_prune_keeps_networks_of_standalone_containers() -> None:
+    """The Engine allows removing the network of a stopped container, which then cannot start again."""
 
     async def scenario(
         daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any

@@ -1,4 +1,4 @@
-"""The agent guards its ports: first of all, for ever, and until it leaves. On simulated kernels, in virtual time."""
+"""The VXLAN firewall and IPsec on a simulated kernel: set up first, repaired, and removed on leave."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def table(
 
 
 class Quiet:
-    """Names, driver and sandboxes, of which nothing is asked here."""
+    """No-op DNS servers, driver and sandbox watcher."""
 
     def set_resolver(self, resolve: ResolveFunc) -> None: ...
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None: ...
@@ -61,7 +61,7 @@ class Quiet:
 
 
 class Machine:
-    """A node whose kernel outlives its agent."""
+    """A node whose kernel state survives agent restarts."""
 
     def __init__(self) -> None:
         self.loop = SimLoop()
@@ -83,7 +83,7 @@ class Machine:
         assert self.loop.unhandled_errors == []
 
     def boot(self) -> None:
-        """A new life of the agent."""
+        """Start a new agent process."""
         self.lives += 1
         self.process = Process("agent", self.lives)
         quiet, disk = Quiet(), SimDisk(self.platter, self.process)
@@ -137,7 +137,7 @@ async def begin(machine: Machine, *tables: NetworkTable) -> None:
     machine.tell(*tables)
 
 
-def test_fences_stand_before_the_first_device(machine: Machine) -> None:
+def test_firewall_and_ipsec_precede_first_link(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine, table())
         while not machine.woven:
@@ -148,10 +148,10 @@ def test_fences_stand_before_the_first_device(machine: Machine) -> None:
     machine.play(scenario)
 
 
-@pytest.mark.parametrize("which", ["guard", "cipher"])
+@pytest.mark.parametrize("which", ["firewall", "ipsec"])
 @pytest.mark.parametrize("busy", [False, True])
-def test_what_somebody_flushed_is_back_within_a_second(machine: Machine, which: str, busy: bool) -> None:
-    """Also while tables change all the time, and the agent is woken more often than it looks."""
+def test_flushed_state_is_restored_within_a_second(machine: Machine, which: str, busy: bool) -> None:
+    """This holds even if constant table updates wake the agent more often than it polls."""
 
     async def scenario() -> None:
         await begin(machine, table())
@@ -171,20 +171,20 @@ def test_what_somebody_flushed_is_back_within_a_second(machine: Machine, which: 
             getattr(machine.rules, f"flush_{which}")()
             assert not machine.fenced
             took = await machine.until(lambda: machine.fenced)
-            assert took < (VERIFY_INTERVAL if which == "guard" else 2 * VERIFY_INTERVAL) + 0.4
+            assert took < (VERIFY_INTERVAL if which == "firewall" else 2 * VERIFY_INTERVAL) + 0.4
         stop.set()
         await changing
 
     machine.play(scenario)
 
 
-def test_nothing_is_woven_unguarded(machine: Machine) -> None:
+def test_no_links_without_firewall(machine: Machine) -> None:
     async def scenario() -> None:
         machine.rules.failure_rate = 1.0
         await begin(machine, table())
         await asyncio.sleep(5)
         assert not machine.stack.namespaces
-        with pytest.raises(NetworkError, match="refused"):
+        with pytest.raises(NetworkError, match="nftables request failed"):
             await machine.loop.spawn(machine.process, machine.worker.ensure_network("net1"))
         assert not machine.stack.namespaces
         machine.rules.heal()
@@ -193,7 +193,7 @@ def test_nothing_is_woven_unguarded(machine: Machine) -> None:
     machine.play(scenario)
 
 
-def test_a_network_without_encryption_does_not_wait_for_it(machine: Machine) -> None:
+def test_unencrypted_network_does_not_wait_for_ipsec(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine)
 
@@ -208,7 +208,7 @@ def test_a_network_without_encryption_does_not_wait_for_it(machine: Machine) -> 
     machine.play(scenario)
 
 
-def test_an_agent_that_starts_anew_without_managers_keeps_the_node_talking(machine: Machine) -> None:
+def test_restart_without_managers_keeps_connectivity(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
@@ -228,7 +228,7 @@ def test_an_agent_that_starts_anew_without_managers_keeps_the_node_talking(machi
     machine.play(scenario)
 
 
-def test_leaving_takes_everything_away(machine: Machine) -> None:
+def test_leave_removes_everything(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
@@ -242,7 +242,7 @@ def test_leaving_takes_everything_away(machine: Machine) -> None:
     machine.play(scenario)
 
 
-def test_a_restart_into_no_networks_sweeps_what_was_left(machine: Machine) -> None:
+def test_restart_without_networks_removes_leftovers(machine: Machine) -> None:
     async def scenario() -> None:
         await begin(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)

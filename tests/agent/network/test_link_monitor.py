@@ -1,4 +1,4 @@
-"""A running container keeps its links, or its task ends with a sentence: on a whole agent, its Engine and kernel."""
+"""A task fails with an error when its container loses a link. Runs a whole agent in simulation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KEYS = ("t1", "t2")
 NETS = ("n" * 25, "m" * 25)
 NAMES = {NETS[0]: "blue", NETS[1]: "red"}
 SEVERING = {"port nameless", "port gone"}
-"""What cannot be mended: nobody can tell whose the port is, or there is none."""
+"""Unrepairable damage: the port is missing, or its owner cannot be identified."""
 
 
 def table(number: int) -> NetworkTable:
@@ -48,7 +48,7 @@ def rooms(rig: AgentRig) -> dict[str, Namespace]:
 
 
 def cut(rig: AgentRig, key: str, network: str) -> None:
-    """Somebody deletes the task's port in the network."""
+    """Delete the task's port on the network externally."""
     room = rooms(rig)[network]
     (port,) = [name for name, one in room.ports.items() if one.plug is not None and one.plug.task_id == key]
     del room.ports[port]
@@ -65,13 +65,14 @@ async def both_run(rig: AgentRig) -> None:
 
 async def ends(rig: AgentRig, key: str, *networks: str) -> None:
     status = await rig.wait_for_state(key, "failed", 30)
-    assert "gone from this node, and only a new container can be given one" in status.err
+    assert status.err.endswith("; only a new container can be attached again")
+    assert "the container lost its link" in status.err
     assert all(NAMES[network] in status.err for network in networks)
     assert [item.state for item in rig.containers_of(key)] == ["exited"]
 
 
 @pytest.mark.parametrize("network", NETS)
-def test_a_container_whose_link_somebody_removed_ends_with_a_sentence(network: str) -> None:
+def test_task_fails_when_link_is_removed(network: str) -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
@@ -84,7 +85,7 @@ def test_a_container_whose_link_somebody_removed_ends_with_a_sentence(network: s
     rig.run(scenario)
 
 
-def test_a_link_that_was_lost_while_the_agent_was_dead_is_missed_too() -> None:
+def test_link_lost_while_agent_was_down_is_detected() -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
@@ -100,7 +101,7 @@ def test_a_link_that_was_lost_while_the_agent_was_dead_is_missed_too() -> None:
 
 
 @pytest.mark.parametrize("what", sorted(DRIFTS))
-def test_what_can_be_mended_ends_nobody(what: str) -> None:
+def test_repairable_damage_fails_no_task(what: str) -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
@@ -113,7 +114,7 @@ def test_what_can_be_mended_ends_nobody(what: str) -> None:
     rig.run(scenario)
 
 
-def test_an_engine_that_is_away_or_mute_and_a_kernel_that_refuses_end_nobody() -> None:
+def test_engine_and_kernel_errors_fail_no_task() -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def during(begin: Any, end: Any) -> None:
@@ -135,8 +136,8 @@ def test_an_engine_that_is_away_or_mute_and_a_kernel_that_refuses_end_nobody() -
     rig.run(scenario)
 
 
-def test_an_engine_that_tells_little_cuts_nobody_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without inspects only listings are known, and no process or namespace of what runs."""
+def test_incomplete_listing_fails_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without inspect results, the PIDs and namespaces of running containers are unknown."""
     rig, mute = AgentRig(with_libnetwork=True), [False]
     whole = SimEngine.containers
 
@@ -160,8 +161,8 @@ def test_an_engine_that_tells_little_cuts_nobody_off(monkeypatch: pytest.MonkeyP
     rig.run(scenario)
 
 
-def test_containers_are_not_judged_in_the_middle_of_their_start() -> None:
-    """However slow the Engine and the kernel are."""
+def test_starting_containers_are_not_checked() -> None:
+    """This holds however slow the Engine and the kernel are."""
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:

@@ -1,5 +1,4 @@
-"""Networks' links as they come and go, on a simulated kernel: what is wanted again stays, what changes is looked
-at alone, and what cannot be removed stays guarded."""
+"""Creation and removal of overlay links on a simulated kernel: races, caching and failed removals."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ def many(count: int) -> tuple[NetworkTable, ...]:
 
 
 def counted(overlay: Any, name: str) -> list[Any]:
-    """What the call is asked for from now on."""
+    """Return a list that records later calls to the method."""
     right, calls = getattr(overlay, name), []
 
     async def asked(*arguments: Any) -> Any:
@@ -42,7 +41,7 @@ def counted(overlay: Any, name: str) -> list[Any]:
 
 
 def before_removal(overlay: Any, network_id: str, work: Callable[[], Awaitable[None]]) -> None:
-    """Something happens once as this network is about to be removed."""
+    """Run `work` once, just before this network is removed."""
     right = overlay.remove
 
     async def remove(one: str) -> None:
@@ -54,7 +53,7 @@ def before_removal(overlay: Any, network_id: str, work: Callable[[], Awaitable[N
     overlay.remove = remove
 
 
-def test_what_was_carried_out_is_known_without_another_look() -> None:
+def test_cache_reflects_changes_without_polling() -> None:
     old, new = (Neighbor(f"02:00:00:00:00:0{item}", "192.0.2.2", ("10.0.1.3",)) for item in (3, 9))
     seen = ObservedLink("n1", None, {old.mac: old})
     assert apply_forwarding(seen, UpdateForwarding("n1", add=(new,), remove=(old,))).neighbours == {
@@ -62,7 +61,7 @@ def test_what_was_carried_out_is_known_without_another_look() -> None:
     }
 
 
-def test_a_network_that_is_gone_leaves_no_lock_behind() -> None:
+def test_removed_network_leaves_no_lock() -> None:
     async def scenario(place: Place) -> None:
         place.take(1, GOING, KEPT)
         await until(lambda: 1 in place.applied)
@@ -73,8 +72,8 @@ def test_a_network_that_is_gone_leaves_no_lock_behind() -> None:
     Place().run(scenario)
 
 
-def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> None:
-    """The plan was older than the container that had just joined: its interface was deleted."""
+def test_network_readded_before_removal_is_kept() -> None:
+    """A stale plan must not delete the interface of a container that has just joined."""
 
     async def scenario(place: Place) -> None:
         overlay = place.worker.ports.overlay
@@ -84,7 +83,7 @@ def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> No
             await place.worker.ensure_network("kept")
             await overlay.add_veth(PLUG)
 
-        place.state.tasks_complete = False  # so nobody's links are swept
+        place.state.tasks_complete = False  # so that no veth pairs are removed
         place.take(1, GOING, KEPT)
         await until(lambda: 1 in place.applied)
         before_removal(overlay, "going", wanted_again)
@@ -96,8 +95,8 @@ def test_a_network_that_is_wanted_again_before_its_turn_to_go_came_stays() -> No
     Place().run(scenario)
 
 
-def test_whoever_joins_while_the_network_goes_gets_a_new_one() -> None:
-    """He was told that its links were there, and then that its namespace was not."""
+def test_join_during_removal_recreates_network() -> None:
+    """The join must not rely on links whose namespace is being deleted."""
 
     async def scenario(place: Place) -> None:
         overlay, joining = place.worker.ports.overlay, list[asyncio.Task[None]]()
@@ -123,8 +122,8 @@ def test_whoever_joins_while_the_network_goes_gets_a_new_one() -> None:
     Place().run(scenario)
 
 
-def test_a_network_that_comes_or_goes_has_no_others_looked_at() -> None:
-    """Each one had all looked at: a node with hundreds took minutes after it was switched on."""
+def test_network_change_does_not_poll_others() -> None:
+    """A full poll per network would make a node with hundreds of them take minutes to boot."""
 
     async def scenario(place: Place) -> None:
         await place.worker.reconcile_now()
@@ -133,7 +132,7 @@ def test_a_network_that_comes_or_goes_has_no_others_looked_at() -> None:
         place.take(1, *tables[:20])
         await until(lambda: 1 in place.applied)
         place.take(2, *tables)
-        for item in tables[20:]:  # before the worker gets there
+        for item in tables[20:]:  # before the reconciler reaches them
             await place.worker.ensure_network(item.id)
         await until(lambda: 2 in place.applied)
         place.take(3, *tables[:3])
@@ -144,7 +143,7 @@ def test_a_network_that_comes_or_goes_has_no_others_looked_at() -> None:
     Place().run(scenario)
 
 
-def test_networks_that_change_are_looked_at_together() -> None:
+def test_changed_networks_are_polled_together() -> None:
     async def scenario(place: Place) -> None:
         tables = many(20)
         place.take(1, *tables)
@@ -159,8 +158,8 @@ def test_networks_that_change_are_looked_at_together() -> None:
     Place().run(scenario)
 
 
-def test_links_that_cannot_be_removed_keep_the_guard_and_are_tried_again() -> None:
-    """They would send in the clear what is to be encrypted."""
+def test_failed_link_removal_keeps_firewall_and_retries() -> None:
+    """The remaining links would otherwise send unencrypted traffic."""
 
     async def scenario(place: Place) -> None:
         overlay, rules = place.worker.ports.overlay, place.kernel.netfilter
@@ -186,9 +185,7 @@ def test_links_that_cannot_be_removed_keep_the_guard_and_are_tried_again() -> No
 
 
 @pytest.mark.parametrize("refusals", [1, 99])
-def test_who_leaves_stays_guarded_as_long_as_links_are_left(
-    refusals: int, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_leave_keeps_firewall_while_links_remain(refusals: int, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(place: Place) -> None:
         ports: NetworkPorts = place.worker.ports
         right, left = ports.overlay.clear, refusals
@@ -209,19 +206,19 @@ def test_who_leaves_stays_guarded_as_long_as_links_are_left(
             kept,
             kept,
         )
-        assert ("stay" in caplog.text) == kept
+        assert ("keeping VXLAN firewall and IPsec" in caplog.text) == kept
 
     Place().run(scenario)
 
 
-def test_an_endpoint_that_left_is_not_searched_for_when_it_is_deleted() -> None:
-    """The Engine's second call went through all networks of the node, for each container that ended."""
+def test_delete_after_leave_does_not_search_networks() -> None:
+    """Otherwise each container exit would scan all of the node's networks."""
 
     async def scenario(place: Place) -> None:
         tables = many(10)
         place.take(1, *tables)
         await until(lambda: 1 in place.applied)
-        unplugged = counted(place.worker.ports.overlay, "unplug")
+        unplugged = counted(place.worker.ports.overlay, "remove_veth")
         plumber = AgentEndpointHandler(place.worker)
         words = {"network": "net03", "mac": PLUG.mac, "addresses": "10.1.3.7/24"}
         endpoint = EndpointRequest(
@@ -242,14 +239,12 @@ def test_an_endpoint_that_left_is_not_searched_for_when_it_is_deleted() -> None:
     Place().run(scenario)
 
 
-def test_the_event_loop_does_not_wait_for_the_kernels_list_of_links(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel gives none while it removes many links: for seconds the daemon did nothing at all."""
+def test_link_listing_does_not_block_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel can block link dumps for seconds while it removes many links."""
     rig, askers = AgentRig(with_libnetwork=True), list[object]()
 
     def asked(self: SimOverlay, address: str) -> int:
-        askers.append(
-            asyncio.current_task()
-        )  # none in another thread, which the simulated loop stands in for
+        askers.append(asyncio.current_task())  # None in another thread, which the simulated loop emulates
         return 1400
 
     async def scenario() -> None:

@@ -1,5 +1,4 @@
-"""The routing mesh on a simulated kernel: what nobody wants any more goes, whoever left it there; and what
-others change is mended however busy the node is."""
+"""Cleanup and repair of the routing mesh on a simulated kernel."""
 
 from __future__ import annotations
 
@@ -14,8 +13,8 @@ from swarmpy.sim.fakes.load_balancer import SimMesh
 from tests.agent.network.rig import MESHED, Place, table, until
 
 
-def test_a_mesh_that_was_left_behind_is_taken_away() -> None:
-    """An agent that died while a port was published, and came back when it was not, left it published."""
+def test_leftover_mesh_is_removed() -> None:
+    """A port that was withdrawn while the agent was down must not stay published."""
 
     async def scenario(place: Place) -> None:
         await SimMesh(place.kernel.netfilter).apply(MeshTable("ingress", ("10.0.0.2",)), None)
@@ -27,7 +26,7 @@ def test_a_mesh_that_was_left_behind_is_taken_away() -> None:
     Place().run(scenario)
 
 
-def test_a_mesh_whose_last_change_was_refused_is_taken_away() -> None:
+def test_mesh_is_removed_after_failed_update() -> None:
     async def scenario(place: Place) -> None:
         port = PublishedPort(service_id="s", protocol="tcp", published=8080, target=80)
         meshed = table("ingress", "10.0.0", ingress=True, nodes=MESHED, ports=(port,))
@@ -45,8 +44,8 @@ def test_a_mesh_whose_last_change_was_refused_is_taken_away() -> None:
     Place().run(scenario)
 
 
-def test_a_node_that_becomes_a_manager_has_its_port_back() -> None:
-    """It was published before: the mesh would keep the other managers from the new one."""
+def test_promotion_unpublishes_manager_port() -> None:
+    """Otherwise the mesh would intercept the other managers' connections."""
 
     async def scenario(place: Place) -> None:
         port = PublishedPort(service_id="s", protocol="tcp", published=2400, target=80)
@@ -63,8 +62,8 @@ def test_a_node_that_becomes_a_manager_has_its_port_back() -> None:
     Place().run(scenario)
 
 
-def test_what_others_change_is_mended_on_a_busy_node_too() -> None:
-    """The looks at the kernel were made when nothing happened for a second: on a busy node, never."""
+def test_drift_is_repaired_on_busy_node() -> None:
+    """Verification must not depend on the loop being idle."""
 
     async def scenario(place: Place) -> None:
         place.take(1, table("net", "10.0.1"), table("ingress", "10.0.0", ingress=True, nodes=MESHED))

@@ -1,4 +1,4 @@
-"""The agent's questions to other nodes, in virtual time: losses reach the balancers, paths are tried and said."""
+"""Peer liveness and path MTU probes, in virtual time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def in_virtual_time(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 class Node:
-    """A node that asks, and answers."""
+    """A node that sends and answers probes."""
 
     def __init__(self, underlay: Underlay, address: str, *, key: bytes = KEY) -> None:
         self.tables: dict[str, NetworkTable] = {"n1": table(peers=ADDRESSES)}
@@ -42,7 +42,7 @@ class Node:
         self.task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """A life of the agent."""
+        """Start a new agent process."""
         self.probing = PeerMonitor(
             self.prober,
             SimEntropy(int(self._address[-1])),
@@ -75,7 +75,7 @@ async def three(
             await node.die()
 
 
-def test_a_dead_node_is_lost_and_comes_back() -> None:
+def test_dead_peer_is_lost_and_recovers() -> None:
     async def work() -> None:
         async with three(Underlay()) as nodes:
             assert nodes[0].lost == []
@@ -91,7 +91,7 @@ def test_a_dead_node_is_lost_and_comes_back() -> None:
     in_virtual_time(work)
 
 
-def test_a_node_that_is_cut_off_blames_nobody() -> None:
+def test_isolated_node_loses_no_peers() -> None:
     async def work() -> None:
         cut = False
         underlay = Underlay(lambda source, target: not (cut and ADDRESSES[0] in (source, target)))
@@ -104,8 +104,8 @@ def test_a_node_that_is_cut_off_blames_nobody() -> None:
     in_virtual_time(work)
 
 
-def test_a_way_that_is_cut_in_one_direction_is_no_way() -> None:
-    """The other's greetings still come, but they repeat what he heard before."""
+def test_one_way_partition_counts_as_loss() -> None:
+    """The peer's keepalives still arrive, but acknowledge an old sequence number."""
 
     async def work() -> None:
         cut = False
@@ -121,7 +121,7 @@ def test_a_way_that_is_cut_in_one_direction_is_no_way() -> None:
     in_virtual_time(work)
 
 
-def test_nodes_that_are_well_send_each_other_one_small_packet_at_a_time() -> None:
+def test_healthy_peers_exchange_one_small_packet_per_interval() -> None:
     async def work() -> None:
         underlay = Underlay()
         async with three(underlay) as nodes:
@@ -137,7 +137,7 @@ def test_nodes_that_are_well_send_each_other_one_small_packet_at_a_time() -> Non
     in_virtual_time(work)
 
 
-def test_a_node_with_another_key_is_never_heard_and_therefore_never_lost() -> None:
+def test_peer_with_wrong_key_is_never_lost() -> None:
     async def work() -> None:
         async with three(Underlay(), keys=(KEY, KEY, b"x" * 32)) as nodes:
             await nodes[2].die()
@@ -147,14 +147,14 @@ def test_a_node_with_another_key_is_never_heard_and_therefore_never_lost() -> No
     in_virtual_time(work)
 
 
-def test_a_peer_that_leaves_the_tables_is_asked_no_more_and_without_tables_nothing_is_sent() -> None:
+def test_only_peers_in_tables_are_probed() -> None:
     async def work() -> None:
         underlay = Underlay()
         async with three(underlay) as nodes:
             for node in nodes:
                 node.tables = {}
                 node.probing.wake_up()
-            await asyncio.sleep(3)  # trials that had begun end
+            await asyncio.sleep(3)  # let running path probes finish
             sent = underlay.sent
             await asyncio.sleep(60)
             assert underlay.sent == sent
@@ -162,7 +162,7 @@ def test_a_peer_that_leaves_the_tables_is_asked_no_more_and_without_tables_nothi
     in_virtual_time(work)
 
 
-def test_a_port_that_cannot_be_had_is_said_and_asked_for_again() -> None:
+def test_bind_failure_is_reported_and_retried() -> None:
     async def work() -> None:
         underlay = Underlay()
         squatter = SimProber(underlay)
@@ -178,7 +178,7 @@ def test_a_port_that_cannot_be_had_is_said_and_asked_for_again() -> None:
     in_virtual_time(work)
 
 
-def test_a_path_that_is_too_narrow_is_said_once_and_forgotten_when_it_is_wide(
+def test_mtu_problem_is_logged_once_and_cleared(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def work() -> None:
@@ -187,11 +187,11 @@ def test_a_path_that_is_too_narrow_is_said_once_and_forgotten_when_it_is_wide(
         async with three(underlay) as nodes:
             await asyncio.sleep(120)
             [first, second] = [text for key, text in nodes[0].probing.problems.items()]
-            assert "10.0.0.2 does not pass packets of 1500 bytes" in first
+            assert "10.0.0.2 passes small packets but drops packets of 1500 bytes" in first
             assert "10.0.0.3" in second
             assert (
-                sum("10.0.0.2 does not pass" in record.getMessage() for record in caplog.records) == 2
-            )  # two nodes say it
+                sum("10.0.0.2 passes small" in record.getMessage() for record in caplog.records) == 2
+            )  # two nodes log it
             assert nodes[0].lost == []
             assert nodes[0].tables["n1"].mtu == 1450
             underlay.mtu = 1500
@@ -202,7 +202,7 @@ def test_a_path_that_is_too_narrow_is_said_once_and_forgotten_when_it_is_wide(
         in_virtual_time(work)
 
 
-def test_a_wider_table_has_its_paths_tried_anew() -> None:
+def test_larger_mtu_reprobes_paths() -> None:
     async def work() -> None:
         async with three(Underlay()) as nodes:
             assert nodes[0].probing.problems == {}
@@ -213,7 +213,7 @@ def test_a_wider_table_has_its_paths_tried_anew() -> None:
     in_virtual_time(work)
 
 
-def test_paths_are_tried_on_demand_in_spite_of_loss() -> None:
+def test_on_demand_path_probes_tolerate_loss() -> None:
     async def work() -> None:
         count = 0
 

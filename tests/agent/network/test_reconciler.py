@@ -1,4 +1,4 @@
-"""The agent's network on simulated kernels: it follows its tables, and what the kernel refuses stops nothing."""
+"""The network reconciler on a simulated kernel: following tables and surviving kernel errors."""
 
 from __future__ import annotations
 
@@ -30,36 +30,36 @@ PATHS = {"t1": "/ns/t1", "t2": "/ns/t2"}
 
 
 class Picky(SimBalancer):
-    """A kernel that refuses one sandbox."""
+    """A load balancer that fails for one sandbox."""
 
     refused = ""
     broken = False
     seconds = 0.0
-    """What each change takes."""
+    """Seconds per update."""
     changes = 0
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         self.changes += 1
         await asyncio.sleep(self.seconds)
         if self.broken:
-            raise OSError("nobody has a sentence for this")
+            raise OSError("unexpected error")
         if sandbox == self.refused:
             raise NetworkError("no link has the ingress address (yet)")
         return await super().apply(sandbox, table, before)
 
 
 class Deaf:
-    """Nobody asks for names, and the Engine asks for nothing."""
+    """No-op DNS servers and driver."""
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         async def nothing(*_: Any, **__: Any) -> None:
             return None
 
-        return (lambda *_: None) if name in {"begin", "changed"} else nothing
+        return (lambda *_: None) if name in {"set_resolver", "invalidate_cache"} else nothing
 
 
 class Scene:
-    """A worker on one machine with two running containers."""
+    """A reconciler on one host with two running containers."""
 
     def __init__(self, loop: SimLoop) -> None:
         trace = Trace(loop.time)
@@ -73,7 +73,7 @@ class Scene:
         )  # fmt: skip
         self.applied: list[int] = []
         self.unknown = False
-        """Whether the Engine has not said yet what runs."""
+        """Whether the Engine has yet to list its containers."""
         self.state = StubState(
             lambda: None if self.unknown else {key: Sandbox(path, ()) for key, path in PATHS.items()}
         )
@@ -81,7 +81,7 @@ class Scene:
 
 
 class _Memory:
-    """A disk that keeps nothing."""
+    """A disk that discards writes."""
 
     async def run_blocking(self, _job: Callable[[], Any]) -> None:
         return None
@@ -109,7 +109,7 @@ def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
         await asyncio.wait({working, playing}, return_when=asyncio.FIRST_COMPLETED)
         if not playing.done():
             playing.cancel()
-            working.result()  # it ended by itself: why?
+            working.result()  # it ended unexpectedly: raise the cause
         working.cancel()
         await asyncio.gather(working, return_exceptions=True)
         playing.result()
@@ -117,8 +117,8 @@ def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
     loop.run(run())
 
 
-def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_begins_anew() -> None:
-    """Found by simulation, seed 37: the link went, and the container ran without."""
+def test_starting_container_keeps_link_across_agent_restart() -> None:
+    """The new process has no record of the pending endpoint."""
 
     async def scenario(scene: Scene) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
@@ -141,8 +141,8 @@ def test_a_container_in_the_middle_of_its_start_keeps_its_link_when_the_agent_be
     play(scenario)
 
 
-def test_a_task_that_is_not_known_yet_keeps_its_link_until_all_are() -> None:
-    """Found by simulation, seed 385: the agent had forgotten the task whose container was being started."""
+def test_unknown_task_keeps_link_until_assignment_is_complete() -> None:
+    """The journal may lack the task whose container is being started."""
 
     async def scenario(scene: Scene) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
@@ -159,8 +159,8 @@ def test_a_task_that_is_not_known_yet_keeps_its_link_until_all_are() -> None:
     play(scenario)
 
 
-def test_many_links_that_are_left_over_are_not_looked_at_again_for_each_of_them() -> None:
-    """With hundreds of containers that end at once, each look takes as long as starting twenty."""
+def test_removing_many_veths_does_not_poll_for_each() -> None:
+    """When hundreds of containers exit at once, each poll costs as much as starting twenty."""
 
     async def scenario(scene: Scene) -> None:
         network, overlay, looks = "n" * 25, scene.ports.overlay, []
@@ -188,7 +188,7 @@ def told(seq: int, *serving: str) -> NetworkUpdates:
     return NetworkUpdates(seq=seq, full=True, deltas=(compute_delta(None, table(*serving)),))
 
 
-def test_a_sandbox_that_the_kernel_refuses_stops_neither_the_others_nor_the_agent():
+def test_failing_sandbox_does_not_block_others():
     async def scenario(scene: Scene) -> None:
         scene.balancer.refused = "/ns/t1"
         scene.worker.update_tables(told(1, "t1", "t2"))
@@ -208,8 +208,8 @@ def test_a_sandbox_that_the_kernel_refuses_stops_neither_the_others_nor_the_agen
     play(scenario)
 
 
-def test_what_a_turn_that_was_cut_short_left_behind_is_mended():
-    """It had changed the very world that was remembered as the one in which nothing is left to do."""
+def test_interrupted_pass_is_repaired():
+    """The interrupted pass mutated the state that was cached as converged."""
     loop = SimLoop()
 
     async def scenario() -> None:
@@ -240,13 +240,13 @@ def test_what_a_turn_that_was_cut_short_left_behind_is_mended():
     loop.run(scenario())
 
 
-def test_containers_are_programmed_at_the_same_time():
+def test_sandboxes_are_programmed_concurrently():
     async def scenario(scene: Scene) -> None:
         scene.worker.update_tables(told(1, "t1"))
         await asyncio.sleep(2)
         scene.kernel.latency = (1.0, 1.0)
         scene.worker.update_tables(told(2, "t1", "t2"))
-        await asyncio.sleep(3)  # one takes two seconds
+        await asyncio.sleep(3)  # each takes two seconds
         assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.1"}
         assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.2"}
         assert scene.applied[-1] == 2
@@ -254,7 +254,7 @@ def test_containers_are_programmed_at_the_same_time():
     play(scenario)
 
 
-def test_flushed_rules_are_mended_and_an_old_sessions_numbers_are_not_acknowledged():
+def test_flushed_rules_are_repaired_and_stale_seq_is_not_acknowledged():
     async def scenario(scene: Scene) -> None:
         scene.worker.update_tables(told(7, "t1"))
         await asyncio.sleep(2)
@@ -271,7 +271,7 @@ def test_flushed_rules_are_mended_and_an_old_sessions_numbers_are_not_acknowledg
     play(scenario)
 
 
-def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
+def test_reconcile_now_repairs_and_records_drift():
     async def scenario(scene: Scene) -> None:
         scene.worker.update_tables(told(1, "t1", "t2"))
         await asyncio.sleep(2)
@@ -281,7 +281,7 @@ def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
         await scene.worker.reconcile_now()
         assert asyncio.get_running_loop().time() - started < 0.5
         assert [item.what for item in scene.worker.drift.recent()] == [
-            "the balancer of /ns/t1 was changed by others"
+            "the load balancer in /ns/t1 was modified externally"
         ]
         assert scene.worker.is_ready("t1")
         await asyncio.sleep(700)
@@ -290,7 +290,7 @@ def test_whoever_asks_for_a_look_gets_it_at_once_and_hears_what_was_mended():
     play(scenario)
 
 
-def test_a_container_that_is_going_away_is_nobodys_change():
+def test_exiting_container_is_not_drift():
     async def scenario(scene: Scene) -> None:
         scene.worker.update_tables(told(1, "t1", "t2"))
         await asyncio.sleep(2)
@@ -303,7 +303,7 @@ def test_a_container_that_is_going_away_is_nobodys_change():
     play(scenario)
 
 
-def test_tasks_on_nodes_that_do_not_answer_leave_the_balancers_and_come_back():
+def test_backends_on_lost_peers_are_excluded_and_restored():
     async def scenario(scene: Scene) -> None:
         whole = table("t1", "t2")
         away = msgspec.structs.replace(whole.endpoints[1], node_id="n2", vtep="192.0.2.2")
@@ -318,7 +318,7 @@ def test_tasks_on_nodes_that_do_not_answer_leave_the_balancers_and_come_back():
         scene.worker.set_lost_peers(frozenset({"192.0.2.2"}))
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1",)
-        # What is told to the leader, and kept, is the leader's table all the same.
+        # The table that is reported and saved is still the leader's.
         assert scene.worker.tables[whole.id] == whole
         scene.worker.set_lost_peers(frozenset())
         await asyncio.sleep(0.5)
@@ -328,15 +328,15 @@ def test_tasks_on_nodes_that_do_not_answer_leave_the_balancers_and_come_back():
 
 
 def far(number: int) -> Endpoint:
-    """A task of the service on another node."""
+    """Return an endpoint of the service on another node."""
     return Endpoint(
         id=f"far{number}", name=f"web.{number}", service_id="s", slot=str(number), node_id="n2", vtep="192.0.2.2",
         mac=f"02:00:00:00:01:{number:02x}", addresses=(f"10.0.1.{number}",), serving=True,
     )  # fmt: skip
 
 
-def test_a_rush_of_new_tasks_elsewhere_keeps_a_node_busy_for_a_part_of_its_time_only():
-    """Each one had the balancers of all containers programmed anew: a hundred at once took minutes."""
+def test_burst_of_remote_tasks_is_throttled():
+    """Reprogramming every sandbox for each of a hundred new tasks would take minutes."""
 
     async def scenario(scene: Scene) -> None:
         scene.worker.update_tables(told(1, "t1", "t2"))
@@ -370,8 +370,8 @@ def test_a_rush_of_new_tasks_elsewhere_keeps_a_node_busy_for_a_part_of_its_time_
     play(scenario)
 
 
-def test_a_node_with_nothing_to_do_rests():
-    """It took the rest after each look, three times its length, for the time until the next: it never slept."""
+def test_idle_reconciler_sleeps():
+    """The throttle's idle period must not be used as the time until the next pass."""
 
     async def scenario(scene: Scene) -> None:
         loop, state, turns = asyncio.get_running_loop(), scene.worker.current_state, 0
@@ -380,7 +380,7 @@ def test_a_node_with_nothing_to_do_rests():
         def slow() -> NetworkState:
             nonlocal turns
             turns += 1
-            loop.now += 0.001  # thinking takes time, too
+            loop.now += 0.001  # planning takes time too
             return state()
 
         scene.worker.current_state = slow
@@ -399,9 +399,10 @@ def test_a_node_with_nothing_to_do_rests():
     play(scenario)
 
 
-def test_news_that_never_end_keep_nobody_from_hearing_of_others():
-    """Each took longer to carry out than the next to come: the turn went on for ever, and whatever could wait
-    for the next one did, answers to the leader and calls for a look among it."""
+def test_continuous_updates_do_not_starve_loop():
+    """Updates arrive faster than they are applied. Acknowledgements and `reconcile_now` must still
+    complete.
+    """
 
     async def scenario(scene: Scene) -> None:
         calm = msgspec.structs.replace(table("t2"), endpoints=table("t2").endpoints[1:])
@@ -434,9 +435,8 @@ def test_news_that_never_end_keep_nobody_from_hearing_of_others():
     play(scenario)
 
 
-def test_nothing_is_told_to_be_carried_out_before_the_engine_said_what_runs():
-    """After a restart the leader heard at once that a task had left the balancers, which had not been looked at:
-    the task was stopped while requests were sent to it."""
+def test_tables_are_not_acknowledged_before_first_listing():
+    """Otherwise, after a restart, the leader would stop a task that unchecked load balancers still use."""
 
     async def scenario(scene: Scene) -> None:
         scene.unknown = True
@@ -452,7 +452,7 @@ def test_nothing_is_told_to_be_carried_out_before_the_engine_said_what_runs():
     play(scenario)
 
 
-def test_a_question_between_tables_and_tasks_hides_no_tasks_own_name_servers():
+def test_query_between_tables_and_tasks_does_not_hide_custom_dns():
     async def scenario(scene: Scene) -> None:
         def asked(who: str) -> DnsAnswer:
             return scene.worker.resolve(DnsQuery("n" * 25, who, "db.example", "A"))

@@ -1,4 +1,4 @@
-"""Tasks of one image share its pulls, and none depends on another one's luck."""
+"""Tasks with the same image share pulls, but not failures."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.agent.rig import AgentRig, make_task
 KEYS = [f"t{number:02}" for number in range(20)]
 
 
-def test_many_replicas_ask_the_registry_a_few_times_and_a_later_one_asks_again() -> None:
+def test_replicas_share_pulls_and_later_task_pulls_again() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -24,7 +24,7 @@ def test_many_replicas_ask_the_registry_a_few_times_and_a_later_one_asks_again()
     rig.run(scenario)
 
 
-def test_each_credential_is_shown_to_the_registry() -> None:
+def test_pulls_are_not_shared_across_credentials() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -36,7 +36,7 @@ def test_each_credential_is_shown_to_the_registry() -> None:
     rig.run(scenario)
 
 
-def test_a_pull_that_fails_rejects_only_who_made_it() -> None:
+def test_failed_pull_rejects_only_its_task() -> None:
     rig = AgentRig()
     rig.before_call = lambda name: (
         EngineError("too many requests") if name == "pull" and len(rig.pulls) <= 2 else None
@@ -51,7 +51,7 @@ def test_a_pull_that_fails_rejects_only_who_made_it() -> None:
     rig.run(scenario)
 
 
-def test_the_others_get_the_image_where_who_pulls_it_is_removed() -> None:
+def test_cancelled_pull_does_not_block_other_tasks() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:

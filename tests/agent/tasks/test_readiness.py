@@ -1,5 +1,4 @@
-"""A task that publishes TCP ports is starting until its program listens: on a simulated Engine, in virtual
-time."""
+"""A task that publishes TCP ports stays STARTING until it listens. Runs on a simulated Engine."""
 
 from __future__ import annotations
 
@@ -21,13 +20,13 @@ from swarmpy.sim.fakes.sockets import SimSockets
 from tests.agent.rig import AgentRig, make_task
 
 SOON = 3 * POLL_INTERVAL
-"""Seconds within which what came true is seen to, and reported."""
+"""Seconds within which a change must be detected and reported."""
 
 
 def web(
     *ports: Any, key: str = "t1", image: str = "shy:1", wait: str = "", desired: TaskState = TaskState.RUNNING
 ) -> AssignedTask:
-    """A task that publishes these ports: a target port, or a port's fields."""
+    """Return a task that publishes these ports, each given as a target port or a port's fields."""
     published = [
         port if isinstance(port, dict) else {"TargetPort": port, "PublishedPort": port} for port in ports
     ]
@@ -36,7 +35,7 @@ def web(
 
 
 def rig(**late: float) -> AgentRig:
-    """Containers of shy:1 never listen, but on ports (p80=SECONDS) some time after their start."""
+    """Return a rig whose shy:1 containers listen only on the given ports, after a delay (p80=SECONDS)."""
     made = AgentRig()
     delays = {int(name[1:]): seconds for name, seconds in late.items()}
     made.dockerd.behaviours["shy:1"] = Behaviour(listen_delay=None, port_delays=delays)
@@ -44,13 +43,13 @@ def rig(**late: float) -> AgentRig:
 
 
 async def running(rig: AgentRig, key: str = "t1") -> float:
-    """Seconds between the start of the task's container and the report that it runs."""
+    """Return the seconds between the container's start and the RUNNING report."""
     await rig.wait_for_state(key, "running")
     return rig.loop.time() - rig.containers_of(key)[0].start_time
 
 
 @pytest.mark.parametrize("mode", ["ingress", "host"])
-def test_it_runs_as_soon_as_it_listens(mode: str) -> None:
+def test_task_runs_once_it_listens(mode: str) -> None:
     one = rig(p80=4)
 
     async def scenario() -> None:
@@ -66,7 +65,7 @@ def test_it_runs_as_soon_as_it_listens(mode: str) -> None:
     one.run(scenario)
 
 
-def test_all_its_ports_have_to_listen() -> None:
+def test_all_ports_must_listen() -> None:
     one = rig(p80=0, p81=3, p82=1.5)
 
     async def scenario() -> None:
@@ -85,7 +84,7 @@ def test_all_its_ports_have_to_listen() -> None:
         ("1m", 60, "nothing listened on TCP port 81 within 60 s"),
     ],
 )
-def test_what_never_listens_runs_when_its_bound_has_passed_and_that_is_said_once(
+def test_task_runs_after_timeout_with_one_warning(
     wait: str, bound: float, sentence: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = rig(p80=0)
@@ -99,7 +98,7 @@ def test_what_never_listens_runs_when_its_bound_has_passed_and_that_is_said_once
             assert one.leader.statuses["t1"].message == f"started: {sentence}"
             await asyncio.sleep(60)
         assert [record.getMessage() for record in caplog.records] == [
-            f"task {web(80).name} runs, but {sentence}"
+            f"task started with a warning: task={web(80).name} warning={sentence}"
         ]
 
     one.run(scenario)
@@ -114,7 +113,7 @@ def test_what_never_listens_runs_when_its_bound_has_passed_and_that_is_said_once
     ],
     ids=["turned off", "no TCP port", "no port"],
 )
-def test_it_runs_at_once_where_nothing_is_waited_for(made: AssignedTask) -> None:
+def test_task_without_awaited_ports_runs_at_once(made: AssignedTask) -> None:
     one = rig()
 
     async def scenario() -> None:
@@ -127,7 +126,7 @@ def test_it_runs_at_once_where_nothing_is_waited_for(made: AssignedTask) -> None
     one.run(scenario)
 
 
-def test_a_health_check_says_more_than_sockets_do() -> None:
+def test_health_check_takes_precedence() -> None:
     one = rig()
     one.dockerd.behaviours["probed:1"] = Behaviour(listen_delay=None, has_healthcheck=True)
 
@@ -142,12 +141,12 @@ def test_a_health_check_says_more_than_sockets_do() -> None:
 
 
 async def _waits(one: AgentRig) -> None:
-    """The container runs and is looked at."""
+    """Wait until the container is running and being polled."""
     await one.wait_for_state("t1", "starting")
     await one.wait_until(lambda: one.sockets.poll_count > 2)
 
 
-def test_it_is_stopped_while_it_is_waited_for() -> None:
+def test_shutdown_during_wait() -> None:
     one = rig()
 
     async def scenario() -> None:
@@ -165,7 +164,7 @@ def test_it_is_stopped_while_it_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("heard", [True, False])
-def test_one_that_ends_while_it_is_waited_for_has_failed_at_once(heard: bool) -> None:
+def test_exit_during_wait_fails_at_once(heard: bool) -> None:
     one = rig()
     one.dockerd.event_loss_rate = 0.0 if heard else 1.0
 
@@ -180,7 +179,7 @@ def test_one_that_ends_while_it_is_waited_for_has_failed_at_once(heard: bool) ->
     one.run(scenario)
 
 
-def test_a_restart_of_the_agent_goes_on_waiting() -> None:
+def test_wait_continues_after_agent_restart() -> None:
     one = rig(p80=8)
 
     async def scenario() -> None:
@@ -196,7 +195,7 @@ def test_a_restart_of_the_agent_goes_on_waiting() -> None:
     one.run(scenario)
 
 
-def test_what_began_to_listen_while_the_agent_was_away_is_adopted_at_once() -> None:
+def test_listener_opened_while_agent_was_down_is_detected() -> None:
     one = rig(p80=3)
 
     async def scenario() -> None:
@@ -216,8 +215,8 @@ def test_what_began_to_listen_while_the_agent_was_away_is_adopted_at_once() -> N
 
 
 @pytest.mark.parametrize("remembers", [True, False])
-def test_what_ran_is_never_starting_again(remembers: bool) -> None:
-    """Not after its agent began anew, nor after somebody restarted its container, though it does not listen."""
+def test_running_task_never_returns_to_starting(remembers: bool) -> None:
+    """This holds after a restart of the agent or of the container, even if it is not listening."""
     one = rig()
 
     async def scenario() -> None:
@@ -242,7 +241,7 @@ def test_what_ran_is_never_starting_again(remembers: bool) -> None:
 
 
 class Blind(SimSockets):
-    """Nobody may look into namespaces."""
+    """Sockets for which every namespace is unreadable."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
@@ -251,7 +250,7 @@ class Blind(SimSockets):
         return {}
 
 
-def test_what_cannot_be_looked_at_is_not_waited_for(caplog: pytest.LogCaptureFixture) -> None:
+def test_unreadable_namespace_skips_wait(caplog: pytest.LogCaptureFixture) -> None:
     one = rig()
     one.sockets = Blind(one.dockerd)
 
@@ -261,13 +260,13 @@ def test_what_cannot_be_looked_at_is_not_waited_for(caplog: pytest.LogCaptureFix
         assert await running(one) <= UNREADABLE_TIMEOUT + 1
         assert one.leader.statuses["t1"].message == "started"
         assert [record.getMessage() for record in caplog.records if "listen" in record.getMessage()] == [
-            f"the sockets of container {one.containers_of('t1')[0].id} cannot be looked at: it is taken to listen"
+            f"cannot inspect listening sockets, assuming ready: container={one.containers_of('t1')[0].id}"
         ]
 
     one.run(scenario)
 
 
-def test_many_are_waited_for_together_and_each_runs_when_it_listens() -> None:
+def test_many_tasks_are_awaited_independently() -> None:
     one = AgentRig()
     keys = [f"t{number}" for number in range(20)]
     for number, _ in enumerate(keys):

@@ -1,4 +1,4 @@
-"""The worker on a simulated Engine: adoption, an Engine that errs, hands that meddle, limits."""
+"""The worker on a simulated Engine: adoption, Engine faults, manual interference and limits."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LIFE = ["accepted", "preparing", "ready", "starting", "running"]
 
 
 async def settled(rig: AgentRig, *keys: str) -> None:
-    """The agent runs these tasks and has said so."""
+    """Wait until the agent runs these tasks and has reported them."""
     await rig.leader.assign(*(make_task(key) for key in keys))
     if rig.boot_count == 0:
         await rig.boot()
@@ -31,7 +31,7 @@ async def settled(rig: AgentRig, *keys: str) -> None:
         await rig.wait_for_state(key, "running")
 
 
-def test_a_task_is_run_stopped_and_forgotten() -> None:
+def test_task_lifecycle() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -64,8 +64,8 @@ def test_ready_waits_for_running() -> None:
     rig.run(scenario)
 
 
-def test_a_new_container_waits_for_no_look_at_the_engine() -> None:
-    """One takes long while much is under way, and is followed by a rest."""
+def test_new_container_starts_without_poll() -> None:
+    """Under load, a poll is slow and is followed by an idle period."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -83,7 +83,7 @@ def test_a_new_container_waits_for_no_look_at_the_engine() -> None:
 # ------------------------------------------------------------ adoption
 
 
-def test_a_restart_touches_nothing() -> None:
+def test_restart_leaves_containers_untouched() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -100,8 +100,8 @@ def test_a_restart_touches_nothing() -> None:
     rig.run(scenario)
 
 
-def test_without_managers_the_journal_is_enough() -> None:
-    """A container that ends while no manager is there is still looked after, and told of later."""
+def test_journal_suffices_without_managers() -> None:
+    """A container exit without a manager is still handled, and reported later."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -120,8 +120,10 @@ def test_without_managers_the_journal_is_enough() -> None:
     rig.run(scenario)
 
 
-def test_a_restart_while_an_unhealthy_container_ends_does_not_make_its_task_complete() -> None:
-    """It ended well, and nobody remembered why it was stopped: its task was not replaced."""
+def test_unhealthy_task_fails_across_restart() -> None:
+    """The stop reason must be persisted, or exit code 0 would complete the task and it would not be
+    replaced.
+    """
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -143,7 +145,7 @@ def test_a_restart_while_an_unhealthy_container_ends_does_not_make_its_task_comp
 
 
 @pytest.mark.parametrize("damage", ["lost", "garbled", "cut", "empty", "other shape"])
-def test_without_a_journal_containers_are_adopted_by_label(
+def test_containers_are_adopted_by_label_without_journal(
     damage: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig = AgentRig()
@@ -173,11 +175,11 @@ def test_without_a_journal_containers_are_adopted_by_label(
         assert (again.assigned.id, again.status.state) == ("t1", TaskState.RUNNING), "it is written anew"
 
     rig.run(scenario)
-    assert ("memory cannot be read" in caplog.text) == (damage != "lost")
+    assert ("cannot read task journal" in caplog.text) == (damage != "lost")
 
 
-def test_a_stale_journal_yields_to_the_managers() -> None:
-    """It knows a task that is none any more, and lacks one that is."""
+def test_assignment_overrides_stale_journal() -> None:
+    """The journal has a task that was removed, and lacks a new one."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -200,7 +202,7 @@ def test_a_stale_journal_yields_to_the_managers() -> None:
     rig.run(scenario)
 
 
-def test_before_the_managers_speak_no_stranger_is_touched() -> None:
+def test_orphans_are_kept_until_first_assignment() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -215,7 +217,7 @@ def test_before_the_managers_speak_no_stranger_is_touched() -> None:
     rig.run(scenario)
 
 
-def test_containers_of_another_cluster_and_of_nobody_are_left_alone() -> None:
+def test_foreign_containers_are_ignored() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -230,8 +232,8 @@ def test_containers_of_another_cluster_and_of_nobody_are_left_alone() -> None:
     rig.run(scenario)
 
 
-def test_a_restart_while_an_action_is_under_way() -> None:
-    """Whatever the last life had asked for is carried out in the middle of the next: one container comes of it."""
+def test_restart_during_action() -> None:
+    """The previous process's request completes during the next one's run. Exactly one container results."""
     for cut in ("pull", "create", "start", "stop", "remove"):
         rig = AgentRig(cut)
 
@@ -258,10 +260,10 @@ def test_a_restart_while_an_action_is_under_way() -> None:
         rig.run(scenario)
 
 
-# ------------------------------------------------------------ the Engine is away
+# ------------------------------------------------------------ Engine outages
 
 
-def test_without_engine_at_start_the_node_waits() -> None:
+def test_agent_waits_for_engine_at_start() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -278,7 +280,7 @@ def test_without_engine_at_start_the_node_waits() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["dies", "hangs"])
-def test_an_engine_away_in_the_middle_ends_no_task(trouble: str) -> None:
+def test_engine_outage_fails_no_task(trouble: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -300,7 +302,7 @@ def test_an_engine_away_in_the_middle_ends_no_task(trouble: str) -> None:
 
 @pytest.mark.parametrize("trouble", ["dies", "hangs"])
 @pytest.mark.parametrize("action", ["pull", "create", "start", "stop", "remove"])
-def test_an_engine_away_during_an_action(action: str, trouble: str) -> None:
+def test_engine_outage_during_action(action: str, trouble: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -326,7 +328,7 @@ def test_an_engine_away_during_an_action(action: str, trouble: str) -> None:
     rig.run(scenario)
 
 
-def test_an_engine_that_kills_its_containers_with_itself_is_told_of_truly() -> None:
+def test_containers_killed_with_engine_are_reported() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -343,9 +345,11 @@ def test_an_engine_that_kills_its_containers_with_itself_is_told_of_truly() -> N
 
 
 @pytest.mark.parametrize(("takes", "away"), [(0.3, 0.0), (6.0, 4.0)])
-def test_a_start_that_an_earlier_life_asked_for_is_not_asked_for_again(takes: float, away: float) -> None:
-    """A container that ended at once ran twice, where the daemon was killed just after it had asked. The longer the
-    daemon is away, the longer may the Engine take: it waits for its network driver, which is the daemon."""
+def test_start_from_previous_run_is_not_repeated(takes: float, away: float) -> None:
+    """A short-lived container must not run twice if the daemon is killed just after requesting its start.
+
+    The longer the daemon is down, the longer the Engine may take, because it retries the network driver.
+    """
     rig = AgentRig()
     rig.dockerd.behaviours["web:1"] = Behaviour(runs_for=(0.01, 0.01))
     rig.dockerd.start_time = (takes, takes)
@@ -365,8 +369,8 @@ def test_a_start_that_an_earlier_life_asked_for_is_not_asked_for_again(takes: fl
     rig.run(scenario)
 
 
-def test_a_prepared_container_starts_soon_after_a_restart() -> None:
-    """Nobody had asked for its start, however long it has waited for its turn."""
+def test_prepared_container_starts_soon_after_restart() -> None:
+    """Its start was never requested, however long it has been READY."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -382,8 +386,8 @@ def test_a_prepared_container_starts_soon_after_a_restart() -> None:
     rig.run(scenario)
 
 
-def test_an_engine_that_stays_away_is_not_believed_to_run_what_has_ended() -> None:
-    """A service kept its replicas, and traffic went to them, for as long as nobody started the Engine again."""
+def test_exits_are_detected_during_long_engine_outage() -> None:
+    """Otherwise dead replicas would keep receiving traffic until the Engine is restarted."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -393,7 +397,7 @@ def test_an_engine_that_stays_away_is_not_believed_to_run_what_has_ended() -> No
         assert rig.leader.state("t1") == rig.leader.state("t2") == "running"
         rig.dockerd.exit_container(rig.containers_of("t1")[0], 137, quiet=True)
         status = await rig.wait_for_state("t1", "shutdown", 5)
-        assert status.message == "the container engine went away, and the container with it"
+        assert status.message == "the container exited while the container engine was unavailable"
         rig.dockerd.restart()
         await asyncio.sleep(10)
         assert rig.leader.state("t1") == "shutdown"
@@ -403,8 +407,8 @@ def test_an_engine_that_stays_away_is_not_believed_to_run_what_has_ended() -> No
 
 
 @pytest.mark.parametrize(("code", "state"), [(0, "complete"), (1, "failed")])
-def test_a_clock_that_is_set_forward_ends_no_machine(code: int, state: str) -> None:
-    """Its containers seemed to have begun before the machine did, and not to have ended by themselves."""
+def test_clock_jump_is_not_mistaken_for_reboot(code: int, state: str) -> None:
+    """A forward jump makes containers appear to have started before the host booted."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -417,7 +421,7 @@ def test_a_clock_that_is_set_forward_ends_no_machine(code: int, state: str) -> N
     rig.run(scenario)
 
 
-def test_a_death_while_events_are_taken_up_again_is_seen_soon() -> None:
+def test_exit_during_event_resubscription_is_detected() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -428,7 +432,7 @@ def test_a_death_while_events_are_taken_up_again_is_seen_soon() -> None:
         calls: list[float] = []
 
         def late_listen() -> object:
-            """The container ends after the Engine was looked at, and just before it is listened to."""
+            """End the container after the poll and just before the subscription."""
             if rig.dockerd.up:
                 calls.append(rig.loop.time())
                 if len(calls) == 1:
@@ -437,14 +441,14 @@ def test_a_death_while_events_are_taken_up_again_is_seen_soon() -> None:
                     rig.dockerd.exit_container(rig.containers_of("t1")[0], 9)
             return listen()
 
-        rig.dockerd.subscribe = late_listen  # type: ignore[method-assign,assignment]  # one moment is chosen
+        rig.dockerd.subscribe = late_listen  # type: ignore[method-assign,assignment]  # injects the race
         rig.dockerd.restart()
         await rig.wait_for_state("t1", "failed", 3)
 
     rig.run(scenario)
 
 
-def test_lost_events_are_healed_by_looking_round() -> None:
+def test_polling_recovers_lost_events() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -458,7 +462,7 @@ def test_lost_events_are_healed_by_looking_round() -> None:
     rig.run(scenario)
 
 
-# ------------------------------------------------------------ hands
+# ------------------------------------------------------------ manual interference
 
 
 @pytest.mark.parametrize(
@@ -469,7 +473,7 @@ def test_lost_events_are_healed_by_looking_round() -> None:
         (lambda rig, item: rig.dockerd.delete(item.id), "No such container"),
     ],
 )
-def test_a_container_ended_by_hand(meddle: Callable[[AgentRig, object], None], sentence: str) -> None:
+def test_manually_stopped_container(meddle: Callable[[AgentRig, object], None], sentence: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -483,7 +487,7 @@ def test_a_container_ended_by_hand(meddle: Callable[[AgentRig, object], None], s
     rig.run(scenario)
 
 
-def test_a_container_started_again_by_hand_after_its_task_ended_is_stopped() -> None:
+def test_manually_restarted_container_of_terminal_task_is_stopped() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -497,14 +501,14 @@ def test_a_container_started_again_by_hand_after_its_task_ended_is_stopped() -> 
     rig.run(scenario)
 
 
-# ------------------------------------------------------------ refusals
+# ------------------------------------------------------------ Engine errors
 
 
 @pytest.mark.parametrize(
     ("image", "sentence"),
     [("missing:1", "pull access denied for missing:1"), ("reg:1/unreachable:1", "connection refused")],
 )
-def test_an_image_that_cannot_be_pulled_rejects_the_task(image: str, sentence: str) -> None:
+def test_failed_pull_rejects_task(image: str, sentence: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -518,7 +522,7 @@ def test_an_image_that_cannot_be_pulled_rejects_the_task(image: str, sentence: s
     rig.run(scenario)
 
 
-def test_a_local_image_will_do_where_the_registry_is_away() -> None:
+def test_local_image_is_used_when_registry_is_down() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -531,7 +535,7 @@ def test_a_local_image_will_do_where_the_registry_is_away() -> None:
     rig.run(scenario)
 
 
-def test_a_pinned_image_that_is_here_is_not_pulled() -> None:
+def test_present_pinned_image_is_not_pulled() -> None:
     rig, image = AgentRig(), "web@sha256:" + "0" * 64
 
     async def scenario() -> None:
@@ -544,7 +548,7 @@ def test_a_pinned_image_that_is_here_is_not_pulled() -> None:
     rig.run(scenario)
 
 
-def test_what_cannot_start_fails_with_the_engines_sentence() -> None:
+def test_failed_start_reports_engine_error() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -558,8 +562,8 @@ def test_what_cannot_start_fails_with_the_engines_sentence() -> None:
 
 
 @pytest.mark.parametrize(("times", "state"), [(1, "running"), (2, "failed")])
-def test_a_container_that_can_start_no_more_is_made_anew_once(times: int, state: str) -> None:
-    """An Engine that died in the middle of a start left something that is in the way of every other one."""
+def test_unstartable_container_is_recreated_once(times: int, state: str) -> None:
+    """An Engine that dies mid-start leaves state that blocks every later start of that container."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -577,8 +581,8 @@ def test_a_container_that_can_start_no_more_is_made_anew_once(times: int, state:
     rig.run(scenario)
 
 
-def test_a_container_that_an_earlier_request_made_is_adopted() -> None:
-    """A create that was given up may be carried out later: the second meets a conflict with the first."""
+def test_container_from_earlier_request_is_adopted() -> None:
+    """An abandoned create can complete later, so the second one gets a name conflict."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -596,8 +600,8 @@ def test_a_container_that_an_earlier_request_made_is_adopted() -> None:
     rig.run(scenario)
 
 
-def test_a_container_that_is_still_being_made_is_waited_for() -> None:
-    """The Engine fills new volumes first: the name is taken for minutes, and nobody is listed."""
+def test_container_still_being_created_is_awaited() -> None:
+    """While the Engine populates new volumes, the name is taken but no container is listed."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -615,11 +619,11 @@ def test_a_container_that_is_still_being_made_is_waited_for() -> None:
     rig.run(scenario)
 
 
-def test_a_network_of_the_same_name_rejects_the_task() -> None:
+def test_network_name_conflict_rejects_task() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        clash = EngineError("this node's Engine has a network web of its own", conflict=True)
+        clash = EngineError("this node's Engine already has a local network named web", conflict=True)
         rig.before_call = lambda name: clash if name == "create" else None
         await rig.leader.assign(make_task("t1"))
         await rig.boot()
@@ -628,8 +632,8 @@ def test_a_network_of_the_same_name_rejects_the_task() -> None:
     rig.run(scenario)
 
 
-def test_a_port_on_an_interface_needs_one_with_an_address() -> None:
-    """The simulated machine has a loopback only."""
+def test_publishing_on_interface_requires_address() -> None:
+    """The simulated host has only a loopback interface."""
     rig = AgentRig()
 
     def on(interface: str) -> str:
@@ -651,7 +655,7 @@ def test_a_port_on_an_interface_needs_one_with_an_address() -> None:
     rig.run(scenario)
 
 
-def test_a_strangers_container_of_the_same_name_rejects_the_task() -> None:
+def test_container_name_conflict_rejects_task() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -666,7 +670,7 @@ def test_a_strangers_container_of_the_same_name_rejects_the_task() -> None:
 
 
 @pytest.mark.parametrize("action", ["pull", "create", "start"])
-def test_a_defect_in_an_action_ends_the_task_and_nothing_else(action: str) -> None:
+def test_bug_in_action_fails_only_its_task(action: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -684,7 +688,7 @@ def test_a_defect_in_an_action_ends_the_task_and_nothing_else(action: str) -> No
     rig.run(scenario)
 
 
-def test_a_defect_in_looking_does_not_end_the_worker() -> None:
+def test_worker_survives_bug_in_poll() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -701,7 +705,7 @@ def test_a_defect_in_looking_does_not_end_the_worker() -> None:
     rig.run(scenario)
 
 
-def test_removals_that_fail_are_tried_until_they_succeed() -> None:
+def test_failed_removals_are_retried() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -716,7 +720,7 @@ def test_removals_that_fail_are_tried_until_they_succeed() -> None:
     rig.run(scenario)
 
 
-def test_what_fails_for_days_is_told_once_and_tried_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+def test_persistent_failure_is_logged_once_and_retried_every_minute(caplog: pytest.LogCaptureFixture) -> None:
     rig = AgentRig()
     hour = 3600
 
@@ -734,12 +738,12 @@ def test_what_fails_for_days_is_told_once_and_tried_once_a_minute(caplog: pytest
         assert rig.running() == {"t2"}
 
     rig.run(scenario)
-    for message in ("resource busy", "permission denied", "memory cannot be saved"):
+    for message in ("resource busy", "permission denied", "cannot save task journal"):
         assert caplog.text.count(message) == 1, message
 
 
-def test_a_container_that_cannot_be_stopped_and_ends_by_itself_is_reported_at_once() -> None:
-    """Its next stop may be a minute away."""
+def test_exit_during_stop_backoff_is_reported_at_once() -> None:
+    """The next stop attempt may be a minute away."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -753,7 +757,7 @@ def test_a_container_that_cannot_be_stopped_and_ends_by_itself_is_reported_at_on
     rig.run(scenario)
 
 
-def test_an_engine_that_is_away_for_an_hour_fills_no_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_long_engine_outage_does_not_flood_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     rig = AgentRig()
 
@@ -767,12 +771,12 @@ def test_an_engine_that_is_away_for_an_hour_fills_no_log(caplog: pytest.LogCaptu
     assert len(caplog.records) < 20, caplog.text[-3000:]
 
 
-# ------------------------------------------------------------ a stop in between
+# ------------------------------------------------------------ shutdown during an action
 
 
 @pytest.mark.parametrize("action", ["pull", "create", "start"])
 @pytest.mark.parametrize("how", ["shutdown", "dropped"])
-def test_a_stop_while_an_action_is_under_way(action: str, how: str) -> None:
+def test_shutdown_during_action(action: str, how: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -801,10 +805,10 @@ def test_a_stop_while_an_action_is_under_way(action: str, how: str) -> None:
     rig.run(scenario)
 
 
-# ------------------------------------------------------------ the memory's disk
+# ------------------------------------------------------------ journal
 
 
-def test_a_full_disk_stops_no_work_and_is_written_to_later(caplog: pytest.LogCaptureFixture) -> None:
+def test_full_disk_only_delays_journal(caplog: pytest.LogCaptureFixture) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -821,7 +825,7 @@ def test_a_full_disk_stops_no_work_and_is_written_to_later(caplog: pytest.LogCap
         await rig.wait_until(lambda: rig.agent._worker.tasks["t1"].status.state == TaskState.FAILED)
 
     rig.run(scenario)
-    assert "memory cannot be saved" in caplog.text
+    assert "cannot save task journal" in caplog.text
 
 
 def test_credentials_are_never_written() -> None:
@@ -838,10 +842,10 @@ def test_credentials_are_never_written() -> None:
     rig.run(scenario)
 
 
-# ------------------------------------------------------------ leaving, and many
+# ------------------------------------------------------------ leaving, and scale
 
 
-def test_wipe_leaves_nothing_of_the_cluster() -> None:
+def test_wipe_removes_everything() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -856,8 +860,8 @@ def test_wipe_leaves_nothing_of_the_cluster() -> None:
     rig.run(scenario)
 
 
-def test_a_container_that_takes_too_long_to_end_is_removed_with_its_cluster() -> None:
-    """It was left for good, on a node that had left."""
+def test_wipe_force_removes_slow_container() -> None:
+    """Otherwise it would stay on the node permanently."""
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -877,7 +881,7 @@ def test_a_container_that_takes_too_long_to_end_is_removed_with_its_cluster() ->
     rig.run(scenario)
 
 
-def test_a_node_that_leaves_while_its_engine_is_away_removes_its_containers_later(
+def test_leave_during_engine_outage_removes_containers_later(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     rig = AgentRig()
@@ -894,7 +898,7 @@ def test_a_node_that_leaves_while_its_engine_is_away_removes_its_containers_late
     assert "docker rm -f $(docker ps -aq --filter label=io.swarmpy.cluster=cluster1)" in caplog.text
 
 
-def test_many_tasks_with_few_at_a_time() -> None:
+def test_many_tasks_respect_concurrency_limits() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -913,7 +917,7 @@ def test_many_tasks_with_few_at_a_time() -> None:
     rig.run(scenario)
 
 
-# ------------------------------------------------------------ anything may happen in between
+# ------------------------------------------------------------ random interleavings
 
 KEYS = ("a", "b", "c")
 STEPS = st.one_of(
@@ -965,7 +969,7 @@ async def step(rig: AgentRig, what: str, key: str, image: str, number: int) -> N
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.tuples(STEPS, st.floats(0, 3)), max_size=14))
 @pytest.mark.slow
-def test_whatever_happens_containers_become_what_is_wanted(
+def test_containers_converge_after_random_events(
     steps: list[tuple[tuple[str, str, str], float]],
 ) -> None:
     rig = AgentRig()
@@ -992,7 +996,7 @@ def test_whatever_happens_containers_become_what_is_wanted(
 
 
 def right(rig: AgentRig) -> bool:
-    """Running are the wanted tasks that have not ended; nothing is left of tasks that are gone; all is told."""
+    """Return whether exactly the live assigned tasks run, removed ones are gone, and all are reported."""
     ended = {key for key, status in rig.leader.statuses.items() if status.state in TERMINAL}
     wanted = {key for key, one in rig.leader.assignments.items() if one.desired == TaskState.RUNNING} - ended
     present = {container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers}
@@ -1001,9 +1005,10 @@ def right(rig: AgentRig) -> bool:
     return told and rig.running() == wanted and present <= set(rig.leader.assignments) and shut <= ended
 
 
-def test_looks_leave_time_for_the_rest() -> None:
-    """Each start wants looks, and each look costs as much as there are containers: that 40 tasks start is no reason
-    to look at them all the time."""
+def test_polling_is_throttled() -> None:
+    """Each start triggers polls, whose cost grows with the container count. 40 starts must not poll
+    nonstop.
+    """
     rig = AgentRig()
     keys = [f"t{number:02}" for number in range(40)]
 

@@ -1,4 +1,4 @@
-"""Names as Docker answers them, and those that it has not."""
+"""DNS resolution: Docker's rules and swarmpy's extensions."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_names(name: str, addresses: tuple[str, ...]) -> None:
     assert ask(name) == DnsAnswer(addresses=addresses, ttl=TTL)
 
 
-def test_a_service_is_found_over_each_version_that_its_network_has():
+def test_service_resolves_for_each_ip_version():
     entry = ServiceEntry(id="s", name="web", vips=("10.0.1.2", "fd00::99"))
     both = Resolver({"front": replace(FRONT, services=(entry,))}, {})
 
@@ -76,7 +76,7 @@ def test_a_service_is_found_over_each_version_that_its_network_has():
     )
 
 
-def test_a_known_name_without_such_an_address_is_empty_and_an_unknown_one_is_asked_of_others():
+def test_missing_record_type_is_empty_and_unknown_name_is_forwarded():
     assert ask("web", "AAAA") == DnsAnswer(ttl=TTL)
     assert ask("tasks.web", "AAAA").addresses == ("fd00::1", "fd00::2")
     assert ask("web", "TXT") == DnsAnswer(ttl=TTL)
@@ -84,14 +84,14 @@ def test_a_known_name_without_such_an_address_is_empty_and_an_unknown_one_is_ask
     assert ask("only") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
 
 
-def test_a_client_sees_the_names_of_all_its_networks_and_no_others():
+def test_client_resolves_only_its_networks():
     assert ask("only", client="10.0.1.3") == DnsAnswer(ttl=TTL)
     assert ask("web.back", client="10.0.1.3").addresses == ("10.0.2.2",)
     assert ask("web.back", client="10.0.1.4").forward
 
 
-def test_no_container_hides_a_service_of_another_network() -> None:
-    """Nor does a service that is in the ingress network alone hide a container of the user's own networks."""
+def test_container_does_not_shadow_service_on_other_network() -> None:
+    """Nor does a service that is only on the ingress network shadow a container on a user network."""
     mine = endpoint("t1", 1, "10.0.1.3", hostname="db")
     front = replace(
         FRONT, name="a", endpoints=(mine, endpoint("t2", 2, "10.0.1.4", hostname="mesh")), services=()
@@ -113,14 +113,14 @@ def test_no_container_hides_a_service_of_another_network() -> None:
     assert found("mesh") == ("10.0.1.4",)
 
 
-def test_without_a_way_out_an_unknown_name_does_not_exist():
+def test_internal_network_does_not_forward():
     assert ask("nope", client="10.0.2.99", network="back") == DnsAnswer(refused=True)
     assert ask("web", network="gone").refused
 
 
 @pytest.mark.parametrize("client", ["10.0.1.4", "10.0.2.3"], ids=["open", "internal"])
-def test_a_name_server_in_the_client_s_networks_is_left_to_the_engine(client: str) -> None:
-    """It asks from within the container, which reaches that server also where there is no way out."""
+def test_dns_server_on_client_network_is_left_to_engine(client: str) -> None:
+    """The Engine queries from inside the container, which reaches that server even on an internal network."""
     ingress = replace(
         FRONT, id="ingress", name="ingress", ingress=True, subnets=("10.0.0.0/24",), services=()
     )
@@ -139,13 +139,13 @@ def test_a_name_server_in_the_client_s_networks_is_left_to_the_engine(client: st
     inner = client.rpartition(".")[0] + ".53"
     assert found("db.corp", "9.9.9.9", inner) == DnsAnswer(passed=True)
     assert found("web", inner).addresses
-    # The ingress network's subnet is 10.0.0.0/24 as a rule, and so is many an office's.
+    # The ingress subnet is usually 10.0.0.0/24, as are many office networks.
     for others in (("9.9.9.9",), ("fd00::53",), ("10.0.3.53", "no address"), ("10.0.0.2",)):
         assert not found("db.corp", *others).passed
 
 
-def test_a_network_that_is_connected_later_takes_no_name_server_away() -> None:
-    """The Engine's resolver is told of servers when a container is made, and only then."""
+def test_later_network_keeps_upstream_servers() -> None:
+    """The Engine's resolver gets its servers only when the container is created."""
     tables = {
         "front": replace(FRONT, endpoints=FRONT.endpoints[:1]),
         "back": replace(BACK, subnets=("10.0.2.0/24",)),
@@ -155,8 +155,8 @@ def test_a_network_that_is_connected_later_takes_no_name_server_away() -> None:
     assert found == DnsAnswer(forward=True, upstream=servers)
 
 
-def test_of_a_slot_s_tasks_the_one_in_traffic_is_found():
-    """In an update a slot has two for a while: one has no container yet, or none any more."""
+def test_slot_name_resolves_to_serving_task():
+    """During an update a slot briefly has two tasks, one of them without a container."""
     named = {"hostname": "db-1", "service": "s"}
     old, new = endpoint("old", 1, "10.0.1.3", **named), endpoint("new", 1, "10.0.1.7", serving=False, **named)
 

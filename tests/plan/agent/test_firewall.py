@@ -1,4 +1,4 @@
-"""Who may speak to a node, what is encrypted, and in which order that changes."""
+"""Planning of the VXLAN firewall and IPsec: allowed peers, encryption and ordering."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ def change(kernel: Kernel, *tables: NetworkTable) -> list[p.Action]:
     return kernel.run()
 
 
-def test_members_of_all_networks_may_speak_and_nobody_else() -> None:
+def test_firewall_allows_only_network_peers() -> None:
     kernel = Kernel(on(PEER), on(THIRD, id="n3"))
     kernel.run()
     assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 0, (PEER, THIRD))
     assert kernel.state.security.ipsec is None
 
 
-def test_an_encrypted_network_has_a_port_of_its_own() -> None:
+def test_encrypted_network_uses_separate_port() -> None:
     kernel = Kernel(on(PEER), sealed(PEER, THIRD))
     kernel.run()
     assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 4790, (PEER, THIRD))
@@ -50,20 +50,20 @@ def test_an_encrypted_network_has_a_port_of_its_own() -> None:
     assert kernel.state.security.ipsec == IpsecTable(LOCAL, 4790, (PEER, THIRD), 2, secrets)
 
 
-def test_the_port_of_the_others_is_guarded_on_a_node_that_has_encrypted_ones_only() -> None:
-    """Else its processes could speak there in its name, to members that carry the others too."""
+def test_plain_port_is_protected_with_only_encrypted_networks() -> None:
+    """Otherwise local processes could use that port to send as this node to peers with plain networks."""
     kernel = Kernel(with_(sealed(PEER), port=5000))
     kernel.run()
     assert (kernel.state.security.firewall.port, kernel.state.security.firewall.sealed) == (5000, 5001)
 
 
-def test_fences_stand_before_anything_is_sent() -> None:
+def test_firewall_and_ipsec_precede_traffic() -> None:
     kinds = [type(action).__name__ for action in Kernel(sealed(PEER)).run()]
     assert kinds[:2] == ["SetFirewall", "SetIpsec"]
     assert kinds.index("EnsureLink") < kinds.index("UpdateForwarding")
 
 
-def test_who_comes_is_let_in_before_and_who_goes_is_shut_out_after() -> None:
+def test_peers_are_allowed_first_and_blocked_last() -> None:
     kernel = Kernel(on(PEER))
     kernel.run()
     done = change(kernel, on(THIRD))
@@ -72,7 +72,7 @@ def test_who_comes_is_let_in_before_and_who_goes_is_shut_out_after() -> None:
     assert any(isinstance(action, p.UpdateForwarding) and action.remove for action in done[1:-1])
 
 
-def test_the_last_network_takes_the_fences_with_it() -> None:
+def test_last_network_removes_firewall() -> None:
     kernel = Kernel(sealed(PEER))
     kernel.run()
     assert [type(action).__name__ for action in change(kernel)] == [
@@ -84,14 +84,14 @@ def test_the_last_network_takes_the_fences_with_it() -> None:
     assert kernel.state.security == firewall.SecurityState()
 
 
-def test_the_last_encrypted_network_takes_the_encryption_with_it() -> None:
+def test_last_encrypted_network_removes_ipsec() -> None:
     kernel = Kernel(sealed(PEER), on(PEER))
     kernel.run()
     change(kernel, on(PEER))
     assert kernel.state.security == firewall.SecurityState(FirewallTable(LOCAL, 4789, 0, (PEER,)))
 
 
-def test_what_an_earlier_run_left_goes_once_the_leader_has_told_everything() -> None:
+def test_leftovers_are_removed_once_tables_are_complete() -> None:
     kernel = Kernel()
     left = firewall.SecurityState(firewall_leftover=True, ipsec_leftover=True)
     kernel.state = replace(kernel.state, security=left, complete=False)
@@ -100,7 +100,7 @@ def test_what_an_earlier_run_left_goes_once_the_leader_has_told_everything() -> 
     assert kernel.run() == [firewall.SetFirewall(None), firewall.SetIpsec(None)]
 
 
-def test_a_turn_of_the_ring_changes_nothing_but_the_encryption() -> None:
+def test_key_rotation_changes_only_ipsec() -> None:
     kernel = Kernel(sealed(PEER), on(PEER))
     kernel.run()
     turned = (*KEYS[1:], NetworkKey(4, "04" * 32))
@@ -110,14 +110,16 @@ def test_a_turn_of_the_ring_changes_nothing_but_the_encryption() -> None:
     assert kernel.state.security.ipsec.sending == 3
 
 
-def test_an_agent_without_secrets_still_asks_for_encryption() -> None:
-    """After a restart without a manager: what is not in the kernel already does not pass, never in the clear."""
+def test_ipsec_is_required_even_without_keys() -> None:
+    """After a restart without a manager, traffic with no key in the kernel is dropped, never sent in the
+    clear.
+    """
     kernel = Kernel(sealed(PEER, keys=()))
     kernel.run()
     assert kernel.state.security.ipsec == IpsecTable(LOCAL, 4790, (PEER,))
 
 
-def test_what_waits_for_what() -> None:
+def test_actions_blocked_by_failures() -> None:
     tables = {"n1": on(PEER), "n2": sealed(PEER)}
     plain, crypt = (p.EnsureLink(local_tables.desired_link(item, ME, LOCAL)) for item in tables.values())
     station = next(iter(local_tables.neighbours(tables["n1"], ME)))
@@ -126,16 +128,16 @@ def test_what_waits_for_what() -> None:
         ({"SetFirewall"}, p.UpdateForwarding("n1", add=(station,)), True), ({"SetFirewall"}, p.UpdateForwarding("n1", remove=(station,)), False),
         ({"SetIpsec"}, p.UpdateForwarding("n2", add=(station,)), True), ({"n1"}, plain, True), ({"n1"}, crypt, False),
         ({"SetFirewall"}, firewall.SetFirewall(None), True), ({"SetFirewall"}, p.RemoveLink("n1"), False),
-        ({"Balance a"}, p.ProgramBalancer("b", None, None), False), ({"Balance a"}, p.ProgramBalancer("a", None, None), True),
+        ({"ProgramBalancer a"}, p.ProgramBalancer("b", None, None), False), ({"ProgramBalancer a"}, p.ProgramBalancer("a", None, None), True),
     ):  # fmt: skip
         assert p.is_blocked(action, failed, tables) is waits, (failed, action)
 
 
-def test_secrets_are_in_no_text() -> None:
+def test_keys_are_not_printed() -> None:
     kernel = Kernel(sealed(PEER))
     done = kernel.run()
     assert "\\x02" not in repr(done)
-    assert repr(IpsecKey(7, b"word")) == "Secret(number=7)"
+    assert repr(IpsecKey(7, b"word")) == "IpsecKey(number=7)"
 
 
 states = st.lists(
@@ -151,9 +153,7 @@ states = st.lists(
 
 @given(before=states, after=states)
 @settings(max_examples=80, deadline=None)
-def test_whatever_changes_nobody_is_shut_out_while_he_is_wanted(
-    before: list[NetworkTable], after: list[NetworkTable]
-) -> None:
+def test_wanted_peer_is_never_blocked(before: list[NetworkTable], after: list[NetworkTable]) -> None:
     kernel = Kernel(*before)
     kernel.run()
     state = kernel.state

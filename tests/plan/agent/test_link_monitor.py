@@ -1,4 +1,4 @@
-"""plan/agent/network/link_monitor: a running container without its link is found, one in the middle of anything is not."""
+"""Detection of running containers that lost a link, without false positives during transitions."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def tethers(*plugged: str, task: LocalTask | None = None, at: float = 0.0, **mor
     return replace(made, **more)  # type: ignore[arg-type]  # by name
 
 
-def test_a_container_that_has_its_link_is_let_alone() -> None:
+def test_container_with_link_is_not_flagged() -> None:
     assert p.check_links(0.0, tethers("e1", "other")) == p.LinkCheck({}, {})
 
 
-def test_a_lost_link_is_lost_once_it_was_looked_for_again() -> None:
+def test_link_is_lost_only_after_recheck() -> None:
     first = p.check_links(5.0, tethers(at=4.9))
     assert (dict(first.missing_since), first.lost) == ({("t", "blue", ("e1",)): 5.0}, {})
     soon = p.check_links(5.1, tethers(at=5.1, missing_since=first.missing_since))
@@ -58,12 +58,12 @@ def test_a_lost_link_is_lost_once_it_was_looked_for_again() -> None:
     assert p.check_links(6.5, replace(later, links_polled_at=6.4)).lost == {}, "the links are those of before"
 
 
-def test_a_link_that_comes_is_forgotten_to_have_been_missed() -> None:
+def test_reappearing_link_clears_missing_state() -> None:
     missed = {("t", "blue", ("e1",)): 0.0}
     assert p.check_links(9.0, tethers("e1", at=9.0, missing_since=missed)) == p.LinkCheck({}, {})
 
 
-def test_a_container_that_was_started_again_is_judged_anew() -> None:
+def test_restarted_container_is_checked_afresh() -> None:
     missed = {("t", "blue", ("e0",)): 0.0}
     assert p.check_links(9.0, tethers(at=9.0, missing_since=missed)).lost == {}
 
@@ -81,16 +81,16 @@ def test_a_container_that_was_started_again_is_judged_anew() -> None:
         local(networks=("red",)),
     ],
 )
-def test_a_container_that_ends_anyway_or_is_elsewhere_is_not_judged(task: LocalTask) -> None:
+def test_stopping_or_unattached_container_is_skipped(task: LocalTask) -> None:
     assert p.check_links(0.0, tethers(task=task)).missing_since == {}
 
 
-def test_links_that_are_not_whole_or_not_there_are_mended_before_anybody_is_judged() -> None:
+def test_damaged_or_missing_network_is_skipped() -> None:
     assert p.check_links(0.0, tethers(links=links(whole=False))).missing_since == {}
     assert p.check_links(0.0, tethers(links={})).missing_since == {}
 
 
-def test_each_network_counts_for_itself() -> None:
+def test_networks_are_checked_independently() -> None:
     two = local(networks=NETS)
     seen = {**links("e1"), **links(network="red")}
     state = tethers(task=two, containers={"t": ("e1", "e2")}, links=seen)
@@ -103,14 +103,14 @@ def test_each_network_counts_for_itself() -> None:
     ).lost == {"t": NETS}
 
 
-def test_the_sentence_names_the_networks() -> None:
-    assert "link to network blue is gone" in p.link_error_message(("blue",))
-    assert "links to networks blue, red are gone" in p.link_error_message(NETS)
+def test_error_message_names_networks() -> None:
+    assert "lost its link to network blue;" in p.link_error_message(("blue",))
+    assert "lost its links to networks blue, red;" in p.link_error_message(NETS)
 
 
 @given(st.lists(st.tuples(st.floats(0, 3), st.booleans(), st.booleans()), max_size=20))
-def test_nobody_is_lost_who_had_a_link_within_the_hold(looks: list[tuple[float, bool, bool]]) -> None:
-    """Whatever the order of looks: lost means that no look of the last HOLD seconds showed the link."""
+def test_link_seen_within_recheck_delay_is_not_lost(looks: list[tuple[float, bool, bool]]) -> None:
+    """In any order of polls, lost means that no poll in the last `RECHECK_DELAY` seconds showed the link."""
     now = had = engine_at = 0.0
     missing: dict[p.LinkKey, float] = {}
     for pause, there, asked in looks:
@@ -126,5 +126,5 @@ def test_nobody_is_lost_who_had_a_link_within_the_hold(looks: list[tuple[float, 
         )
         missing = dict(verdict.missing_since)
         if verdict.lost:
-            assert had + p.RECHECK_DELAY <= now  # as the planner adds it: a difference may be rounded down
+            assert had + p.RECHECK_DELAY <= now  # add as the planner does: a difference may round down
             assert engine_at > had

@@ -23,7 +23,7 @@ def files(secret=b"hunter2\xff", config=b"plain", templated="c"):
     return build_mounts(convert_spec(ContainerSpec, FILES), CONTEXT, payloads).files
 
 
-def test_templates_read_the_task_its_variables_and_its_other_files():
+def test_templates_read_task_env_and_other_files():
     assert files(config=b'{{.Node.Hostname}} {{env "A"}} {{secret "pw"}}') == (
         TaskFile("/run/secrets/pw", b"hunter2\xff", 7, 0, 0o400),
         TaskFile("/etc/app", b"host b hunter2\xff", 0, 0, 0o444),
@@ -37,8 +37,8 @@ def test_templates_read_the_task_its_variables_and_its_other_files():
             {"config": b'\n{{secret "key"}}'},
             "config conf, line 2: the service has no secret with the target 'key'",
         ),
-        ({"secret": b"hunter2 {{hunter2}}", "templated": "s"}, "secret key, line 1: it is not valid"),
-        ({"secret": b"hunter2 {{", "templated": "s"}, "secret key, line 1: it is not valid"),
+        ({"secret": b"hunter2 {{hunter2}}", "templated": "s"}, "secret key, line 1: invalid template"),
+        ({"secret": b"hunter2 {{", "templated": "s"}, "secret key, line 1: invalid template"),
         ({"secret": b"x" * 500_000, "config": b'{{secret "pw"}}' * 50}, "larger than"),
         ({"config": b'{{secret (secret "pw")}}'}, "no secret with that target"),
         ({"config": b'{{(secret "pw").A}}'}, "field A in type string"),
@@ -49,14 +49,14 @@ def test_templates_read_the_task_its_variables_and_its_other_files():
         ({"secret": None}, "secret key was removed"),
     ],
 )
-def test_an_error_names_the_file_and_never_shows_a_secret(given, message):
+def test_error_names_file_and_hides_secrets(given, message):
     with pytest.raises(ValueError, match=message) as raised:
         files(**given)
     assert "hunter2" not in str(raised.value)
 
 
 @pytest.mark.parametrize("source", ["/var/run/docker.sock", "/run/docker.sock", "//run/./docker.sock"])
-def test_a_bind_of_the_docker_socket_is_redirected_unless_the_label_opts_out(source):
+def test_docker_socket_is_redirected_unless_label_opts_out(source):
     binds = [
         {"Type": "bind", "Source": source, "Target": "/s"},
         {"Type": "bind", "Source": "/data", "Target": "/d"},

@@ -1,4 +1,4 @@
-"""The agent's network planner: it comes to rest, repairs drift, and keeps its order."""
+"""The agent's network planner: convergence, drift repair and action order."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def mesh(*endpoints: Endpoint, source: str = "preserve") -> NetworkTable:
 
 
 class Kernel:
-    """Carries actions out as the real ones do."""
+    """A fake kernel that applies actions as the real adapters do."""
 
     def __init__(self, *tables: NetworkTable, sandboxes: dict[str, str] | None = None) -> None:
         self.state = p.NetworkState(
@@ -114,7 +114,7 @@ class Kernel:
         self.state = replace(self.state, links=links)
 
 
-def test_from_nothing_to_rest_in_order():
+def test_converges_from_empty_in_order():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), mesh(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kinds = [type(action).__name__ for action in kernel.run()]
     assert kinds.index("SetFirewall") < kinds.index("EnsureLink")
@@ -133,8 +133,8 @@ def test_from_nothing_to_rest_in_order():
     assert kernel.state.links["ingress"].link.bridge_mac == "02:00:00:00:01:02"
 
 
-def test_links_do_not_become_narrower_than_the_containers_on_them():
-    """A node with a narrower link joined: who began before would lose all large packets, to whomever."""
+def test_link_mtu_stays_above_existing_containers():
+    """When a node with a smaller MTU joins, existing containers must not lose their large packets."""
     kernel = Kernel(table(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     plug = VethPort("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
@@ -150,8 +150,8 @@ def test_links_do_not_become_narrower_than_the_containers_on_them():
     assert kernel.state.links["n1"].link.mtu == 1350
 
 
-def test_a_network_that_is_told_of_no_more_stays_while_a_container_runs_on_it():
-    """A user's own container is about to ask for its place again: without its link it could only be started anew."""
+def test_withdrawn_network_stays_while_container_runs():
+    """A standalone container is about to register again. Without its link, it would need a restart."""
     kernel = Kernel(table(endpoint(2)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     plug = VethPort("e2", "n1", "02:00:00:00:00:02", 1450, "t2")
@@ -163,18 +163,18 @@ def test_a_network_that_is_told_of_no_more_stays_while_a_container_runs_on_it():
     assert [type(action).__name__ for action in kernel.run()] == ["RemoveLink", "ServeDns", "SetFirewall"]
 
 
-def test_a_backend_leaves_the_balancers_before_its_forwarding_goes():
+def test_backend_is_removed_before_its_forwarding_entry():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     kernel.state = replace(kernel.state, tables={"n1": table(endpoint(2))})
     assert [type(action).__name__ for action in kernel.run()] == ["ProgramBalancer", "UpdateForwarding"]
 
 
-def test_a_namespace_whose_name_was_removed_is_left_before_another_is_made():
-    """What listens in it would keep it alive, and with it the VXLAN device whose number the next one needs."""
+def test_dns_leaves_deleted_namespace_before_recreation():
+    """Open sockets would keep it alive, along with the VXLAN device whose VNI the new one needs."""
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
-    # Or it was made anew already, and could not be finished for that very reason.
+    # Or it was already recreated, and is incomplete for that reason.
     for found in ({}, {"n1": ObservedLink("n1", None)}):
         kernel.state = replace(kernel.state, links=found)
         done = kernel.run()
@@ -187,8 +187,8 @@ def test_a_namespace_whose_name_was_removed_is_left_before_another_is_made():
         assert (done[0].addresses, done[3].addresses) == ((), ("10.0.1.1",))
 
 
-def test_an_entry_that_is_not_as_it_should_be_goes_before_it_comes():
-    """A kernel adds to what it has: an address too many, or a second VTEP, stays until it is removed."""
+def test_wrong_entry_is_removed_before_it_is_added():
+    """Kernel updates are additive: an extra address or a second VTEP stays until it is removed."""
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     links = kernel.state.links
@@ -198,9 +198,8 @@ def test_an_entry_that_is_not_as_it_should_be_goes_before_it_comes():
     assert kernel.run() == [p.UpdateForwarding("n1", add=(right,), remove=(wrong,))]
 
 
-def test_an_address_that_is_given_to_another_goes_before_it_comes():
-    """The kernel keeps entries by address: taking away the old holder's after the new one's was set took the
-    new one's, and nobody reached it until the next look at the links."""
+def test_reassigned_address_is_removed_before_it_is_added():
+    """The kernel keys entries by address, so removing the old owner last would delete the new entry."""
     old = endpoint(3, OTHER)
     new = with_(endpoint(4, OTHER), addresses=old.addresses)
     kernel = Kernel(table(endpoint(2), old), sandboxes={"t2": "/ns/t2"})
@@ -210,7 +209,7 @@ def test_an_address_that_is_given_to_another_goes_before_it_comes():
     assert kernel.run() == [p.UpdateForwarding("n1", add=(after,), remove=(before,))]
 
 
-def test_drift_is_repaired_and_strangers_ports_are_swept():
+def test_drift_is_repaired_and_unknown_veths_are_removed():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     kernel.run()
     links = kernel.state.links
@@ -225,20 +224,20 @@ def test_drift_is_repaired_and_strangers_ports_are_swept():
     assert kernel.state.programmed
 
 
-def test_nothing_is_swept_before_the_leader_told_everything():
+def test_no_cleanup_before_tables_are_complete():
     kernel = Kernel()
     kernel.state = replace(kernel.state, links={"n1": ObservedLink("n1", None)}, complete=False)
     assert kernel.run() == []
 
 
-def test_a_container_is_finished_once_its_namespace_holds_all_it_needs():
+def test_sandbox_is_ready_once_programmed():
     kernel = Kernel(table(endpoint(2), endpoint(3, OTHER)), sandboxes={"t2": "/ns/t2"})
     assert p.ready_sandboxes(kernel.state) == frozenset()
     kernel.run()
     assert p.ready_sandboxes(kernel.state) == {"/ns/t2"}
 
 
-def test_a_container_reaches_the_networks_other_subnets():
+def test_container_gets_routes_to_other_subnets():
     found = table(subnets=("10.0.1.0/29", "10.0.2.0/29", "fd00::/64", "fd01::/64"))
     assert local_tables.on_link_subnets(found, ["10.0.1.3/29"]) == ("10.0.2.0/29",)
     assert local_tables.on_link_subnets(found, ["10.0.2.3/29", "fd00::3/64"]) == ("10.0.1.0/29", "fd01::/64")
@@ -249,7 +248,7 @@ def test_a_container_reaches_the_networks_other_subnets():
     )
 
 
-def test_the_mesh_spares_what_the_node_itself_listens_on():
+def test_mesh_skips_reserved_ports():
     ports = tuple(
         PublishedPort(service_id="s", protocol=protocol, published=number, target=80)
         for protocol in ("tcp", "udp") for number in (2377, 4789, 4790, 7946, 8080)
@@ -263,7 +262,7 @@ def test_the_mesh_spares_what_the_node_itself_listens_on():
         assert {host[:2] for host in found.hosts} == wanted
 
 
-def test_a_mesh_that_took_the_managers_port_gives_it_back():
+def test_mesh_releases_manager_port():
     kernel = Kernel(mesh(endpoint(2)))
     kernel.run()
     assert [port.published for port in kernel.state.mesh.ports] == [8080]
@@ -282,7 +281,7 @@ def test_local_ports_and_snat():
 
 
 def dual(found: NetworkTable, *without: str) -> NetworkTable:
-    """The mesh with IPv6 beside IPv4, but for the nodes that are named."""
+    """Return the table with IPv6 added, except on the nodes in `without`."""
 
     def more(one):
         own = one.id if isinstance(one, IngressNode) else one.node_id
@@ -294,7 +293,7 @@ def dual(found: NetworkTable, *without: str) -> NetworkTable:
                  subnets=("10.0.0.0/24", "fd00::/64"))  # fmt: skip
 
 
-def test_the_mesh_over_ipv6():
+def test_mesh_over_ipv6():
     found = dual(mesh(endpoint(2), endpoint(3, OTHER)))
     made = local_tables.desired_mesh(found, ME)
     assert made.addresses == ("10.0.0.2", "fd00::10.0.0.2")
@@ -309,7 +308,7 @@ def test_the_mesh_over_ipv6():
     assert local.ports[0].backends == ("10.0.0.2", "fd00::10.0.0.2")
 
 
-def test_a_node_without_ipv6_takes_part_over_ipv4():
+def test_node_without_ipv6_uses_ipv4():
     found = dual(mesh(endpoint(2), endpoint(3, OTHER)), ME)
     assert local_tables.desired_mesh(found, ME).ports[0].backends == ("10.0.0.2", "10.0.0.3")
     assert local_tables.desired_mesh(found, OTHER).ports[0].backends == (
@@ -330,7 +329,7 @@ endpoints = st.lists(
 
 @given(before=endpoints, after=endpoints)
 @settings(max_examples=60, deadline=None)
-def test_any_change_comes_to_rest_and_tables_travel_as_differences(before, after):
+def test_any_change_converges_and_deltas_round_trip(before, after):
     sandboxes = {item.id: f"/ns/{item.id}" for item in (*before, *after) if item.node_id == ME}
     kernel = Kernel(table(*before), mesh(*before), sandboxes=sandboxes)
     kernel.run()
@@ -345,8 +344,8 @@ def test_any_change_comes_to_rest_and_tables_travel_as_differences(before, after
 
 @given(before=endpoints, after=endpoints)
 @settings(max_examples=100, deadline=None)
-def test_a_patient_node_reaches_every_service_and_nobody_who_is_gone(before, after):
-    """Only further tasks of services that have some may wait; all are told of once there is time."""
+def test_deferring_keeps_services_reachable_and_drops_removed_backends(before, after):
+    """Only additional backends of reachable services may wait, and all are eventually programmed."""
     sandboxes = {item.id: f"/ns/{item.id}" for item in (*before, *after) if item.node_id == ME}
     kernel = Kernel(table(*before), with_(mesh(*before), services=()), sandboxes=sandboxes)
     kernel.run()
@@ -375,7 +374,7 @@ def test_a_patient_node_reaches_every_service_and_nobody_who_is_gone(before, aft
     assert {path: kernel.state.programmed[path] for path in tables} == tables
 
 
-def test_what_may_wait_waits_and_comes_last():
+def test_deferrable_actions_come_last():
     one, two, fresh = endpoint(2), endpoint(3, OTHER), endpoint(4)
     kernel = Kernel(table(one), sandboxes={"t2": "/ns/t2"})
     kernel.run()

@@ -1,4 +1,4 @@
-"""Who still answers: the laws of the planner, and its promises kept against a simulated wire in virtual time."""
+"""The peer failure detector: invariants, and timing on a simulated network in virtual time."""
 
 from __future__ import annotations
 
@@ -29,8 +29,10 @@ Passes = Callable[[str, float, random.Random], bool]
 
 
 class Wire:
-    """Peers that answer after `delay` while `passes` lets the round trip through, and greet, each at his own
-    times, with the last number that they got."""
+    """Simulated peers that reply after `delay` while `passes` allows the round trip.
+
+    Each also sends keepalives on its own schedule, acknowledging the last sequence number it received.
+    """
 
     def __init__(
         self, passes: Passes, peers: tuple[str, ...] = PEERS, delay: float = 0.001, seed: int = 1
@@ -40,7 +42,7 @@ class Wire:
         self.watch, self.now = DetectorState(), 100.0
         self.on_the_way: list[tuple[float, str]] = []
         self.got: dict[str, float] = {}
-        """When what a peer got last was sent."""
+        """Send time of the last packet that each peer received."""
         self.greets = {key: 100.0 + self.random.random() * probes.probe_interval(len(peers)) for key in peers}
         self.losses: list[tuple[float, str]] = []
         self.asked = 0
@@ -67,7 +69,7 @@ class Wire:
             self.now = found.wake_at
 
     def greeted(self) -> Iterator[tuple[str, float]]:
-        """What greetings that came until now vouch for."""
+        """Yield the liveness evidence from the keepalives received so far."""
         for key in self.peers:
             while (came := self.greets[key] + self.delay / 2) <= self.now:
                 if key in self.got and self.passes(key, self.greets[key], self.random):
@@ -85,7 +87,7 @@ def dead(*keys: str, since: float) -> Passes:
 
 @given(st.floats(101, 102), st.floats(0.0001, 0.15))
 @settings(max_examples=60, deadline=None)
-def test_a_dead_peer_is_lost_within_a_second_and_nobody_else_is(since: float, delay: float) -> None:
+def test_only_dead_peer_is_lost_within_a_second(since: float, delay: float) -> None:
     transport = Wire(dead(PEERS[1], since=since), delay=delay)
     transport.until(since + 10, lambda: bool(transport.lost))
     assert transport.losses
@@ -96,7 +98,7 @@ def test_a_dead_peer_is_lost_within_a_second_and_nobody_else_is(since: float, de
 
 @given(st.floats(101, 102), st.integers(0, 2**32), st.floats(0, 0.05))
 @settings(max_examples=60, deadline=None)
-def test_where_all_are_silent_nobody_is_lost(since: float, seed: int, loss: float) -> None:
+def test_no_peer_is_lost_when_all_are_unresponsive(since: float, seed: int, loss: float) -> None:
     def passes(_key: str, now: float, rng: random.Random) -> bool:
         return now < since and rng.random() > loss
 
@@ -105,7 +107,7 @@ def test_where_all_are_silent_nobody_is_lost(since: float, seed: int, loss: floa
     assert transport.losses == []
 
 
-def test_a_lone_peer_is_never_lost_and_neither_is_one_that_was_never_heard() -> None:
+def test_only_peer_and_never_seen_peer_are_not_lost() -> None:
     transport = Wire(dead(PEERS[0], since=101), peers=PEERS[:1])
     transport.until(110)
     assert transport.lost == set()
@@ -114,7 +116,7 @@ def test_a_lone_peer_is_never_lost_and_neither_is_one_that_was_never_heard() -> 
     assert blocked.lost == set()
 
 
-def test_who_was_lost_before_we_were_cut_off_stays_lost_and_nobody_joins_him() -> None:
+def test_isolation_does_not_change_lost_set() -> None:
     transport = Wire(lambda key, now, _: now < 101 or (key != PEERS[0] and now < 105))
     transport.until(120)
     assert transport.lost == {PEERS[0]}
@@ -126,7 +128,7 @@ def test_all_but_one_may_die_at_once() -> None:
     assert transport.lost == set(PEERS[:2])
 
 
-def test_a_peer_is_back_after_a_few_good_answers_and_not_after_one() -> None:
+def test_recovery_needs_several_replies() -> None:
     back = 105.0
     transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101 or now >= back)
     transport.until(back + 0.5)
@@ -135,7 +137,7 @@ def test_a_peer_is_back_after_a_few_good_answers_and_not_after_one() -> None:
     assert transport.lost == set()
 
 
-def test_single_answers_between_long_silences_bring_nobody_back() -> None:
+def test_sporadic_replies_do_not_recover_peer() -> None:
     transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101 or int(now * 10) % 20 == 0)
     transport.until(160)
     assert transport.lost == {PEERS[0]}
@@ -143,18 +145,18 @@ def test_single_answers_between_long_silences_bring_nobody_back() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.5, 2.0, 60.0])
-def test_our_own_pause_is_not_their_silence(seconds: float) -> None:
+def test_local_stall_loses_no_peers(seconds: float) -> None:
     transport = Wire(lambda *_: True)
     transport.stall = (101.0, seconds)
     transport.until(101 + seconds + 5)
     assert transport.losses == []
 
 
-# ---------------------------------------------------------------- five percent of loss
+# ---------------------------------------------------------------- 5% packet loss
 
 
 def questions_until_lost() -> int:
-    """How many questions in succession must be lost for a false alarm."""
+    """Return the number of consecutive lost probes that causes a false positive."""
     transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101)
     asked: list[float] = []
     inner = transport.passes
@@ -166,20 +168,20 @@ def questions_until_lost() -> int:
     return sum(now >= 101 for now in asked)
 
 
-def test_five_percent_of_loss_is_no_loss_by_calculation() -> None:
-    round_trip = 1 - 0.95**2  # the question and the answer may be lost
+def test_false_positive_rate_at_five_percent_loss() -> None:
+    round_trip = 1 - 0.95**2  # the probe or the reply may be lost
     chances = 3600 / PROBE_INTERVAL
     assert questions_until_lost() >= 11
-    assert round_trip ** questions_until_lost() * chances < 1e-5  # false alarms an hour and peer
+    assert round_trip ** questions_until_lost() * chances < 1e-5  # false positives per peer-hour
 
 
-def test_five_percent_of_loss_is_no_loss_for_an_hour() -> None:
+def test_no_false_positive_in_an_hour_at_five_percent_loss() -> None:
     transport = Wire(lambda _key, _now, rng: rng.random() > 0.05 and rng.random() > 0.05)
     transport.until(100 + 3600)
     assert transport.losses == []
 
 
-def test_a_dead_peer_is_found_on_a_bad_wire_too() -> None:
+def test_dead_peer_is_detected_on_lossy_network() -> None:
     for seed in range(50):
         transport = Wire(
             lambda key, now, rng: rng.random() > 0.1 and (key != PEERS[0] or now < 101), seed=seed
@@ -192,7 +194,7 @@ def test_a_dead_peer_is_found_on_a_bad_wire_too() -> None:
 
 
 @pytest.mark.parametrize(("count", "within"), [(3, 1.0), (32, 1.0), (100, 1.3), (250, 2.3)])
-def test_many_peers_cost_no_more_than_the_budget_and_are_still_found(count: int, within: float) -> None:
+def test_many_peers_stay_within_probe_rate_and_are_detected(count: int, within: float) -> None:
     peers = tuple(f"10.0.{item // 250}.{item % 250 + 1}" for item in range(count))
     transport = Wire(dead(peers[1], since=110), peers=peers)
     transport.until(110)
@@ -201,7 +203,7 @@ def test_many_peers_cost_no_more_than_the_budget_and_are_still_found(count: int,
     assert transport.losses[0][0] - 110 <= within
 
 
-def test_a_clock_that_wakes_us_a_little_early_costs_no_second_turn() -> None:
+def test_early_timer_needs_no_second_tick() -> None:
     transport = Wire(lambda *_: True)
     transport.until(110)
     found = tick(transport.watch, transport.now - 0.001, PEERS, transport.greeted())
@@ -210,7 +212,7 @@ def test_a_clock_that_wakes_us_a_little_early_costs_no_second_turn() -> None:
     assert found.wake_at > transport.now + PROBE_INTERVAL / 2
 
 
-def test_in_a_large_cluster_everybody_is_asked_by_as_many() -> None:
+def test_probes_are_spread_evenly_in_large_cluster() -> None:
     addresses = [f"10.{entry // 200}.0.{entry % 200}" for entry in range(1000)]
     asked = dict.fromkeys(addresses, 0)
     for own in addresses:
@@ -223,12 +225,12 @@ def test_in_a_large_cluster_everybody_is_asked_by_as_many() -> None:
     assert probes.select_peers("10.0.0.1", ["10.0.0.2", "10.0.0.1", ""]) == ("10.0.0.2",)
 
 
-# ---------------------------------------------------------------- laws
+# ---------------------------------------------------------------- invariants
 
 peer_states = st.builds(
     Peer,
     last_reply=st.sampled_from([float("-inf"), 90.0, 99.0, 99.3, 99.8, 100.0]),
-    asked=st.sampled_from([float("-inf"), 99.0, 99.8, 99.95, 100.0]),
+    last_probe=st.sampled_from([float("-inf"), 99.0, 99.8, 99.95, 100.0]),
     missed=st.integers(0, 20),
     streak=st.integers(0, 4),
     lost=st.booleans(),
@@ -246,7 +248,7 @@ watches = st.dictionaries(st.sampled_from(PEERS), peer_states).map(
     [],
     random.Random(1),
 )
-def test_laws(watch: DetectorState, answers: list[tuple[str, float]], chance: random.Random) -> None:
+def test_invariants(watch: DetectorState, answers: list[tuple[str, float]], chance: random.Random) -> None:
     found = tick(watch, 100.0, PEERS, answers)
     assert found.wake_at is not None
     assert found.wake_at > 100.0
@@ -262,13 +264,13 @@ def test_laws(watch: DetectorState, answers: list[tuple[str, float]], chance: ra
     )
 
 
-def test_numbers_that_belong_together() -> None:
+def test_constants_are_consistent() -> None:
     assert WITNESS_WINDOW < MIN_MISSED_PROBES * FAST_PROBE_INTERVAL
     assert MIN_MISSED_PROBES * FAST_PROBE_INTERVAL + PROBE_INTERVAL + probes.LATE_THRESHOLD <= LOSS_TIMEOUT
     assert tick(DetectorState(), 1.0, ()).wake_at is None
 
 
-# ---------------------------------------------------------------- what it means for networks
+# ---------------------------------------------------------------- effect on network tables
 
 THERE = frozenset({"192.0.2.2"})
 
@@ -277,7 +279,7 @@ def seen(of: NetworkTable) -> set[str]:
     return {item.id for item in probes.exclude_lost_peers(of, THERE).endpoints if item.serving}
 
 
-def test_tasks_on_lost_nodes_leave_balancers_mesh_and_names_of_this_node() -> None:
+def test_lost_peers_are_excluded_from_balancers_mesh_and_dns() -> None:
     here, there = endpoint(1), endpoint(2, OTHER)
     front, ingress = table(here, there), mesh(here, there)
     assert local_tables.SandboxTables({"n1": front}).table("t1").services[0].backends == (
@@ -292,26 +294,26 @@ def test_tasks_on_lost_nodes_leave_balancers_mesh_and_names_of_this_node() -> No
     resolver = dns.Resolver({"n1": cut}, {})
     asked = dns.DnsQuery("n1", "10.0.1.1", "tasks.web", "A")
     assert resolver.answer(asked).addresses == ("10.0.1.1",)
-    # Links stay: it may be back at any moment.
+    # Forwarding entries stay, because the peer may recover at any moment.
     assert list(local_tables.neighbours(cut, ME)) == list(local_tables.neighbours(front, ME))
 
 
-def test_a_service_whose_tasks_are_all_on_lost_nodes_keeps_them() -> None:
+def test_service_with_only_lost_backends_keeps_them() -> None:
     gone, other = endpoint(2, OTHER), endpoint(3, OTHER, service="s2")
     both = table(endpoint(1), gone, other)
     assert seen(both) == {"t1", "t3"}
     assert probes.exclude_lost_peers(table(gone, other), THERE) == table(gone, other)
-    # Who does not serve anyway keeps nobody out.
+    # An endpoint that is not serving does not count as an alternative.
     assert seen(table(endpoint(1, serving=False), gone)) == {"t2"}
 
 
-def test_the_table_that_nobody_is_missing_from_is_the_same_one() -> None:
+def test_unaffected_table_is_returned_unchanged() -> None:
     front = table(endpoint(1), endpoint(2, OTHER))
     assert probes.exclude_lost_peers(front, frozenset()) is front
     assert probes.exclude_lost_peers(front, frozenset({"192.0.2.99"})) is front
 
 
-def test_widths_are_of_the_widest_network_and_make_the_packet_that_vxlan_makes() -> None:
+def test_probe_size_matches_largest_vxlan_packet() -> None:
     front = table(endpoint(1), endpoint(2, OTHER))
     assert probes.probe_sizes({"n1": front})["192.0.2.2"] + 28 == 1500
     wide = replace(front, mtu=8950)

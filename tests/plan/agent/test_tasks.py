@@ -1,4 +1,4 @@
-"""plan/agent/tasks/reconcile: what an agent does next, step by step and by its laws."""
+"""The agent's task planner: individual transitions and invariants."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ def decide(task: n.LocalTask | None, *containers: n.Container, complete: bool = 
     return list(p.plan(7, n.WorkerState(NODE, "cluster", tasks, containers, complete=complete)))
 
 
-def test_what_ended_with_its_machine_did_not_fail() -> None:
-    """The Engine says 255 of it."""
+def test_reboot_is_shutdown_not_failure() -> None:
+    """The Engine reports exit code 255."""
     tasks, lost = {"t": local(TaskState.RUNNING)}, container("exited", exit_code=255, started_at=5)
     for booted, state in ((6, TaskState.SHUTDOWN), (4, TaskState.FAILED)):
         [report] = p.plan(7, n.WorkerState(NODE, "cluster", tasks, (lost,), complete=True, booted_at=booted))
@@ -85,9 +85,9 @@ def kinds(actions: list[n.Action]) -> list[str]:
         (local(TaskState.STARTING, TaskState.SHUTDOWN), (container("created"),), ["Remove"]),
         (local(TaskState.SHUTDOWN, TaskState.REMOVE), (container("exited"),), ["Remove"]),
         (local(TaskState.SHUTDOWN, TaskState.SHUTDOWN), (container("exited"),), []),
-        (local(TaskState.RUNNING, leaving=True), (container("running"),), ["Stop"]),
-        (local(TaskState.RUNNING, leaving=True), (container("exited"),), ["Remove"]),
-        (local(TaskState.RUNNING, leaving=True), (), ["Forget"]),
+        (local(TaskState.RUNNING, unassigned=True), (container("running"),), ["Stop"]),
+        (local(TaskState.RUNNING, unassigned=True), (container("exited"),), ["Remove"]),
+        (local(TaskState.RUNNING, unassigned=True), (), ["Forget"]),
         (None, (container("running"),), ["Stop"]),
         (None, (container("exited"),), ["Remove"]),
         (None, (container("removing"),), []),
@@ -99,8 +99,8 @@ def test_next_step(
     assert kinds(decide(task, *containers)) == expected
 
 
-def test_a_limit_beyond_the_machines_processors_is_none_to_the_engine() -> None:
-    """It refuses NanoCpus that it does not have; Swarm gives a quota, too."""
+def test_cpu_limit_above_host_uses_quota() -> None:
+    """The Engine rejects NanoCpus above the host's CPU count. Swarm also uses a quota."""
     template = '{"ContainerSpec": {"Image": "x"}, "Resources": {"Limits": {"NanoCPUs": 64500000000}}}'
     host = create_body(assigned(template=template), NODE, "cluster", {})[0]["HostConfig"]
     assert (host["CpuPeriod"], host["CpuQuota"], "NanoCpus" in host) == (100_000, 6_450_000, False)
@@ -109,8 +109,8 @@ def test_a_limit_beyond_the_machines_processors_is_none_to_the_engine() -> None:
 @pytest.mark.parametrize(
     ("cpus", "period", "quota"), [("1", 10**6, 10**3), ("9", 10**6, 9000), ("10", 10**5, 1000)]
 )
-def test_the_smallest_limits_fit_the_kernel(cpus: str, period: int, quota: int) -> None:
-    """It gives no less than 1,000 microseconds in a period: such tasks were admitted, and never ran."""
+def test_smallest_cpu_limits_meet_kernel_minimum(cpus: str, period: int, quota: int) -> None:
+    """The kernel's minimum quota is 1,000 microseconds per period."""
     template = (
         f'{{"ContainerSpec": {{"Image": "x"}}, "Resources": {{"Limits": {{"NanoCPUs": {cpus}000000}}}}}}'
     )
@@ -118,7 +118,7 @@ def test_the_smallest_limits_fit_the_kernel(cpus: str, period: int, quota: int) 
     assert (host["CpuPeriod"], host["CpuQuota"]) == (period, quota)
 
 
-def test_swap_is_counted_with_the_memory() -> None:
+def test_swap_limit_includes_memory() -> None:
     def told(swap: int) -> int:
         resources = {"Limits": {"MemoryBytes": 2**25}, "SwapBytes": swap}
         template = json.dumps({"ContainerSpec": {"Image": "x"}, "Resources": resources})
@@ -127,7 +127,7 @@ def test_swap_is_counted_with_the_memory() -> None:
     assert [told(0), told(2**20), told(-1)] == [2**25, 2**25 + 2**20, -1]
 
 
-def test_privileges_become_options_of_the_engine() -> None:
+def test_privileges_become_security_options() -> None:
     def told(**privileges: object) -> object:
         template = json.dumps({"ContainerSpec": {"Image": "x", "Privileges": privileges}})
         return create_body(assigned(template=template), NODE, "cluster", {})[0]["HostConfig"].get(
@@ -147,8 +147,8 @@ def test_privileges_become_options_of_the_engine() -> None:
     ]
 
 
-def test_options_of_a_tmpfs_are_passed_on() -> None:
-    """They were left out without a word. Engines know them as `--tmpfs` only, or know few of them in mounts."""
+def test_tmpfs_options_are_passed_on() -> None:
+    """Engines support them fully only through `--tmpfs`, not through mounts."""
     options = {"SizeBytes": 4096, "Mode": 0o1700, "Options": [["exec"], ["uid", "5"]]}
     mounts = [
         {"Type": "tmpfs", "Target": "/a", "ReadOnly": True, "TmpfsOptions": options},
@@ -159,7 +159,7 @@ def test_options_of_a_tmpfs_are_passed_on() -> None:
     assert (host["Tmpfs"], host["Mounts"]) == ({"/a": "ro,size=4096,mode=1700,exec,uid=5"}, mounts[1:])
 
 
-def test_orphans_wait_until_the_node_knows_all_its_tasks() -> None:
+def test_orphans_wait_for_complete_assignment() -> None:
     assert decide(None, container("running"), complete=False) == []
 
 
@@ -175,7 +175,7 @@ def test_unhealthy_is_stopped_and_then_failed() -> None:
     assert end.status.err == "task: non-zero exit (143): unhealthy container"
 
 
-def test_a_container_that_lost_a_network_is_stopped_and_then_failed() -> None:
+def test_lost_link_stops_and_fails_task() -> None:
     task = local(TaskState.RUNNING)
     said, stop = decide(task, container("running", pid=9, link_error="its link is gone"))
     assert isinstance(said, n.Report)
@@ -188,15 +188,15 @@ def test_a_container_that_lost_a_network_is_stopped_and_then_failed() -> None:
         assert (end.status.state, end.status.err) == (TaskState.FAILED, err)
 
 
-def test_a_long_error_is_shortened() -> None:
-    """With a few of them a node's report was larger than a manager takes, at each of its sessions."""
+def test_long_error_is_truncated() -> None:
+    """A few long errors could make a node's report exceed the manager's message limit in every session."""
     task = msgspec.structs.replace(local(TaskState.STARTING), engine_error='exec: "' + 70_000 * "x")
     (end,) = decide(task, container("created"))
     assert isinstance(end, n.Report)
     assert (end.status.state, len(end.status.err)) == (TaskState.FAILED, 1000)
 
 
-def test_a_pull_nobody_wants_is_given_up() -> None:
+def test_unwanted_pull_is_cancelled() -> None:
     task = local(TaskState.PREPARING, TaskState.SHUTDOWN)
     state = n.WorkerState(
         NODE, "cluster", {"t": task}, (), in_flight=frozenset({"t"}), interruptible=frozenset({"t"})
@@ -204,7 +204,7 @@ def test_a_pull_nobody_wants_is_given_up() -> None:
     assert p.plan(7, state) == (n.Cancel("t"),)
 
 
-def test_adoption_never_goes_back() -> None:
+def test_adoption_never_regresses() -> None:
     known = local(TaskState.RUNNING)
     assert p.adopt(assigned(), known).status.state is TaskState.RUNNING
     told = p.adopt(replace_state(assigned(), TaskState.FAILED), known)
@@ -232,14 +232,14 @@ published = st.lists(
 looks = st.builds(
     readiness.SocketState,
     ports=st.frozensets(st.integers(79, 82)),
-    seconds=st.floats(0, 30),
+    elapsed=st.floats(0, 30),
     unreadable=st.booleans(),
 )
 waits = st.sampled_from([None, "0s", "2s", "20s"])
 
 
 def publishing(task: n.LocalTask, ports: list[tuple[int, str, str]], wait: str | None) -> n.LocalTask:
-    """The task with published ports (target, protocol, mode) and the label that says how long it may wait."""
+    """Return the task with published ports (target, protocol, mode) and a readiness timeout label."""
     rows = [{"TargetPort": one, "Protocol": protocol, "PublishMode": mode} for one, protocol, mode in ports]
     labels = {} if wait is None else {readiness.LABEL: wait}
     changed = msgspec.structs.replace(
@@ -252,17 +252,18 @@ def publishing(task: n.LocalTask, ports: list[tuple[int, str, str]], wait: str |
     states, desires, st.none() | st.tuples(words, healths, st.integers(0, 255)), st.booleans(), st.booleans(),
     published, looks, waits, st.booleans(),
 )  # fmt: skip
-def test_laws(
+def test_invariants(
     state: TaskState, desired: TaskState, seen: tuple[str, str, int] | None, prepared: bool, leaving: bool,
     ports: list[tuple[int, str, str]], looked: readiness.SocketState, wait: str | None, wired: bool,
 ) -> None:  # fmt: skip
-    """States move along the lifecycle; at most one Engine action; planning after the reports repeats it. A task
-    begins to run only when it is healthy, connected, and listens or was waited for."""
-    task = publishing(local(state, desired, prepared=prepared, leaving=leaving), ports, wait)
+    """States follow the lifecycle, there is at most one Engine action, and replanning after the reports
+    repeats it. A task becomes RUNNING only when it is healthy, connected, and listening or timed out.
+    """
+    task = publishing(local(state, desired, prepared=prepared, unassigned=leaving), ports, wait)
     found = (
         ()
         if seen is None
-        else (container(seen[0], health=seen[1], exit_code=seen[2], sockets=looked, wired=wired),)
+        else (container(seen[0], health=seen[1], exit_code=seen[2], sockets=looked, network_ready=wired),)
     )
     actions = decide(task, *found)
     executor = [action for action in actions if not isinstance(action, n.Report | n.Forget)]
@@ -287,7 +288,7 @@ def _law_of_listening(
     before: n.LocalTask, after: n.LocalTask, found: tuple[n.Container, ...],
     ports: list[tuple[int, str, str]], wait: str | None,
 ) -> bool:  # fmt: skip
-    """Said once more, so that planning has somebody to differ from. Returns whether sockets are looked at."""
+    """Check the readiness rule with an independent implementation. Return whether sockets are polled."""
     if not found or not found[0].alive or before.unassigned or before.assigned.desired >= TaskState.SHUTDOWN:
         return False
     (one,) = found
@@ -306,8 +307,8 @@ def _law_of_listening(
     return waiting
 
 
-def test_what_is_awaited_is_said_whole() -> None:
-    """All the ports, also those that listen already: they have to listen together."""
+def test_await_lists_all_ports() -> None:
+    """Ports that already listen are included, because all must listen at the same time."""
     task = publishing(local(TaskState.STARTING), [(80, "tcp", "ingress"), (81, "tcp", "host")], "20s")
     looked = readiness.SocketState(frozenset({80}), 5.0)
     assert decide(task, container("running", pid=9, sockets=looked)) == [
@@ -320,8 +321,8 @@ def test_what_is_awaited_is_said_whole() -> None:
     assert report.warning == "nothing listened on TCP port 81 within 20 s"
 
 
-def test_a_label_that_cannot_be_read_is_the_default() -> None:
-    """Managers refuse it, but those of another version may not."""
+def test_invalid_wait_label_uses_default() -> None:
+    """Managers reject it, but those of another version may not."""
     assert [readiness.wait_timeout({readiness.LABEL: text}) for text in ("ten", "-1s", "2h", "")] == [
         10.0
     ] * 4
@@ -329,7 +330,7 @@ def test_a_label_that_cannot_be_read_is_the_default() -> None:
     assert readiness.wait_timeout({readiness.LABEL: "1m30s"}) == 90.0
 
 
-def test_the_container_of_a_task() -> None:
+def test_create_body() -> None:
     body = create_body(assigned(), NODE, "cluster", {})[0]
     assert body["Image"] == "web:1"
     assert "SLOT=2" in body["Env"]
@@ -341,17 +342,15 @@ def test_the_container_of_a_task() -> None:
 @pytest.mark.parametrize(
     ("asked", "told"),
     [
-        # Without any, the Engine takes those of the machine's resolv.conf, `ndots` among them.
+        # Without options, the Engine uses those of the host's resolv.conf, including `ndots`.
         ({}, {"DnsOptions": ["attempts:2"]}),
         ({"Options": ["ndots:0"]}, {"DnsOptions": ["attempts:2"]}),
         ({"Options": ["rotate"], "Search": ["corp"]}, {"DnsOptions": ["rotate"], "DnsSearch": ["corp"]}),
         ({"Options": ["ndots:2"], "Search": ["corp"]}, {"DnsOptions": ["ndots:2"], "DnsSearch": ["back", "corp"]}),
     ],
 )  # fmt: skip
-def test_names_of_services_are_asked_of_us_whatever_the_dots(
-    asked: dict[str, list[str]], told: dict[str, list[str]]
-) -> None:
-    """Once it is told of `ndots`, the Engine's resolver asks nobody for a name without a dot."""
+def test_service_names_resolve_for_any_ndots(asked: dict[str, list[str]], told: dict[str, list[str]]) -> None:
+    """Once `ndots` is set, the Engine's resolver does not forward dotless names."""
     template = json.dumps({"ContainerSpec": {"Image": "web:1", "DNSConfig": asked}})
     task = msgspec.structs.replace(assigned(), template=template, networks=(Attachment(network_id="b"),))
     host = create_body(task, NODE, "cluster", {"b": LocalNetwork("back", dns_servers=("10.0.1.1",))})[0][
@@ -360,7 +359,7 @@ def test_names_of_services_are_asked_of_us_whatever_the_dots(
     assert {key: one for key, one in host.items() if key.startswith("Dns")} == {"Dns": ["10.0.1.1"], **told}
 
 
-def test_name_servers_in_the_container_s_networks_are_listed_behind_ours() -> None:
+def test_dns_servers_on_container_networks_follow_ours() -> None:
     def told(*servers: str) -> list[str]:
         template = json.dumps({"ContainerSpec": {"Image": "web:1", "DNSConfig": {"Nameservers": servers}}})
         networks = (Attachment(network_id="i"), Attachment(network_id="b"))
@@ -376,7 +375,7 @@ def test_name_servers_in_the_container_s_networks_are_listed_behind_ours() -> No
     assert told("10.0.0.2") == ["10.0.1.1"], "an office's, whose addresses the ingress network has too"
 
 
-def test_ports_of_the_host_and_the_address_they_are_published_on() -> None:
+def test_host_ports_and_bind_address() -> None:
     endpoint = json.dumps({"Ports": [
         {"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host", "HostIP": "192.0.2.1"},
         {"TargetPort": 53, "Protocol": "udp", "PublishMode": "host"},
@@ -389,22 +388,22 @@ def test_ports_of_the_host_and_the_address_they_are_published_on() -> None:
 
 
 @pytest.mark.parametrize("option", ["ReadOnlyNonRecursive", "ReadOnlyForceRecursive"])
-def test_how_deep_a_bind_mount_is_read_only(option: str) -> None:
+def test_recursive_read_only_bind_options(option: str) -> None:
     mount = {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": True, "BindOptions": {option: True}}
     template = json.dumps({"ContainerSpec": {"Image": "web:1", "Mounts": [mount]}})
     body = create_body(msgspec.structs.replace(assigned(), template=template), NODE, "cluster", {})[0]
     assert body["HostConfig"]["Mounts"] == [mount]
 
 
-def test_a_mount_that_does_not_say_its_type_is_a_volume() -> None:
-    """As it was admitted: every node refused it."""
+def test_mount_type_defaults_to_volume() -> None:
+    """The same default as in admission."""
     mount = {"Type": "", "Source": "data", "Target": "/data"}
     template = json.dumps({"ContainerSpec": {"Image": "web:1", "Mounts": [mount]}})
     body = create_body(msgspec.structs.replace(assigned(), template=template), NODE, "cluster", {})[0]
     assert body["HostConfig"]["Mounts"] == [{**mount, "Type": "volume"}]
 
 
-def test_every_name_of_a_host_entry_is_the_containers() -> None:
+def test_host_entry_includes_all_aliases() -> None:
     template = json.dumps(
         {"ContainerSpec": {"Image": "web:1", "Hosts": ["10.0.0.1 db db.example", "fd00::1 x"]}}
     )
@@ -412,7 +411,7 @@ def test_every_name_of_a_host_entry_is_the_containers() -> None:
     assert body["HostConfig"]["ExtraHosts"] == ["db:10.0.0.1", "db.example:10.0.0.1", "x:fd00::1"]
 
 
-def test_containers_keep_their_order_out_of_it() -> None:
+def test_plan_is_independent_of_container_order() -> None:
     task = local(TaskState.RUNNING)
     twins = (container("running", pid=1), msgspec.structs.replace(container("exited"), id="d"))
     assert decide(task, *twins) == decide(task, *reversed(twins))

@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Planners for node networking: links, load balancers, firewall, DNS, attachments and peer probes."""

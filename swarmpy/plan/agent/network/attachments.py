@@ -1,9 +1,8 @@
-"""What a node tells the leader of its guests: containers that the Engine has + places that the tables have.
+"""Reconciliation of standalone containers with their attachments in the network tables.
 
-A guest's container carries all that is needed in its endpoints' options, so nothing is remembered for it: one
-that is there and has no place (its node was lost for long) asks for the same place again; a place whose
-container is gone is given up. What belongs here: the comparison, pure and level-triggered. What does not:
-asking the Engine and the leader (agent/network/attachments.py), the leader's judgement (plan/allocator/standalone.py).
+Pure and level-triggered. A container's endpoint options describe its attachments, so nothing is persisted. A
+container whose attachment is missing (because its node was down for a long time) requests the same one again.
+An attachment whose container is gone is released.
 """
 
 from __future__ import annotations
@@ -17,15 +16,17 @@ from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, OPTION_PREFIX
 from swarmpy.plan.network.tables import SHORT_ID_LENGTH
 
 RELEASE_DELAY = 1.0
-"""Seconds that a place waits for its container: what the Engine and the tables say is not of one instant."""
+"""Seconds before an attachment without a container is released. The Engine and the tables are not read
+atomically.
+"""
 
 AttachmentKey = tuple[str, str]
-"""A guest's id and a network's."""
+"""(standalone container ID, network ID)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObservedStandalone:
-    """A guest as the Engine shows it. `places` by the name of the Engine's network."""
+    """A standalone container as listed by the Engine. `attachments` is keyed by Engine network name."""
 
     id: str
     container_id: str
@@ -36,8 +37,11 @@ class ObservedStandalone:
 
 @dataclass(frozen=True, slots=True)
 class AttachmentState:
-    """All that is known. `missing`: since when (seconds of any clock) places have had no container.
-    `expected`: guests whose container is just being made or connected."""
+    """The planner's input.
+
+    `missing_since` is when each attachment was first seen without a container, in seconds on any one clock.
+    `expected` holds the IDs of containers that are being created or connected.
+    """
 
     node_id: str
     tables: Mapping[str, NetworkTable]
@@ -48,14 +52,14 @@ class AttachmentState:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """Say what this guest is and has."""
+    """Register a standalone container and its attachments with the leader."""
 
     standalone: ObservedStandalone
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Give up a guest's places in these networks."""
+    """Release a standalone container's attachments to these networks."""
 
     standalone_id: str
     networks: tuple[str, ...]
@@ -63,8 +67,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class AttachmentPlan:
-    """What to do, what to remember, and in how many seconds to look again (None: only when something
-    happens)."""
+    """The actions, the state for the next plan, and the seconds until it is due (None: on change only)."""
 
     register: tuple[Register, ...]
     release: tuple[Release, ...]
@@ -75,7 +78,7 @@ class AttachmentPlan:
 def parse_standalone(
     container_id: str, name: str, hostname: str, options: Mapping[str, Mapping[str, str]]
 ) -> ObservedStandalone | None:
-    """The guest that a container is by its endpoints' options; None where it is none."""
+    """Parse a standalone container from its endpoint options. Return None if it is not one."""
     standalone_id = ""
     attachments: dict[str, Attachment] = {}
     for network, opts in sorted(options.items()):
@@ -99,7 +102,7 @@ def _split(text: str) -> tuple[str, ...]:
 
 
 def plan(now: float, state: AttachmentState) -> AttachmentPlan:
-    """Compare. Only to be asked once the leader has sent all tables."""
+    """Return the attachments to register and release. Call only after the leader has sent all tables."""
     registered = {(endpoint.id, network_id): endpoint for network_id, endpoint in _local_endpoints(state)}
     observed = {
         (standalone.id, attachment.network_id): standalone
@@ -128,7 +131,7 @@ def plan(now: float, state: AttachmentState) -> AttachmentPlan:
 
 
 def _local_endpoints(state: AttachmentState) -> Iterable[tuple[str, Endpoint]]:
-    """The places of this node's guests, as the leader sees them."""
+    """Yield (network ID, endpoint) for this node's standalone containers in the tables."""
     for network_id, table in state.tables.items():
         for endpoint in table.endpoints:
             if endpoint.node_id == state.node_id and not endpoint.service_id:

@@ -1,10 +1,14 @@
-"""Names: what a container's question for a name is answered, by the tables of its networks.
+"""DNS service discovery: resolves a container's queries from the tables of its networks.
 
-Docker's rules: a service's name or alias is its virtual address (with dnsrr, or without one, the addresses of
-its serving tasks); `tasks.NAME` always the tasks'; a container's name or host name its own address;
-`NAME.NETWORK` the same in that network. Beyond Docker: `SLOT.SERVICE` is the task in that slot. A name that
-is known nowhere is asked of others, unless the client has no way out.
-What does not belong here: the protocol (adapters/dns).
+As in Docker:
+
+- A service name or alias resolves to the VIP, or to the serving tasks with dnsrr or without a VIP.
+- `tasks.NAME` always resolves to the serving tasks.
+- A container name or hostname resolves to the container.
+- `NAME.NETWORK` resolves NAME in that network.
+
+As an extension, `SLOT.SERVICE` resolves to the task in that slot. Unknown names are forwarded upstream,
+unless all of the client's networks are internal.
 """
 
 from __future__ import annotations
@@ -21,13 +25,15 @@ from swarmpy.model.specs import template_view
 from swarmpy.plan.allocator.pools import canonical
 
 TTL = 5
-"""Seconds for which a client may keep an answer: Docker says 600, and clients that believed it went on
-asking tasks that were gone."""
+"""TTL in seconds. Docker's 600 makes caching clients keep connecting to tasks that are gone."""
 
 
 class _Zone:
-    """The names of one network. Each index is made for the first question that needs it: with thousands of
-    tasks the first answer after a change would else wait for those that it does not."""
+    """The DNS names of one network.
+
+    Indexes are built lazily: with thousands of tasks, building all of them would delay the first answer after
+    a change.
+    """
 
     def __init__(self, table: NetworkTable) -> None:
         self.table = table
@@ -39,7 +45,7 @@ class _Zone:
 
     @cached_property
     def endpoints(self) -> frozenset[str]:
-        """The ids of all endpoints."""
+        """The IDs of all endpoints."""
         return frozenset(endpoint.id for endpoint in self.table.endpoints)
 
     @cached_property
@@ -76,12 +82,12 @@ class _Zone:
         return found
 
     def find(self, name: str) -> list[str] | None:
-        """All addresses of a name; None where the network does not know it."""
+        """Return the addresses of a service or container, or None if the name is unknown."""
         found = self.find_service(name)
         return self.find_container(name) if found is None else found
 
     def find_service(self, name: str) -> list[str] | None:
-        """Those of a service by its name, or of its tasks."""
+        """Return the addresses for a service name or `tasks.NAME`, or None."""
         if name.startswith("tasks."):
             entries = self._services.get(name.removeprefix("tasks."))
             return None if entries is None else self._serving_addresses(entries)
@@ -91,18 +97,20 @@ class _Zone:
         return [address for entry in entries for address in entry.vips or self._serving_addresses([entry])]
 
     def find_container(self, name: str) -> list[str] | None:
-        """Those of containers by a name of their own."""
+        """Return the addresses for a container name, or None."""
         containers = self._containers.get(name)
         if containers is None or name.startswith("tasks."):
             return None
-        # Of a slot's tasks the one in traffic: in an update, another has no container yet, or none any more.
+        # Prefer a slot's serving task: during an update, the other may have no container.
         serving_slots = {
             (container.service_id, container.slot) for container in containers if container.serving
         }
         return [
-            address for container in containers if container.serving or (container.service_id, container.slot) not in serving_slots
+            address
+            for container in containers
+            if container.serving or (container.service_id, container.slot) not in serving_slots
             for address in container.addresses
-        ]  # fmt: skip
+        ]
 
     def _serving_addresses(self, entries: Iterable[ServiceEntry]) -> list[str]:
         return [
@@ -116,38 +124,43 @@ class _Zone:
 def upstreams(
     tasks: Iterable[AssignedTask], tables: Mapping[str, NetworkTable]
 ) -> dict[str, tuple[str, ...]]:
-    """The name servers that tasks asked for, by task id; () where the Engine's resolver was told of them."""
+    """Return each task's custom DNS servers by task ID, or () where the Engine's resolver has them."""
     found: dict[str, tuple[str, ...]] = {}
     for task in tasks:
         dns = template_view(task.template).container.dns_config
         if dns is not None and dns.nameservers:
             zones = [tables[offset.network_id] for offset in task.networks if offset.network_id in tables]
-            # Nobody's name server is in the ingress network, but an office's may have an address of it.
+            # No DNS server is on the ingress network, but an external one may fall within its subnet.
             subnets = [subnet for zone in zones if not zone.ingress for subnet in zone.subnets]
             found[task.id] = () if fallback_servers(dns.nameservers, subnets) else dns.nameservers
     return found
 
 
 def fallback_servers(servers: Iterable[str], subnets: Iterable[str]) -> tuple[str, ...]:
-    """The user's name servers that the Engine's resolver is to ask after ours, from within the container: the
-    node does not reach one that lies in the container's networks. () where none does: then we ask them all.
-    None with IPv6 addresses, as the Engine leaves these to the container, which may ask them before us."""
+    """Return the user's DNS servers for the Engine's resolver to query after ours, from the container.
+
+    This is needed only if a server lies in one of `subnets`, which the node cannot reach. Otherwise return
+    (), and our server forwards to all of them. IPv6 servers are omitted: the Engine leaves those to the
+    container, which might query them before ours.
+    """
     found = tuple(item for item in map(canonical, servers) if item and ":" not in item)
     return found if any(in_subnet(item, subnet) for subnet in subnets for item in found) else ()
 
 
 class Resolver:
-    """Answers questions by the tables given."""
+    """Answers DNS queries from a fixed set of network tables."""
 
     def __init__(self, tables: Mapping[str, NetworkTable], upstreams: Mapping[str, tuple[str, ...]]) -> None:
-        """`upstreams`: the name servers that a container asked for, by its task's or guest's id; () where the
-        Engine's resolver was told of them when it was made: it asks them after us."""
+        """`upstreams` maps task and standalone container IDs to their custom DNS servers.
+
+        An empty tuple means that the Engine's resolver has those servers and queries them after ours.
+        """
         ordered = sorted(tables.values(), key=lambda item: (item.ingress, item.name))
         self._zones = {item.id: _Zone(item) for item in ordered}
         self._upstreams = upstreams
 
     def answer(self, query: DnsQuery) -> DnsAnswer:
-        """The answer to one question."""
+        """Answer one query."""
         origin = self._zones.get(query.network_id)
         if origin is None:
             return DnsAnswer(refused=True)
@@ -187,8 +200,11 @@ class Resolver:
 
 
 def _search(zones: list[_Zone], name: str) -> list[str] | None:
-    """The first network that knows the name answers; then `NAME.NETWORK` is tried. No container hides a
-    service of another network, as whoever runs it chooses its names; but the ingress network comes last."""
+    """Return the addresses from the first network that has `name`, then try it as `NAME.NETWORK`.
+
+    Services on any network take precedence over containers, whose names are chosen by the user who runs them.
+    The ingress network is searched last.
+    """
     for ingress in (False, True):
         for find in (_Zone.find_service, _Zone.find_container):
             for zone in zones:
@@ -205,7 +221,7 @@ def _search(zones: list[_Zone], name: str) -> list[str] | None:
 
 
 def _parse_reverse_name(name: str) -> str:
-    """The address that a name below in-addr.arpa or ip6.arpa stands for, "" for none."""
+    """Return the address for a name under in-addr.arpa or ip6.arpa, or "" if it is invalid."""
     labels = name.split(".")
     if labels[-2:] == ["in-addr", "arpa"] and len(labels) == 6:
         text = ".".join(reversed(labels[:4]))

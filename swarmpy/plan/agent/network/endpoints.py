@@ -1,9 +1,4 @@
-"""Containers' places in networks of the cluster: what their making has to know, and what our driver is told.
-
-What belongs here: the options by which the network driver knows an endpoint, and what a container is told of
-names; tasks and guests have both alike. What does not: the rest of the request (plan/agent/tasks/container.py), links
-(reconcile.py).
-"""
+"""Endpoint options and DNS settings for attaching tasks and standalone containers to networks."""
 
 from __future__ import annotations
 
@@ -19,33 +14,35 @@ from swarmpy.plan.agent.network.dns import fallback_servers
 from swarmpy.plan.agent.network.local_tables import dns_addresses
 
 OPTION_PREFIX = "io.swarmpy."
-"""Prefix of the options by which our network driver knows an endpoint: network, task, addresses
-(comma-separated CIDRs), mac, prefix (of the interface's name), isolated (1: no way out)."""
+"""Prefix of the endpoint options read by swarmpy's network driver: network, task, addresses (comma-separated
+CIDRs), mac, prefix (of the interface name) and isolated (1: no external connectivity).
+"""
 ALIASES_OPTION = OPTION_PREFIX + "aliases"
-"""Option of a guest's endpoint: its further names in the network, comma-separated."""
+"""Endpoint option of a standalone container: its network aliases, comma-separated."""
 DNS_OPTION = OPTION_PREFIX + "dns"
-"""Option of a guest's endpoint: the name servers that its user asked for, comma-separated; "" where the
-Engine's resolver was told of them."""
+"""Endpoint option of a standalone container: its custom DNS servers, comma-separated, or "" if the Engine's
+resolver has them.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class LocalNetwork:
-    """What a container's creation needs to know of a network."""
+    """The details of a network that are needed to create a container on it."""
 
     name: str
     internal: bool = False
     ingress: bool = False
     dns_servers: tuple[str, ...] = ()
-    """Addresses of its name servers on this node."""
+    """Addresses of the network's DNS servers on this node."""
     subnets: tuple[str, ...] = ()
-    """In which a container reaches what its node does not."""
+    """Subnets that containers can reach but the node cannot."""
     ipv6: bool = True
-    """Whether containers of this node may have IPv6 addresses in it, should it give such."""
+    """Whether containers on this node may use the network's IPv6 addresses, if it has any."""
 
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A network that a container is connected to, and what our network driver is told of it."""
+    """A container's connection to a network, with the driver options for its endpoint."""
 
     network: str
     network_id: str
@@ -53,11 +50,11 @@ class Connection:
     engine_config: Mapping[str, Any] | None = None
     """For a node-local network: the fields of the request that creates it in the Engine."""
     aliases: tuple[str, ...] = ()
-    """Names that the Engine's own DNS server gives the container in a node-local network."""
+    """The container's aliases in the Engine's DNS server, for a node-local network."""
 
 
 def node_connection(network: NodeNetwork) -> Connection:
-    """The connection to a node-local network. The Engine assigns the address."""
+    """Return the connection to a node-local network. The Engine assigns the address."""
     raw, spec = parse_spec(network.spec), network_view(network.spec)
     config: dict[str, Any] = {"Driver": spec.driver}
     if spec.config_from is not None and spec.config_from.network:
@@ -68,8 +65,11 @@ def node_connection(network: NodeNetwork) -> Connection:
 
 
 def local_networks(tables: Mapping[str, NetworkTable], node_id: str) -> dict[str, LocalNetwork]:
-    """Of the node's networks, by id. Tasks have their addresses before a node is chosen: on one without IPv6
-    they do without it in the ingress network."""
+    """Return the node's networks by ID.
+
+    Addresses are allocated before scheduling, so tasks on a node without IPv6 drop their IPv6 ingress
+    address.
+    """
     return {
         key: LocalNetwork(
             table.name,
@@ -91,7 +91,7 @@ def _supports_ipv6(table: NetworkTable, node_id: str) -> bool:
 def build_connection(
     owner: str, attachment: Attachment, network: LocalNetwork, *, isolated: bool
 ) -> Connection:
-    """What our driver is told of a container's place; `owner` is the task's or the guest's id."""
+    """Return the connection for `attachment`. `owner` is the ID of the task or standalone container."""
     options = {
         **{key: value for key, value in attachment.driver_opts.items() if not key.startswith(OPTION_PREFIX)},
         OPTION_PREFIX + "network": attachment.network_id,
@@ -107,14 +107,16 @@ def build_connection(
 
 
 def dns_host_config(host: Mapping[str, Any], networks: Sequence[LocalNetwork]) -> dict[str, Any]:
-    """What a HostConfig says of names, for a container on these networks: a name server of ours is asked, of
-    the first network that has some, as any of them answers for all. What it does not know it asks of the
-    servers that the user named, or leaves it to those behind it.
+    """Return the DNS fields of the HostConfig for a container on `networks`.
 
-    The Engine's resolver asks nobody for a name without a dot, as services' are, once it is told of `ndots`:
-    by the container's options, or where it has none by those in the machine's resolv.conf. So there always
-    are some (`attempts:2` is what holds anyway); 0 is left to the Engine, whose default it is; and with more,
-    a container looks for NAME.NETWORK first."""
+    The container uses swarmpy's DNS server on the first network that has one, since each answers for all
+    networks. Unknown names are forwarded to the user's servers or left to the fallback servers.
+
+    Once `ndots` is set, the Engine's resolver does not forward dotless names such as service names. It takes
+    `ndots` from the container's options or, if there are none, from the host's resolv.conf. So options are
+    always set (`attempts:2` is the default anyway), `ndots:0` is dropped as the Engine's default, and with a
+    higher value the container searches NAME.NETWORK first.
+    """
     with_dns = [network for network in networks if network.dns_servers]
     if not with_dns:
         return {}

@@ -1,8 +1,7 @@
-"""What guards a node's VXLAN ports, and when: tables + what is programmed -> actions.
+"""Planning of the VXLAN firewall and IPsec.
 
-What belongs here: who may speak to the node, what is encrypted, and the order: who comes is let in, and
-encrypted, before anything is sent to him; who goes is shut out after. What does not: links and all that lies
-on them (reconcile.py), rules (adapters).
+A new peer is allowed and gets its IPsec state before any traffic is sent to it. A departing peer is blocked
+only after traffic to it has stopped.
 """
 
 from __future__ import annotations
@@ -16,7 +15,9 @@ from swarmpy.model.network_tables import NetworkTable, encrypted_port
 
 @dataclass(frozen=True, slots=True)
 class SecurityState:
-    """What surely is in the kernel. `guard_left`, `cipher_left`: what an earlier run left may be there."""
+    """The tables known to be in the kernel. The `*_leftover` flags mean that a previous run's may be
+    there.
+    """
 
     firewall: FirewallTable | None = None
     ipsec: IpsecTable | None = None
@@ -26,14 +27,14 @@ class SecurityState:
 
 @dataclass(frozen=True, slots=True)
 class SetFirewall:
-    """Make the firewall of the VXLAN ports as the table says; None: take it away."""
+    """Program the VXLAN firewall, or remove it if `table` is None."""
 
     table: FirewallTable | None
 
 
 @dataclass(frozen=True, slots=True)
 class SetIpsec:
-    """Encrypt as the table says; None: no more."""
+    """Program IPsec, or remove it if `table` is None."""
 
     table: IpsecTable | None
 
@@ -42,7 +43,7 @@ Action = SetFirewall | SetIpsec
 
 
 def desired_firewall(tables: Mapping[str, NetworkTable], local: str) -> FirewallTable | None:
-    """The firewall that the tables ask for; None without networks."""
+    """Return the firewall for `tables`, or None if there are no networks."""
     if not tables:
         return None
     port = max(table.port for table in tables.values())
@@ -54,7 +55,7 @@ def desired_firewall(tables: Mapping[str, NetworkTable], local: str) -> Firewall
 
 
 def desired_ipsec(tables: Mapping[str, NetworkTable], local: str) -> IpsecTable | None:
-    """The encryption that the tables ask for; None without encrypted networks."""
+    """Return the IPsec configuration for `tables`, or None if no network is encrypted."""
     encrypted = [table for table in tables.values() if table.encrypted]
     if not encrypted:
         return None
@@ -68,7 +69,7 @@ def desired_ipsec(tables: Mapping[str, NetworkTable], local: str) -> IpsecTable 
 
 
 def setup_actions(tables: Mapping[str, NetworkTable], local: str, current: SecurityState) -> Iterable[Action]:
-    """What has to be done before anything new is sent or awaited."""
+    """Yield the actions that must precede any new overlay traffic."""
     firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
     if firewall is not None and not _covers(current.firewall, firewall):
         yield SetFirewall(_merge(current.firewall, firewall))
@@ -79,7 +80,7 @@ def setup_actions(tables: Mapping[str, NetworkTable], local: str, current: Secur
 def teardown_actions(
     tables: Mapping[str, NetworkTable], local: str, current: SecurityState, *, complete: bool
 ) -> Iterable[Action]:
-    """What may be done only when nothing is sent any more."""
+    """Yield the actions that must wait until the old traffic has stopped."""
     firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
     if firewall is None:
         if complete and (current.firewall is not None or current.firewall_leftover):
@@ -91,7 +92,7 @@ def teardown_actions(
 
 
 def _covers(current: FirewallTable | None, desired: FirewallTable) -> bool:
-    """Whether the firewall lets in everybody who is wanted, and guards all that is wanted."""
+    """Return whether `current` allows every peer and protects every port in `desired`."""
     return (
         current is not None
         and (current.local, current.port) == (desired.local, desired.port)

@@ -1,9 +1,7 @@
-"""Running containers that lost their link to a network: tasks + containers + links -> who lost what.
+"""Detection of running containers that have lost a network link. Pure and level-triggered.
 
-A link that was swept, or removed by somebody, cannot be given back to a container that runs: the Engine plugs
-only at a start. So its task is to fail, and another one takes its place.
-What belongs here: the comparison, pure and level-triggered. What does not: looking and remembering
-(agent/network/link_monitor.py), stopping the container (plan/agent/tasks/reconcile.py), mending what can be mended (reconcile.py).
+The Engine attaches endpoints only at start, so a removed veth pair cannot be restored. The task must fail and
+be replaced.
 """
 
 from __future__ import annotations
@@ -16,18 +14,22 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.plan.agent.tasks.model import LocalTask
 
 RECHECK_DELAY = 1.0
-"""Seconds after which a link that was missed is looked for again: containers and links are not looked at in
-one instant, and a look may have begun before the link came."""
+"""Seconds before a missing link is checked again. Containers and links are not polled atomically, and a poll
+may have begun before the link was created.
+"""
 
 LinkKey = tuple[str, str, tuple[str, ...]]
-"""A task's id, a network's, and the Engine's endpoints of the container, others after each start."""
+"""(task ID, network ID, the container's endpoint IDs). The endpoint IDs change with each start."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkState:
-    """All that is known. `containers`: the Engine's endpoints of running containers by task id, as it was at
-    `engine_at`; `links` are the kernel's, of a look that began at `links_at`; `missing`: since when places
-    have had no link. Times in seconds of any one clock."""
+    """The input of `check_links`. Times are seconds on one clock.
+
+    `containers` maps task IDs to the endpoint IDs of their running containers. `links` holds the kernel's
+    links by network ID. The `*_polled_at` fields are when those polls began. `missing_since` is when each
+    link was first found missing.
+    """
 
     tasks: Mapping[str, LocalTask]
     containers: Mapping[str, tuple[str, ...]]
@@ -39,15 +41,18 @@ class LinkState:
 
 @dataclass(frozen=True, slots=True)
 class LinkCheck:
-    """`missing` is to be remembered; `lost`: task ids with the networks whose links are surely gone."""
+    """`missing_since` is the state for the next check. `lost` maps task IDs to the networks they lost."""
 
     missing_since: Mapping[LinkKey, float]
     lost: Mapping[str, tuple[str, ...]]
 
 
 def check_links(now: float, state: LinkState) -> LinkCheck:
-    """Compare. A link counts as lost when the Engine was asked again well after it was first missed, and the
-    links were looked at after that, and it still is not there."""
+    """Return the missing and the lost links.
+
+    A link is lost if it is still missing after a container poll at least `RECHECK_DELAY` after it was first
+    missed, followed by a link poll.
+    """
     missing = {attachment: state.missing_since.get(attachment, now) for attachment in _missing_links(state)}
     lost: dict[str, tuple[str, ...]] = {}
     for link_key, since in missing.items():
@@ -57,8 +62,10 @@ def check_links(now: float, state: LinkState) -> LinkCheck:
 
 
 def _missing_links(state: LinkState) -> list[LinkKey]:
-    """Places without a link. Networks whose links are damaged are mended first: their ports may only be out
-    of the bridge."""
+    """Return the attachments that have no veth pair.
+
+    Damaged networks are skipped until repaired, because their ports may only be detached from the bridge.
+    """
     missing: list[LinkKey] = []
     for task_id, endpoints in sorted(state.containers.items()):
         local = state.tasks.get(task_id)
@@ -76,14 +83,12 @@ def _missing_links(state: LinkState) -> list[LinkKey]:
 
 
 def should_run(local: LocalTask) -> bool:
-    """Whether the task's container is to run on."""
+    """Return whether the task's container should keep running."""
     stopping = local.unassigned or local.stop_reason or local.assigned.desired >= TaskState.SHUTDOWN
     return not stopping and local.status.state not in TERMINAL
 
 
 def link_error_message(names: tuple[str, ...]) -> str:
-    """Why the task ends, for whoever reads its status."""
-    subject = (
-        f"link to network {names[0]} is" if len(names) == 1 else f"links to networks {', '.join(names)} are"
-    )
-    return f"the container's {subject} gone from this node, and only a new container can be given one"
+    """Return the task error for lost links to the networks in `names`."""
+    subject = f"link to network {names[0]}" if len(names) == 1 else f"links to networks {', '.join(names)}"
+    return f"the container lost its {subject}; only a new container can be attached again"

@@ -1,7 +1,6 @@
-"""A node's share of its networks: what their tables mean for the kernel of one node.
+"""Derivation of one node's desired kernel state from the network tables.
 
-What belongs here: from a table to links, forwarding entries, sandboxes, the mesh, without a look at what the
-kernel holds. What does not: comparing (reconcile.py), what tables say (plan/network/tables.py).
+Covers links, forwarding entries, sandbox load balancers and the routing mesh.
 """
 
 from __future__ import annotations
@@ -35,10 +34,12 @@ from swarmpy.plan.allocator import pools
 
 
 def desired_link(table: NetworkTable, node_id: str, local: str, veths: Iterable[VethPort] = ()) -> Link:
-    """The links of the network on this node. In the ingress network each node has its own address and MAC.
+    """Return the network's links on this node. On the ingress network, each node has its own IP and MAC.
 
-    `plugs` are there already. A container keeps the MTU that it began with: should the network have become
-    narrower since, by a node that joined it, its links would drop what such a container sends to anybody."""
+    A container keeps its initial MTU, so the links' MTU never drops below that of the existing `veths`.
+    Otherwise a joining node that lowers the network's MTU would make the links drop those containers'
+    packets.
+    """
     node = _ingress_node(table, node_id)
     if not table.ingress:
         gateways, mac = table.gateways, ""
@@ -60,7 +61,7 @@ def _ingress_node(table: NetworkTable, node_id: str) -> IngressNode | None:
 
 
 def local_vtep(tables: Mapping[str, NetworkTable], node_id: str) -> str:
-    """This node's VXLAN address, as the other nodes know it; "" where no table tells."""
+    """Return this node's VTEP address as other nodes know it, or "" if no table has it."""
     for table in tables.values():
         node = _ingress_node(table, node_id)
         if node is not None:
@@ -72,12 +73,12 @@ def local_vtep(tables: Mapping[str, NetworkTable], node_id: str) -> str:
 
 
 def dns_addresses(table: NetworkTable) -> tuple[str, ...]:
-    """Where names are served: at the network's gateways, which only this node's containers reach."""
+    """Return the DNS server addresses: the network's gateways, which only local containers can reach."""
     return () if table.ingress else tuple(cidr.partition("/")[0] for cidr in table.gateways)
 
 
 def neighbours(table: NetworkTable, node_id: str) -> Iterable[Neighbor]:
-    """The network's stations on other nodes."""
+    """Yield the network's neighbors on other nodes."""
     for endpoint in table.endpoints:
         if endpoint.node_id != node_id and endpoint.vtep:
             yield Neighbor(endpoint.mac, endpoint.vtep, endpoint.addresses)
@@ -87,16 +88,21 @@ def neighbours(table: NetworkTable, node_id: str) -> Iterable[Neighbor]:
 
 
 def on_link_subnets(table: NetworkTable, addresses: Collection[str]) -> tuple[str, ...]:
-    """The subnets of the network, all on one wire, in which a container with these addresses (CIDR) has none:
-    it needs a route to them. Of a version that it has no address of, it reaches nothing."""
+    """Return the subnets that need an on-link route in a container with `addresses` (CIDRs).
+
+    All of a network's subnets share one L2 segment. Subnets of an IP version for which the container has no
+    address are omitted.
+    """
     versions = {pools.ip_version(address) for address in addresses}
     return tuple(
-        subnet for subnet in table.subnets
-        if pools.ip_version(subnet) in versions and not any(addressing.in_subnet(address, subnet) for address in addresses)
-    )  # fmt: skip
+        subnet
+        for subnet in table.subnets
+        if pools.ip_version(subnet) in versions
+        and not any(addressing.in_subnet(address, subnet) for address in addresses)
+    )
 
 
-# ---------------------------------------------------------------- balancers
+# ---------------------------------------------------------------- load balancers
 
 
 def _backends(table: NetworkTable) -> dict[str, list[Endpoint]]:
@@ -124,7 +130,7 @@ def _services(table: NetworkTable) -> tuple[VirtualService, ...]:
 
 
 def mesh_suffices(current: MeshTable, desired: MeshTable) -> bool:
-    """Like `Sandboxes.suffices`, for the routing mesh."""
+    """Like `SandboxTables.suffices`, for the routing mesh."""
     same = replace(current, ports=()) == replace(desired, ports=())
     return same and _reaches_all(_backends_by_port(current), _backends_by_port(desired))
 
@@ -147,7 +153,7 @@ def _reaches_all(
 
 
 def _first_address(version: int, addresses: Iterable[str]) -> str:
-    """The first address of that IP version, "" where there is none."""
+    """Return the first address of IP version `version`, or ""."""
     return next((address for address in addresses if (":" in address) == (version == 6)), "")
 
 
@@ -160,7 +166,7 @@ def _return_routes(table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
 
 
 class SandboxTables:
-    """Tables of sandboxes. What containers on the same networks have in common is worked out once."""
+    """Builds sandbox tables, caching the parts shared by containers on the same networks."""
 
     def __init__(self, tables: Mapping[str, NetworkTable]) -> None:
         self._tables = tables
@@ -178,7 +184,7 @@ class SandboxTables:
         return self._attachments.get(task_id, [])
 
     def table(self, task_id: str) -> SandboxTable | None:
-        """What the namespace of the task's container is to hold; None where the task is in no table."""
+        """Return the desired table for the task's sandbox, or None if the task is in no network table."""
         attachments = self._task_attachments(task_id)
         if not attachments:
             return None
@@ -196,11 +202,13 @@ class SandboxTables:
         )
 
     def suffices(self, current: SandboxTable, desired: SandboxTable) -> bool:
-        """Whether who balances as `held` says reaches every service of `wanted`, which is of this table, and
-        none of its tasks that is to be left alone: no more than some of the others are not asked yet."""
+        """Return whether `current` differs from `desired` only by lacking some backends.
+
+        It must reach every service and contain no removed backend. `desired` must come from this instance.
+        """
         if replace(current, services=()) != replace(desired, services=()):
             return False
-        cache_key = id(current.services), id(desired.services)  # they are many containers' own
+        cache_key = id(current.services), id(desired.services)  # many containers share these tuples
         if cache_key not in self._suffices_cache:
             self._suffices_cache[cache_key] = _reaches_all(
                 {service.vip: service.backends for service in current.services},
@@ -221,14 +229,16 @@ class SandboxTables:
         return self._routes_cache[table.id, ipv6]
 
 
-# ---------------------------------------------------------------- the routing mesh
+# ---------------------------------------------------------------- routing mesh
 
 
 def desired_mesh(
     table: NetworkTable, node_id: str, reserved_ports: Set[int] = frozenset()
 ) -> MeshTable | None:
-    """The mesh of this node by the ingress network's table; None where it takes no part. What the node itself
-    listens on is never taken, whatever is published: it would not hear that the port was withdrawn."""
+    """Return this node's routing mesh from the ingress table, or None if the node is not in it.
+
+    The node's own ports are never published: it would be cut off and never learn that the port was withdrawn.
+    """
     node = _ingress_node(table, node_id)
     if node is None:
         return None
@@ -265,6 +275,6 @@ def _mesh_port(port: PublishedPort, serving: list[Endpoint], node_id: str, *, ip
 
 
 def _target_port(port: PublishedPort, endpoint: Endpoint) -> int:
-    """Where this backend listens for the port; 0 where it gets none of its traffic."""
+    """Return the backend's target port for `port`, or 0 if it gets none of that port's traffic."""
     targets = {(protocol, published): target for protocol, published, target in endpoint.targets}
     return targets.get((port.protocol, port.published), port.target)

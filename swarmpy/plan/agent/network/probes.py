@@ -1,18 +1,18 @@
-"""Which other nodes still answer: questions to them, and what their silence means.
+"""Failure detector for overlay peers.
 
-A machine that dies says nothing; until the leader misses it, every node would go on giving it requests. So
-nodes ask each other, a few times a second, and take a peer that is silent out of their own balancers and
-names at once. What belongs here: whom to ask and when, who counts as lost, what a network looks like without
-them. What does not: sending (ports.Prober), moving tasks (that is the leader's, plan/liveness).
+Until the leader marks a dead node down, other nodes would keep sending it requests. So nodes probe each other
+several times a second, and immediately remove an unresponsive peer from their own load balancers and DNS.
+Rescheduling its tasks is left to the leader.
 
-Peers that answer are greeted, and greet: each greeting answers the other's last one. As soon as one is late
-it is asked instead, and answers at once.
+Healthy peers exchange keepalives, each of which acknowledges the last one received. A late peer is sent
+probes instead, which it answers immediately.
 
-The rules against false alarms:
-- A peer is lost only if it was heard before: where the port is blocked, nothing changes.
-- It is asked faster as soon as it is late, so that a loss is judged by many questions, not by a few.
-- It is lost only while another one answers. Where all are silent it is we who are cut off: nothing changes.
-- Time in which we did not get to work ourselves does not count.
+Rules against false positives:
+
+- Only a peer that has replied before can be lost, so a blocked port changes nothing.
+- A late peer is probed faster, so a loss is decided on many probes.
+- A peer is lost only while another one replies. If all are unresponsive, this node is the isolated one.
+- Time during which this process was stalled does not count.
 """
 
 from __future__ import annotations
@@ -26,41 +26,43 @@ from msgspec.structs import replace
 from swarmpy.model.network_tables import Endpoint, NetworkTable
 
 PORT = 7946
-"""UDP port of questions and answers: the one that Swarm's nodes keep open for each other, so that existing
-firewalls let it pass."""
+"""UDP port for probes. Swarm uses the same one between nodes, so existing firewalls allow it."""
 
 PROBE_INTERVAL = 0.2
-"""Seconds between two questions to a peer that answers."""
+"""Seconds between probes of a healthy peer."""
 MAX_PROBE_RATE = 160.0
-"""Questions a second to all peers together: with more than 32 peers each is asked less often."""
+"""Probes per second across all peers. With more than 32 peers, each is probed less often."""
 MAX_PEERS = 256
-"""Peers that one node asks: with more, those that follow it in the order of their addresses."""
+"""Maximum peers probed by one node. Beyond that, it probes those that follow it in address order."""
 FAST_PROBE_INTERVAL = 0.03
-"""Seconds between two questions to a peer whose answer is late."""
+"""Seconds between probes of a late peer."""
 LATE_THRESHOLD = 0.1
-"""Seconds after which the answer to a question asked in time is late; also how late we may be ourselves."""
+"""Seconds after which a reply is late. A tick that is later than this counts as a local stall."""
 LOSS_TIMEOUT = 0.7
-"""Seconds of silence that mean loss..."""
+"""Seconds without a reply before a peer is lost."""
 MIN_MISSED_PROBES = 11
-"""...if at least so many questions were asked in them."""
+"""Unanswered probes that are also required before a peer is lost."""
 WITNESS_WINDOW = 0.3
-"""Seconds within which somebody else must have answered. Less than MISSES * QUICK: when our own link dies,
-the last answer that came through it vouches for nobody."""
+"""Seconds within which another peer must have replied. Less than MIN_MISSED_PROBES * FAST_PROBE_INTERVAL, so
+that the last reply before a local link failure is no witness.
+"""
 RECOVERY_REPLIES = 5
-"""Answers in succession that bring a lost peer back."""
+"""Consecutive replies after which a lost peer has recovered."""
 MAX_BURST = 32
-"""Questions sent at once, at most."""
+"""Maximum probes sent per tick."""
 BURST_INTERVAL = 0.01
-"""Seconds until the rest of a burst."""
+"""Seconds before the rest of a burst is sent."""
 TIMER_SLACK = 0.002
-"""Seconds by which a clock may wake us before the time that we asked for."""
+"""Seconds by which a timer may fire early."""
 COALESCE_WINDOW = 0.05
-"""Seconds before its time at which a peer is greeted together with others: fewer wakes."""
+"""Seconds by which a keepalive may be sent early, together with others, to save wake-ups."""
 
 
 class Peer(Struct, frozen=True, gc=False):
-    """What is known of a peer. Times are our own working time; -inf for never. `missed`: questions since its
-    last answer; `good`: answers in succession while it is lost."""
+    """The state of one peer. Times exclude local stalls; -inf means never.
+
+    `missed` counts probes since the last reply. `streak` counts consecutive replies while the peer is lost.
+    """
 
     last_reply: float = -inf
     last_probe: float = -inf
@@ -70,8 +72,7 @@ class Peer(Struct, frozen=True, gc=False):
 
 
 class DetectorState(Struct, frozen=True):
-    """All peers by address. `skew`: seconds of the clock in which we did not work; `wake`: when the next turn
-    was due."""
+    """All peers by address. `skew` is the total seconds of local stalls; `wake_at` is when a tick is due."""
 
     peers: Mapping[str, Peer] = field(default_factory=dict)
     skew: float = 0.0
@@ -79,22 +80,22 @@ class DetectorState(Struct, frozen=True):
 
     @property
     def lost(self) -> frozenset[str]:
-        """Addresses of the peers that are lost."""
+        """The addresses of the lost peers."""
         return frozenset(key for key, peer in self.peers.items() if peer.lost)
 
 
 class TickResult(Struct, frozen=True):
-    """What follows: whom to ask now, whom to greet, and when to look again (None: when there are peers)."""
+    """The new state, the packets to send, and the time of the next tick (None if there are no peers)."""
 
     state: DetectorState
     probe: tuple[str, ...]
-    """Those of whom nothing is known, or nothing good."""
+    """Peers that are new, late or lost."""
     keepalive: tuple[str, ...]
     wake_at: float | None
 
 
 def select_peers(local_address: str, addresses: Iterable[str]) -> tuple[str, ...]:
-    """Whom the node with this address asks."""
+    """Return the peers that the node at `local_address` probes."""
     others = sorted(set(addresses) - {local_address, ""})
     if len(others) <= MAX_PEERS:
         return tuple(others)
@@ -103,27 +104,31 @@ def select_peers(local_address: str, addresses: Iterable[str]) -> tuple[str, ...
 
 
 def probe_interval(count: int) -> float:
-    """Seconds between two questions to each of so many peers."""
+    """Return the seconds between probes of each of `count` peers."""
     return max(PROBE_INTERVAL, count / MAX_PROBE_RATE)
 
 
 def alive_until(sent_at: float, received_at: float, count: int) -> float:
-    """Until when a number that came back with a greeting vouches for the peer that it was sent to at `asked`:
-    he goes on to greet with an old one if nothing that we send reaches him."""
+    """Return the time until which an acknowledgement in a keepalive shows the peer to be alive.
+
+    It is capped relative to `sent_at`, because a peer that no longer receives our packets keeps acknowledging
+    an old sequence number.
+    """
     return min(received_at, sent_at + probe_interval(count))
 
 
 def tick(
     state: DetectorState, now: float, peers: Iterable[str], replies: Iterable[tuple[str, float]] = ()
 ) -> TickResult:
-    """One look. `answers`: (who, when) since the last one."""
+    """Advance the detector to `now`. `replies` holds (peer, time) for each reply since the last tick."""
     skew = state.skew
     if now - state.wake_at > LATE_THRESHOLD:
         skew += now - state.wake_at
     at = now - skew
     addresses = sorted(set(peers))
     interval = probe_interval(len(addresses))
-    # Many peers are asked in groups, so that there is always a fresh witness; few together: fewer wakes.
+    # Stagger many peers in groups so that there is always a recent witness. Probe a few together to save
+    # wake-ups.
     groups = ceil(round(interval / PROBE_INTERVAL, 6))
     states = {
         key: state.peers.get(key) or Peer(last_probe=at - interval + index % groups * PROBE_INTERVAL)
@@ -142,7 +147,7 @@ def tick(
     for key in now_due:
         states[key] = replace(states[key], last_probe=at, missed=states[key].missed + 1)
     wakes = [peer.last_probe + _next_interval(peer, interval, at) for peer in states.values()]
-    # Who should have been heard by now may be late before his next question is due.
+    # A peer whose reply is due may become late before its next probe.
     wakes += [
         peer.last_reply + interval + LATE_THRESHOLD
         for peer in states.values()
@@ -189,7 +194,7 @@ def _detect_losses(states: Mapping[str, Peer], at: float) -> dict[str, Peer]:
 
 
 def _missed_probes(peer: Peer, at: float) -> int:
-    """Questions that were not answered in time: the last one may have been asked just now."""
+    """Return the number of unanswered probes, excluding one that was only just sent."""
     return peer.missed if at - peer.last_probe >= FAST_PROBE_INTERVAL - 1e-9 else peer.missed - 1
 
 
@@ -202,12 +207,14 @@ def _is_healthy(peer: Peer, interval: float, at: float) -> bool:
     return not peer.lost and at - peer.last_reply < interval + LATE_THRESHOLD - 1e-9
 
 
-# ---------------------------------------------------------------- what it means for networks
+# ---------------------------------------------------------------- effect on network tables
 
 
 def exclude_lost_peers(table: NetworkTable, lost: frozenset[str]) -> NetworkTable:
-    """The table as this node uses it: endpoints on lost peers get no traffic. Where all that serve of a
-    service are there, they stay: something may still answer, nothing surely will not."""
+    """Return `table` with the endpoints on lost peers marked as not serving.
+
+    A service whose backends are all on lost peers keeps them, because they might still respond.
+    """
     if not any(endpoint.serving and endpoint.vtep in lost for endpoint in table.endpoints):
         return table
     alive = {
@@ -222,24 +229,25 @@ def exclude_lost_peers(table: NetworkTable, lost: frozenset[str]) -> NetworkTabl
 
 
 def peer_addresses(tables: Mapping[str, NetworkTable]) -> frozenset[str]:
-    """Underlay addresses of all nodes in the tables."""
+    """Return the underlay addresses of all nodes in `tables`."""
     addresses = {peer for table in tables.values() for peer in table.peers}
     addresses |= {node.vtep for table in tables.values() for node in table.nodes}
     addresses |= {endpoint.vtep for table in tables.values() for endpoint in table.endpoints}
     return frozenset(addresses - {""})
 
 
-# ---------------------------------------------------------------- how wide the way is
+# ---------------------------------------------------------------- path MTU
 
 VXLAN_OVERHEAD = 22
-"""Bytes that a datagram of ours must be longer than an overlay's packet to make the same packet on the wire:
-VXLAN adds an Ethernet head and its own to what UDP carries."""
+"""Bytes that VXLAN adds to the UDP payload: its own header and the inner Ethernet header. A probe that is
+this much larger than an overlay packet has the same size on the wire.
+"""
 IPSEC_OVERHEAD = 26
-"""Bytes more where the overlay is encrypted (plan/network/tables.ENCRYPTION)."""
+"""Additional bytes for an encrypted overlay (see `plan.network.tables.ESP_OVERHEAD`)."""
 
 
 def probe_sizes(tables: Mapping[str, NetworkTable]) -> dict[str, int]:
-    """Bytes of the datagram that must reach each peer whole, by its address."""
+    """Return the datagram size in bytes that must reach each peer unfragmented, by peer address."""
     sizes: dict[str, int] = {}
     for table in tables.values():
         size = table.mtu + VXLAN_OVERHEAD + (IPSEC_OVERHEAD if table.encrypted else 0)
@@ -249,10 +257,10 @@ def probe_sizes(tables: Mapping[str, NetworkTable]) -> dict[str, int]:
 
 
 def mtu_error_message(peer: str, size: int) -> str:
-    """The sentence for a path that passes small packets only."""
+    """Return the error message for a path that passes only small packets."""
     header_size = 48 if ":" in peer else 28
     return (
-        f"the path to {peer} does not pass packets of {size + header_size} bytes, but small ones: connections over "
-        "the overlay will hang in large transfers; raise the MTU of what lies between (a switch, a tunnel, a "
-        "cloud network), or make the network with a lower --opt com.docker.network.driver.mtu"
+        f"the path to {peer} passes small packets but drops packets of {size + header_size} bytes: "
+        "large transfers over the overlay will hang. Raise the MTU along the path (switch, tunnel, "
+        "cloud network), or create the network with a lower --opt com.docker.network.driver.mtu"
     )

@@ -1,8 +1,7 @@
-"""What a node does next for its networks: tables + what its kernel holds -> actions.
+"""The node's network planner: compares the tables with the kernel's state and returns actions.
 
-What belongs here: the comparison, as a pure, level-triggered function; it repairs whatever differs, however
-that came about. Order matters: what is new can be reached before anything points to it, and nothing points
-any more to what goes. What does not: carrying out (agent/network/reconciler), what tables say (plan/network/tables).
+Pure and level-triggered, so it repairs any difference regardless of its cause. Actions are ordered so that a
+new destination is reachable before anything refers to it, and nothing refers to one that is being removed.
 """
 
 from __future__ import annotations
@@ -26,13 +25,19 @@ from swarmpy.plan.agent.network.local_tables import (
 
 @dataclass(frozen=True, slots=True)
 class NetworkState:
-    """All that is known on the node. `local`: its own VXLAN address. `links`: the kernel's, None while they
-    were not looked at. `sandboxes`: path by task id, of containers that run. `programmed`: what each sandbox
-    surely holds; `mesh` and `served` likewise; unless `mesh_known`, the kernel may hold another mesh.
-    `endpoints`: the Engine's endpoints that exist, None while that is not known; `held`: those of containers
-    that surely run or start, likewise. `fenced`: what guards the node's ports. `listening`: TCP ports of the
-    node's own manager, which the mesh spares. `complete`: the leader sent all tables, so that others'
-    leftovers may go. `patient`: who reaches all services may wait until it is told of further tasks."""
+    """The planner's input.
+
+    - `local`: this node's VTEP address.
+    - `links`: the kernel's links by network ID; None before the first poll.
+    - `sandboxes`: namespace paths of running containers, by task ID.
+    - `programmed`, `mesh`, `dns_addresses`, `security`: what is known to be programmed.
+    - `mesh_known`: false if the kernel may hold a different mesh.
+    - `endpoints`: the Engine endpoints that may exist; None while unknown.
+    - `live_endpoints`: those of containers known to be running or starting; None while unknown.
+    - `reserved_ports`: TCP ports of the node's manager, which the mesh leaves alone.
+    - `complete`: the leader has sent all tables, so leftovers of other networks can be removed.
+    - `defer_additions`: postpone updates that only add backends to services that are already reachable.
+    """
 
     node_id: str
     local: str
@@ -56,14 +61,14 @@ class NetworkState:
 
 @dataclass(frozen=True, slots=True)
 class EnsureLink:
-    """Make or mend a network's links."""
+    """Create or repair a network's links."""
 
     link: Link
 
 
 @dataclass(frozen=True, slots=True)
 class UpdateForwarding:
-    """Change forwarding entries."""
+    """Add and remove forwarding entries."""
 
     network_id: str
     add: tuple[Neighbor, ...] = ()
@@ -72,7 +77,7 @@ class UpdateForwarding:
 
 @dataclass(frozen=True, slots=True)
 class ProgramBalancer:
-    """Make a container's namespace as the table says."""
+    """Program the load balancer in a container's network namespace."""
 
     sandbox: str
     table: SandboxTable
@@ -81,7 +86,7 @@ class ProgramBalancer:
 
 @dataclass(frozen=True, slots=True)
 class SetMesh:
-    """Make the routing mesh as the table says; None: take it away."""
+    """Program the routing mesh, or remove it if `table` is None."""
 
     table: MeshTable | None
     previous: MeshTable | None
@@ -89,7 +94,7 @@ class SetMesh:
 
 @dataclass(frozen=True, slots=True)
 class ServeDns:
-    """Answer names at these addresses of the network; () no more."""
+    """Serve the network's DNS on these addresses, or stop if there are none."""
 
     network_id: str
     addresses: tuple[str, ...]
@@ -97,7 +102,7 @@ class ServeDns:
 
 @dataclass(frozen=True, slots=True)
 class RemoveVeth:
-    """Remove links that no container has."""
+    """Remove a veth pair that no container uses."""
 
     network_id: str
     endpoint_id: str
@@ -124,7 +129,7 @@ Action = (
 
 
 def plan(state: NetworkState) -> tuple[Action, ...]:
-    """What to do now, in this order; () when all is as it should be."""
+    """Return the actions to apply, in order, or () if the node has converged."""
     links = state.links
     if links is None or (state.tables and not state.local):
         return ()
@@ -136,7 +141,7 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
         served, addresses = state.dns_addresses.get(network_id, ()), dns_addresses(table)
         intact = observed is not None and observed.link is not None
         if served and not intact:
-            # Whoever removed the namespace took its name only: what listens in it keeps it, and its VNI.
+            # Deleting a namespace only unlinks its name: open sockets keep it, and its VNI, alive.
             actions.append(ServeDns(network_id, ()))
         if observed is None or observed.link != link:
             actions.append(EnsureLink(link))
@@ -148,7 +153,7 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
         if intact and served != addresses:
             actions.append(ServeDns(network_id, addresses))
     urgent, others = _balancer_actions(state)
-    # Whoever comes from outside does not wait for containers that are merely told of further tasks.
+    # External clients should not wait for sandboxes that are only gaining backends.
     actions += (*urgent, *_mesh_actions(state), *others)
     in_use = _still_in_use(state, links)
     teardown = firewall.teardown_actions(
@@ -158,7 +163,7 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
 
 
 def ready_sandboxes(state: NetworkState) -> frozenset[str]:
-    """The sandboxes that hold all that their containers need."""
+    """Return the paths of the sandboxes that are programmed sufficiently for their containers."""
     desired = SandboxTables(state.tables)
     return frozenset(
         path
@@ -169,19 +174,19 @@ def ready_sandboxes(state: NetworkState) -> frozenset[str]:
     )
 
 
-# ---------------------------------------------------------------- parts of the comparison
+# ---------------------------------------------------------------- diffing
 
 
 def _diff_forwarding(
     table: NetworkTable, node_id: str, observed: ObservedLink | None
 ) -> tuple[tuple[Neighbor, ...], tuple[Neighbor, ...], tuple[Neighbor, ...]]:
-    """What comes, what goes first because it is to change, and what goes for good."""
+    """Return the entries to add, to remove first because they are replaced, and to remove afterwards."""
     desired = {neighbour.mac: neighbour for neighbour in neighbours(table, node_id)}
     current = observed.neighbours if observed is not None else {}
     add = tuple(one for mac, one in sorted(desired.items()) if current.get(mac) != one)
     new_addresses = {address for item in add for address in item.addresses}
-    # The kernel knows an address once: whoever had one that is given to another now goes before that one
-    # comes, else taking it away would take the other's.
+    # The kernel has one entry per address. Remove the old owner of a reassigned address first, or its removal
+    # would delete the new entry.
     conflicting = {
         mac
         for mac, one in current.items()
@@ -197,7 +202,7 @@ def _diff_forwarding(
 
 
 def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
-    """What containers need now, and what only adds to services that they reach."""
+    """Return the urgent load balancer updates, and those that only add backends to reachable services."""
     desired = SandboxTables(state.tables)
     urgent: list[Action] = []
     later: list[Action] = []
@@ -221,12 +226,14 @@ def _mesh_actions(state: NetworkState) -> Iterable[Action]:
         yield SetMesh(desired, state.mesh)
 
 
-# ---------------------------------------------------------------- what nobody needs any more
+# ---------------------------------------------------------------- cleanup
 
 
 def _still_in_use(state: NetworkState, links: Mapping[str, ObservedLink]) -> set[str]:
-    """Networks that the leader does not tell of any more, though containers run there: a user's own one whose
-    place was given up while the node was away is about to ask for it again."""
+    """Return the networks that have no table but may still have running containers.
+
+    A standalone container whose attachment was released while the node was down is about to request it again.
+    """
     return {
         network_id
         for network_id in links.keys() - state.tables.keys()
@@ -249,11 +256,11 @@ def _cleanup_actions(
             yield ServeDns(network_id, ())
 
 
-# ---------------------------------------------------------------- about actions
+# ---------------------------------------------------------------- action metadata
 
 
 def network_of(action: Action) -> str:
-    """The network whose links the action is about, "" for other actions."""
+    """Return the ID of the network that `action` applies to, or "" if it has none."""
     match action:
         case EnsureLink(link):
             return link.network_id
@@ -263,13 +270,16 @@ def network_of(action: Action) -> str:
 
 
 def failure_keys(action: Action) -> set[str]:
-    """What fails together: an action itself, and everything else of a network whose links are not right."""
+    """Return the keys that a failure of `action` blocks: its own and its network's."""
     return {action_key(action), network_of(action)} - {""}
 
 
 def is_blocked(action: Action, failed: Set[str], tables: Mapping[str, NetworkTable]) -> bool:
-    """Whether the action has to wait after these failed. Nothing new is sent or awaited unguarded, nor in the
-    clear where it is to be encrypted; what goes may go."""
+    """Return whether `action` must wait because of the keys in `failed`.
+
+    No link or forwarding entry is added without the firewall, or without IPsec on an encrypted network.
+    Removals do not depend on either.
+    """
     if failure_keys(action) & failed:
         return True
     if not isinstance(action, EnsureLink) and not (isinstance(action, UpdateForwarding) and action.add):
@@ -279,7 +289,7 @@ def is_blocked(action: Action, failed: Set[str], tables: Mapping[str, NetworkTab
 
 
 def action_key(action: Action) -> str:
-    """What the action is about, for not trying twice in one turn."""
+    """Return a key for the action's kind and target, used to avoid retries within one iteration."""
     kind = type(action).__name__
     match action:
         case ProgramBalancer():
@@ -290,13 +300,12 @@ def action_key(action: Action) -> str:
 
 
 def describe_drift(action: Action) -> str:
-    """What had become of the kernel where the action was needed though no table had changed; "" for what may
-    be needed at any time."""
+    """Describe the drift implied by needing `action` with unchanged tables, or return "" if it is routine."""
     match action:
         case EnsureLink():
-            return "its links were damaged"
+            return "the network's links were damaged"
         case UpdateForwarding(_, add, remove):
-            return f"{len(add)} forwarding entries were missing or wrong, {len(remove)} too many"
+            return f"{len(add)} forwarding entries were missing or wrong, {len(remove)} were stale"
         case RemoveLink():
-            return "links that no task needs were there"
+            return "links of an unused network were present"
     return ""

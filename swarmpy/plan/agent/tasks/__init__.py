@@ -1,1 +1,1 @@
-"""Package docstring is missing."""
+"""Planners for a node's tasks: lifecycle, container configuration, mounts and readiness."""

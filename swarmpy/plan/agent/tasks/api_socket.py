@@ -16,10 +16,10 @@ SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 
 
 def access_mode(container: ContainerSpec) -> str:
-    """The value of the container's label, or the default."""
+    """Return the value of the container's label, or the default."""
     return container.labels.get(LABEL, CLUSTER)
 
 
 def is_docker_socket(mount: Mount) -> bool:
-    """Whether the mount binds the Engine's socket."""
+    """Return whether `mount` binds the Engine's socket."""
     return mount.type == "bind" and posixpath.normpath("/" + mount.source.lstrip("/")) in SOCKET_PATHS

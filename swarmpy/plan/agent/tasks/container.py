@@ -1,9 +1,7 @@
-"""From a task to the body of Docker's POST /containers/create.
+"""Translation of a task to the body of Docker's POST /containers/create.
 
-What belongs here: the mapping of every field of a task's template that a container on this node can carry,
-the labels by which containers are found again, and loud refusals of what cannot be honoured.
-What does not belong here: its places in networks (plan/agent/network/endpoints.py), when it is made (reconcile.py), how the Engine
-is asked (adapters/docker).
+Maps every supported field of the task template, adds the labels by which containers are found again, and
+rejects unsupported settings.
 """
 
 from __future__ import annotations
@@ -38,27 +36,27 @@ from swarmpy.plan.agent.network.endpoints import (
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 
 CLUSTER_LABEL = "io.swarmpy.cluster"
-"""Label that marks a container as ours; its value is the cluster's id."""
+"""Label that marks a swarmpy container. Its value is the cluster ID."""
 GRACE_LABEL = "io.swarmpy.grace"
-"""Seconds between stop signal and SIGKILL, for containers whose task is no longer known."""
+"""Label with the seconds between the stop signal and SIGKILL, used once the task is no longer known."""
 TASK_LABEL = "com.docker.swarm.task.id"
 NODE_LABEL = "com.docker.swarm.node.id"
 DEFAULT_GRACE = 10.0
 CPU_PERIODS = (100_000, 1_000_000)
-"""The kernel's usual period for processor quotas, and its longest, in microseconds."""
+"""The kernel's default and maximum CPU quota periods, in microseconds."""
 MIN_CPU_QUOTA = 1000
-"""The kernel gives no less in a period."""
+"""The kernel's minimum CPU quota per period, in microseconds."""
 ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
 _INTERFACE_SYSCTL = re.compile(r"(net\.(?:ipv4|ipv6|mpls)\.\w+)\.eth(\d{1,3})\.(\w+)")
 _PREDEFINED_NETWORKS = ("host", "none", "bridge")
 
 
 class ContainerError(ValueError):
-    """The task asks for what this node cannot give; one sentence for the user."""
+    """The task requires something that this node cannot provide. The message is shown to the user."""
 
 
 def template_context(task: AssignedTask, node: NodeContext) -> TemplateContext:
-    """What the templates of the task may name."""
+    """Return the values available to the task's templates."""
     return TemplateContext(
         service_id=task.service_id,
         service_name=task.service_name,
@@ -73,10 +71,10 @@ def template_context(task: AssignedTask, node: NodeContext) -> TemplateContext:
 def create_body(
     task: AssignedTask, node: NodeContext, cluster_id: str, networks: Mapping[str, LocalNetwork]
 ) -> tuple[dict[str, Any], tuple[Connection, ...]]:
-    """The create request of the task's container, and its networks: the Engine takes the first one with the
-    request, and the others one by one before the start.
+    """Return the create request for the task's container, and its network connections.
 
-    Raises ContainerError or TemplateError (both ValueError) with a sentence for the user.
+    The request includes the first connection; the others must be made one by one before the start. Raises
+    ContainerError or TemplateError (both ValueError) with a user-facing message.
     """
     template = template_view(task.template)
     spec = expand_container(template.container, template_context(task, node))
@@ -172,13 +170,13 @@ def _reject_unsupported(template: TaskTemplate, spec: ContainerSpec) -> None:
             f"the runtime {template.runtime or 'plugin'!r} is not supported: tasks can only be containers"
         )
     if not spec.image:
-        raise ContainerError("the task names no image: set ContainerSpec.Image")
+        raise ContainerError("the task has no image: set ContainerSpec.Image")
     if spec.isolation not in ("", "default"):
-        raise ContainerError(f"isolation {spec.isolation!r} does not exist on Linux: leave it at 'default'")
+        raise ContainerError(f"isolation {spec.isolation!r} is not supported on Linux: use 'default'")
 
 
 def _labels(task: AssignedTask, spec: ContainerSpec, cluster_id: str) -> dict[str, str]:
-    """The user's labels, overridden by Swarm's six and ours."""
+    """Return the user's labels, overridden by Swarm's six and swarmpy's own."""
     return {
         **spec.labels,
         "com.docker.swarm.task": "",
@@ -193,7 +191,7 @@ def _labels(task: AssignedTask, spec: ContainerSpec, cluster_id: str) -> dict[st
 
 
 def grace_period(labels: Mapping[str, str]) -> float:
-    """The grace period that a container's labels tell, seconds; the default where they do not."""
+    """Return the grace period in seconds from a container's labels, or the default if absent or invalid."""
     try:
         grace = float(labels.get(GRACE_LABEL, DEFAULT_GRACE))
     except ValueError:
@@ -265,7 +263,7 @@ def _resources(resources: Resources) -> dict[str, Any]:
         "Memory": limits.memory_bytes,
         "PidsLimit": limits.pids,
     }
-    if limits.nano_cpus:  # the Engine refuses NanoCpus beyond what the machine has, but no quota
+    if limits.nano_cpus:  # the Engine rejects NanoCpus above the host's CPU count, but accepts any quota
         default_period, max_period = CPU_PERIODS
         period = default_period if limits.nano_cpus * default_period >= MIN_CPU_QUOTA * 10**9 else max_period
         result |= {"CpuPeriod": period, "CpuQuota": limits.nano_cpus * period // 10**9}
@@ -277,10 +275,10 @@ def _resources(resources: Resources) -> dict[str, Any]:
 
 
 def _extra_hosts(entry: str) -> list[str]:
-    """Swarm writes "IP name [alias…]" as in /etc/hosts; the Engine wants "name:IP" for each name."""
+    """Convert Swarm's /etc/hosts format, "IP name [alias…]", to the Engine's "name:IP" entries."""
     parts = entry.split()
     if len(parts) < 2:
-        raise ContainerError(f"the host entry {entry!r} is not 'IP NAME'")
+        raise ContainerError(f"invalid host entry {entry!r}: expected 'IP NAME'")
     return [f"{name}:{parts[0]}" for name in parts[1:]]
 
 
@@ -299,7 +297,7 @@ def _healthcheck(check: Healthcheck | None) -> dict[str, Any]:
 
 
 def _mount(mount: Mount) -> dict[str, Any]:
-    kind = mount.type or "volume"  # as admission reads it; the Engine wants the word
+    kind = mount.type or "volume"  # the same default as in admission; the Engine requires a type
     if kind not in ("volume", "bind", "tmpfs"):
         raise ContainerError(f"mounts of type {mount.type!r} are not supported: use volume, bind or tmpfs")
     if not mount.target:
@@ -318,12 +316,12 @@ def _mount(mount: Mount) -> dict[str, Any]:
 
 
 def _is_tmpfs_with_options(mount: Mount) -> bool:
-    """Whether it is a tmpfs with options, which Engines do not take with mounts, or only some of them."""
+    """Return whether `mount` is a tmpfs with options, which `Mounts` supports only partly, if at all."""
     return mount.type == "tmpfs" and mount.tmpfs_options is not None and bool(mount.tmpfs_options.options)
 
 
 def _tmpfs(mount: Mount) -> str:
-    """The words of `docker run --tmpfs`, of which every Engine takes all."""
+    """Return the options in `docker run --tmpfs` syntax, which every Engine version supports in full."""
     options = mount.tmpfs_options or TmpfsOptions()
     parts = ["ro"] if mount.read_only else []
     parts += [f"size={options.size_bytes}"] if options.size_bytes else []
@@ -368,7 +366,7 @@ def _tmpfs_options(mount: Mount) -> dict[str, Any]:
 
 
 def _security_opts(privileges: Privileges) -> list[str]:
-    """Docker's --security-opt words."""
+    """Return the values for Docker's --security-opt."""
     selinux, seccomp = privileges.selinux_context, privileges.seccomp
     labels = {"user": selinux.user, "role": selinux.role, "type": selinux.type, "level": selinux.level}
     options = ["label=disable"] if selinux.disable else []

@@ -1,7 +1,4 @@
-"""One node as its planner sees it: tasks, containers, and what can be done about them.
-
-What belongs here: the values. What does not: what is done when (reconcile.py), doing it (agent/tasks/worker).
-"""
+"""The task planner's input types and actions."""
 
 from __future__ import annotations
 
@@ -20,29 +17,29 @@ from swarmpy.plan.template import NodeContext
 
 
 class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
-    """A task as its agent holds it. `status` is the furthest that the task is known to have come."""
+    """The agent's record of a task. `status` is the furthest state that it is known to have reached."""
 
     assigned: AssignedTask
     status: TaskStatus
     prepared: bool = False
-    """The image was pulled (or found) since this process began."""
+    """Whether the image has been pulled or found since this process started."""
     engine_error: str = ""
-    """What the Engine said when it refused an action; becomes the task's end."""
+    """The Engine's error for a failed action. It terminates the task."""
     stop_reason: str = ""
-    """Why the container is being stopped although it is wanted (unhealthy, or severed)."""
+    """Why the agent is stopping a container that should run: it is unhealthy or lost a link."""
     unstartable_id: str = ""
-    """A container that the Engine can start no more (it died in the middle of it): another is made, once."""
+    """ID of a container that cannot be started because the Engine died mid-start. It is recreated once."""
     unassigned: bool = False
-    """No longer assigned: its container is stopped and removed, then it is forgotten."""
+    """Whether the task is no longer assigned. Its container is removed, and then this record."""
 
     @property
     def id(self) -> str:
-        """The task's id."""
+        """The task ID."""
         return self.assigned.id
 
 
 class Container(msgspec.Struct, frozen=True):
-    """What planning needs to know of an observed container: see ports.ContainerSeen for the words."""
+    """The planner's view of a container. See `ports.ObservedContainer` for the field values."""
 
     id: str
     state: str
@@ -54,33 +51,37 @@ class Container(msgspec.Struct, frozen=True):
     health: str = ""
     ports: tuple[tuple[str, int, int], ...] = ()
     networks: tuple[str, ...] = ()
-    """Names of the networks that it is connected to."""
+    """Names of the connected networks."""
     network_ready: bool = True
-    """Whether its network namespace holds what it should: before that it gets no traffic."""
+    """Whether its network namespace is programmed. Until then, it gets no traffic."""
     sockets: readiness.SocketState = readiness.NOT_POLLED
     started_at: int = 0
-    """When it was started, ns since the epoch."""
+    """Start time in nanoseconds since the epoch."""
     maybe_starting: bool = False
-    """Whether somebody else may have asked for its start just now."""
+    """Whether another process may just have requested its start."""
     link_error: str = ""
-    """Why it cannot run on although it does: it lost a link to a network for good."""
+    """Why it must be stopped after permanently losing a network link, or ""."""
 
     @property
     def task_id(self) -> str:
-        """The task that the container belongs to, "" if its label is lost."""
+        """The ID of the container's task, or "" if the label is missing."""
         return self.labels.get(TASK_LABEL, "")
 
     @property
     def alive(self) -> bool:
-        """Whether a process of it runs."""
+        """Whether the container has a live process."""
         return self.state in ("running", "paused", "restarting")
 
 
 class WorkerState(msgspec.Struct, frozen=True):
-    """All that is known on the node. `complete`: a full set of assignments arrived since the daemon began,
-    so that a container of no known task is an orphan. `busy`: ids of tasks and of orphaned containers with
-    an action under way; `interruptible`: those of them whose action may be given up, as it may last for ever
-    (a pull, a container whose volume's server is gone)."""
+    """The planner's input.
+
+    - `complete`: a full assignment has arrived since the daemon started, so a container with no known task is
+      an orphan.
+    - `in_flight`: IDs of the tasks and orphaned containers that have an action in progress.
+    - `interruptible`: those whose action may be cancelled because it can hang indefinitely (a pull, or a
+      create whose volume server is down).
+    """
 
     node: NodeContext
     cluster_id: str
@@ -90,19 +91,19 @@ class WorkerState(msgspec.Struct, frozen=True):
     in_flight: frozenset[str] = frozenset()
     interruptible: frozenset[str] = frozenset()
     networks: Mapping[str, LocalNetwork] = msgspec.field(default_factory=dict)
-    """The networks that this node carries, by id."""
+    """The cluster networks on this node, by ID."""
     booted_at: int = 0
-    """When the machine was started, ns since the epoch."""
+    """The host's boot time in nanoseconds since the epoch."""
     payloads: Mapping[str, Payload] = msgspec.field(default_factory=dict)
     """The secrets and configs that the leader has sent, by ID."""
 
 
-# ---- actions; `key` is the task's id, or the container's where no task is known
+# ---- actions; `key` is the task ID, or the container ID if no task is known
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The task's new status; `doomed`: why it is being stopped; `remark`: what the node's log says of it."""
+    """Report a new status. `stop_reason` is why the task is being stopped; `warning` goes to the log."""
 
     key: str
     status: TaskStatus
@@ -112,7 +113,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """Make the image present."""
+    """Ensure that the image is present."""
 
     key: str
     image: str
@@ -127,7 +128,7 @@ class Create:
     name: str
     config: Mapping[str, object]
     connections: tuple[Connection, ...] = ()
-    """Its networks; the first is in `config`, the others are connected before it starts."""
+    """The first connection is part of `config`; the others are made before the start."""
     mounts: Mounts | None = None
 
 
@@ -142,7 +143,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Stop the container; `grace` in seconds."""
+    """Stop the container, with a grace period of `grace` seconds."""
 
     key: str
     container_id: str
@@ -159,14 +160,14 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Give up the pull that is under way: nobody wants its image any more."""
+    """Cancel the in-flight pull or stalled create of a task that is no longer wanted."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """Nothing is left of the task: drop its record."""
+    """Drop the record of a task that has no container left."""
 
     key: str
 

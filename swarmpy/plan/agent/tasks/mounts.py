@@ -1,7 +1,7 @@
 """The mounts that the agent supplies to a task: secrets, configs and the API socket.
 
-The files live in a tmpfs folder per task (ports.TaskMounts) and are bind-mounted one by one. None of this
-appears in the stored spec.
+The files live in a tmpfs directory per task (`ports.TaskMounts`) and are bind-mounted one by one. None of
+this appears in the stored spec.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class MountSources:
 def build_mounts(
     spec: ContainerSpec, context: template.TemplateContext, payloads: Mapping[str, Payload]
 ) -> Mounts | None:
-    """The task's mounts, None if it has none. `payloads` must hold all its files. Raises ValueError."""
+    """Return the task's mounts, or None. `payloads` must hold all its files. Raises ValueError."""
     spec = template.expand_container(spec, context)
     access = api_socket.access_mode(spec)
     targets = tuple(mount.target for mount in spec.mounts if api_socket.is_docker_socket(mount))
@@ -73,7 +73,7 @@ def build_mounts(
 
 
 def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
-    """The container's create request with the files added and the Docker socket redirected."""
+    """Return the create request with the files added and the Docker socket redirected."""
     # With slave propagation, a restarted daemon can mount its new socket into the running container.
     redirected = {"Source": sources.api, "BindOptions": {"Propagation": "rslave"}}
     host = config["HostConfig"]
@@ -107,14 +107,14 @@ def _render_content(
         return template.expand_file(data, context, _template_functions(spec, payloads, from_bytes(data)))
     except TemplateError as error:
         # The reason quotes the template, which for a secret must not reach the task's error.
-        reason = "it is not valid" if reference.kind == "secret" else error.reason
+        reason = "invalid template" if reference.kind == "secret" else error.reason
         raise ValueError(
             f"cannot expand the template of {reference.kind} {reference.name}, line {error.line}: {reason}"
         ) from None
 
 
 def _template_functions(spec: ContainerSpec, payloads: Mapping[str, Payload], source: str) -> Functions:
-    """Swarm's functions for secrets and configs. `source` is the text of the template that calls them."""
+    """Return Swarm's template functions for secrets and configs. `source` is the calling template's text."""
     references = {(file.kind, file.target.name): file for file in reversed(spec.files)}
 
     def file(kind: str) -> Callable[[str], str]:

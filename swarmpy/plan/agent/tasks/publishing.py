@@ -1,8 +1,4 @@
-"""Ports of a container that are published on a network interface of its node.
-
-What belongs here: from an interface to its addresses, in the request that makes the container. What does not:
-the request (container.py), the routing mesh (plan/agent/network/local_tables.py).
-"""
+"""Resolution of interface names to addresses in a container's host port bindings."""
 
 from __future__ import annotations
 
@@ -14,14 +10,14 @@ from swarmpy.plan.agent.tasks.container import ContainerError
 
 
 def named_interfaces(config: Mapping[str, Any]) -> frozenset[str]:
-    """The interfaces that a create request names, which the Engine does not know."""
+    """Return the interface names in a create request's port bindings, which the Engine cannot resolve."""
     bindings = config.get("HostConfig", {}).get("PortBindings", {}).values()
     named = (item.get("HostIp", "") for group in bindings for item in group)
     return frozenset(filter(addressing.is_interface, named))
 
 
 def bind_to_addresses(config: Mapping[str, Any], addresses: Mapping[str, tuple[str, ...]]) -> dict[str, Any]:
-    """The create request with the addresses of its interfaces in their place. Raises ContainerError."""
+    """Return the create request with interface names replaced by their addresses. Raises ContainerError."""
     host = config["HostConfig"]
     bindings = {port: [new for item in group for new in _bind_to_addresses(port, item, addresses)]
                 for port, group in host["PortBindings"].items()}  # fmt: skip

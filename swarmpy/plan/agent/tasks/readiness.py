@@ -1,11 +1,8 @@
-"""Waiting for a program to listen: why a started container is not running yet.
+"""Port-based readiness for tasks without a health check.
 
-A container without a health check would be running, and in traffic, as soon as its process exists; the first
-requests would be refused, because the program does not listen yet. So a task that publishes TCP ports stays
-starting until something listens on each of their target ports in its container's network namespace, or until
-the bound has passed; then it is running all the same, as with Docker.
-What belongs here: the decision, and what is known of a container's sockets. What does not: looking at them
-(agent/tasks/readiness, ports.Sockets).
+Such a task would otherwise get traffic as soon as its process exists, and connections would be refused until
+it listens. A task that publishes TCP ports therefore stays in STARTING until every target port has a listener
+in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker.
 """
 
 from __future__ import annotations
@@ -19,23 +16,22 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import SECOND, endpoint_view
 
 LABEL = "io.swarmpy.listen-wait"
-"""Service label: how long a task that does not listen stays starting, as a duration such as 30s; 0s: not at
-all."""
+"""Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""
 DEFAULT_WAIT = 10.0
-"""Seconds, where the service does not say."""
+"""The timeout in seconds for services without the label."""
 MAX_WAIT = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
 class SocketState:
-    """What is known of a running container's sockets."""
+    """The observed state of a running container's sockets."""
 
     ports: frozenset[int] = frozenset()
-    """TCP ports that something listens on; of those that were asked for."""
+    """The awaited TCP ports that have a listener."""
     elapsed: float = 0.0
-    """Since this agent first saw its process."""
+    """Seconds since this agent first saw the process."""
     unreadable: bool = False
-    """Its namespace cannot be looked into: nobody waits for what nobody would see."""
+    """Whether the namespace cannot be inspected, in which case the wait is skipped."""
 
 
 NOT_POLLED = SocketState()
@@ -43,8 +39,10 @@ NOT_POLLED = SocketState()
 
 @dataclass(frozen=True, slots=True)
 class AwaitPorts:
-    """Look at the container's sockets until something listens on all these TCP ports, and for `seconds` at
-    most; then plan again. `pid`: the process whose namespace it is."""
+    """Poll until all TCP `ports` have a listener or `timeout` seconds pass, then plan again.
+
+    `pid` identifies the network namespace.
+    """
 
     key: str
     container_id: str
@@ -54,7 +52,7 @@ class AwaitPorts:
 
 
 def parse_wait(text: str) -> float | None:
-    """A bound as it is written, in seconds; None for what is none."""
+    """Parse a timeout into seconds. Return None if it is invalid or out of range."""
     try:
         seconds = parse_duration(text) / SECOND
     except ValueError:
@@ -63,41 +61,40 @@ def parse_wait(text: str) -> float | None:
 
 
 def wait_timeout(labels: Mapping[str, str]) -> float:
-    """The bound that the service's labels ask for, in seconds; what cannot be read is the default."""
+    """Return the service's readiness timeout in seconds, or the default if absent or invalid."""
     seconds = parse_wait(labels.get(LABEL, ""))
     return DEFAULT_WAIT if seconds is None else seconds
 
 
 def awaited_ports(endpoint: str) -> frozenset[int]:
-    """The target ports, in the container, of all TCP ports that the endpoint publishes."""
+    """Return the target ports of all TCP ports that the endpoint publishes."""
     return frozenset(
         port.target_port for port in endpoint_view(endpoint).ports if (port.protocol or "tcp") == "tcp"
     )
 
 
 class StartedContainer(Protocol):
-    """A container whose process runs (engine.Container)."""
+    """A container with a live process. Implemented by `model.Container`."""
 
     @property
     def id(self) -> str:
-        """The Engine's id of it."""
+        """The container ID."""
 
     @property
     def pid(self) -> int:
-        """Its first process."""
+        """The PID of its init process."""
 
     @property
     def health(self) -> str:
-        """The word of its health check, "" where it has none."""
+        """The health status, or "" without a health check."""
 
     @property
     def sockets(self) -> SocketState:
-        """What is known of its sockets."""
+        """The observed state of its sockets."""
 
 
 def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | str:
-    """What a started container that is not running yet waits for; or, where nothing keeps it, what is to be
-    said of that ("" where it listens, or nobody asked)."""
+    """Return the ports to wait for, a warning if the wait timed out, or "" if the container is ready."""
     closed, remaining = missing_ports(assigned, one.health, one.sockets)
     if not closed:
         return ""
@@ -110,8 +107,10 @@ def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | s
 
 
 def missing_ports(assigned: AssignedTask, health: str, sockets: SocketState) -> tuple[frozenset[int], float]:
-    """The ports on which nothing listens yet, and for how many more seconds that keeps the task from
-    running. A health check (`health` is not "") says more than sockets do: then nothing is waited for."""
+    """Return the ports that have no listener yet, and the seconds left to wait for them.
+
+    A health check (`health` is not "") takes precedence and disables the wait.
+    """
     timeout = wait_timeout(assigned.service_labels)
     if health or sockets.unreadable or not timeout:
         return frozenset(), 0.0
@@ -119,11 +118,11 @@ def missing_ports(assigned: AssignedTask, health: str, sockets: SocketState) -> 
 
 
 def format_ports(ports: Iterable[int]) -> str:
-    """The ports in a sentence."""
+    """Format `ports` for use in a message."""
     numbers = [str(port) for port in sorted(ports)]
     return f"TCP port{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
 
 
 def _timeout_message(assigned: AssignedTask, ports: Iterable[int]) -> str:
-    """What is said once of a task that runs although it does not listen."""
+    """Return the warning for a task that becomes RUNNING without listening."""
     return f"nothing listened on {format_ports(ports)} within {wait_timeout(assigned.service_labels):g} s"

@@ -1,9 +1,7 @@
-"""What one node does next for its tasks: assignments + observed containers -> actions for the Engine.
+"""The node's task planner: compares assignments with observed containers and returns Engine actions.
 
-What belongs here: the agent's part of a task's life (accepted … running … ended) as a pure, level-triggered
-function. It compares what is with what should be; it never asks how things came to be, so it repairs drift,
-adopts containers after a restart of the daemon, and does nothing when there is nothing to do.
-What does not belong here: executing actions, limits on how many run at once, retries (agent/tasks/worker).
+Pure and level-triggered, so it repairs drift, adopts containers after a daemon restart, and returns nothing
+once converged. The worker handles concurrency limits and retries.
 
     accepted -> preparing -> ready -(desired >= running)-> starting -(serves)-> running -> complete | failed
     an error before starting: rejected; desired >= shutdown: stopped, then shutdown
@@ -46,30 +44,30 @@ _MESSAGES = {
     TaskState.COMPLETE: "finished",
     TaskState.SHUTDOWN: "shutdown",
 }
-"""Docker's message for each step; an end by error keeps the message of the last good step."""
+"""Docker's status message for each state. A failure keeps the message of the last successful step."""
 UNHEALTHY = "unhealthy container"
-"""Docker's words for a container whose health check failed."""
+"""Docker's error for a container that failed its health check."""
 MAX_ERROR_LENGTH = 1000
-"""Characters of an error: the Engine's quotes a command as a whole, and all nodes' reports are kept."""
+"""Maximum characters in a task error. Engine errors can quote a whole command, and every status is stored."""
 
 
 def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
-    """The local task for a new or changed assignment. States never go back, whoever lost their memory."""
+    """Return the local task for a new or changed assignment. States never regress, on either side."""
     if existing is None:
         message = _MESSAGES.get(assigned.state, "")
         return LocalTask(assigned=assigned, status=TaskStatus(state=assigned.state, message=message))
     status = existing.status
     if assigned.state > status.state:
         status = msgspec.structs.replace(status, state=assigned.state)
-    if existing.assigned.desired > assigned.desired:  # a new leader may not know what an old one said last
+    if existing.assigned.desired > assigned.desired:  # a new leader may lack the old one's last update
         assigned = msgspec.structs.replace(assigned, desired=existing.assigned.desired)
     return msgspec.structs.replace(existing, assigned=assigned, status=status, unassigned=False)
 
 
 def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
-    """What to do now, at most one Engine action per task; () when all is as it should be.
+    """Return the next actions, with at most one Engine action per task, or () if converged.
 
-    `now` (ns since the epoch) only stamps the statuses. What waits for time to pass says so (Await).
+    `now` (nanoseconds since the epoch) only timestamps statuses. Waits are expressed as `AwaitPorts`.
     """
     by_task: dict[str, list[Container]] = {}
     for container in node_state.containers:
@@ -90,7 +88,7 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
 
 
 def _preference(container: Container) -> tuple[bool, str]:
-    """Of several containers of one task (names make that impossible, hands do not) the living one counts."""
+    """Sort key that puts a live container first. A task has several only after manual intervention."""
     return (not container.alive, container.id)
 
 
@@ -129,8 +127,8 @@ def _plan_task(
     if container.state == "created":
         return _plan_created(now, node_state, local, container)
     if 0 < container.started_at < node_state.booted_at and not local.stop_reason:
-        # The Engine says that it failed; restarts are counted, and updates judged, by what did.
-        message = "the machine went down, and the container with it"
+        # The Engine reports a failure, but a reboot must not count against restart or update limits.
+        message = "the container stopped because its host went down"
         return (
             Report(local.id, _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container, message)),
         )
@@ -147,8 +145,10 @@ def _grace(local: LocalTask) -> float:
 
 
 def _plan_terminal(local: LocalTask, container: Container | None) -> tuple[Action, ...]:
-    """The manager may have ended it over our head (rejected, orphaned): then it must not go on running.
-    Historic containers stay for `docker logs` until the task is removed."""
+    """Stop the container of a terminal task, which the manager may have rejected or orphaned.
+
+    Exited containers are kept for `docker logs` until the task is removed.
+    """
     if container is None:
         return ()
     if container.alive or local.assigned.desired == TaskState.REMOVE:
@@ -160,8 +160,7 @@ def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> t
     if container is not None and container.alive:
         return (Stop(local.id, container.id, _grace(local)),)
     if container is not None and container.state == "created":
-        # The Engine may still be about to start it, for a daemon that died meanwhile: whether it was asked to
-        # may be forgotten.
+        # The Engine may still act on an unrecorded start request from a daemon that has since died.
         return (Remove(local.id, container.id),)
     status = _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container)
     return (Report(local.id, status),)
@@ -170,7 +169,7 @@ def _plan_shutdown(now: int, local: LocalTask, container: Container | None) -> t
 def _next_status(
     now: int, local: LocalTask, state: TaskState, message: str, container: Container | None, err: str = ""
 ) -> TaskStatus:
-    """The next status, with what the container tells, or what was known of it before."""
+    """Return the next status, with details from `container` or else from the previous status."""
     old, err = local.status, err[:MAX_ERROR_LENGTH]
     if container is None:
         return msgspec.structs.replace(old, state=state, at=now, message=message, err=err, pid=0, ports=())
@@ -196,14 +195,15 @@ def _ports(container: Container) -> tuple[PortStatus, ...]:
 
 
 def _report_error(now: int, local: LocalTask, err: str, container: Container | None = None) -> Report:
-    """Docker's rule: an error before starting rejects the task, one at or after it fails it. The message
-    stays that of the last good step."""
+    """Report an error as Docker does: REJECTED before STARTING, otherwise FAILED, keeping the last
+    message.
+    """
     state = TaskState.FAILED if local.status.state >= TaskState.STARTING else TaskState.REJECTED
     return Report(local.id, _next_status(now, local, state, local.status.message, container, err))
 
 
 def finite_task_ids(tasks: Mapping[str, LocalTask]) -> frozenset[str]:
-    """Ids of the tasks that are not run again once they have succeeded."""
+    """Return the IDs of the tasks that are not restarted after they succeed."""
     return frozenset(
         key for key, one in tasks.items()
         if one.assigned.job or template_view(one.assigned.template).restart_policy.condition == "on-failure"
@@ -211,9 +211,11 @@ def finite_task_ids(tasks: Mapping[str, LocalTask]) -> frozenset[str]:
 
 
 def report_lost_exit(now: int, local: LocalTask) -> Report:
-    """The container's process is gone, and the Engine with it, so nobody says how it ended. As when a machine
-    goes down, restarts are not counted, nor updates judged, by it."""
-    message = "the container engine went away, and the container with it"
+    """Report a container that exited during an Engine outage, so its exit status is unknown.
+
+    As with a reboot, this does not count against restart or update limits.
+    """
+    message = "the container exited while the container engine was unavailable"
     return Report(local.id, _next_status(now, local, TaskState.SHUTDOWN, message, None))
 
 
@@ -227,7 +229,7 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         if state < step:
             reports.append(Report(local.id, _next_status(now, local, step, message, None)))
     if any(attachment.network_id not in node_state.networks for attachment in local.assigned.networks):
-        return tuple(reports)  # their tables are on the way
+        return tuple(reports)  # wait for the network tables
     if not _has_payloads(node_state, local):
         return tuple(reports)
     try:
@@ -244,7 +246,7 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
-    """After a restart of the daemon, secrets and configs are known only once the leader has sent them."""
+    """Return whether the task's secrets and configs have arrived. They are resent after a daemon restart."""
     return all(
         file.id in node_state.payloads for file in template_view(local.assigned.template).container.files
     )
@@ -269,7 +271,7 @@ def _plan_created(
     if state >= TaskState.RUNNING:
         return (_report_error(now, local, f"the container {container.id} was replaced", container),)
     if container.id == local.unstartable_id or not _is_connected(local, node_state, container):
-        return (Remove(local.id, container.id),)  # the daemon died between creating and connecting it, say
+        return (Remove(local.id, container.id),)  # e.g. the daemon died between create and connect
     if local.assigned.desired < TaskState.RUNNING:
         ready = _next_status(now, local, TaskState.READY, "prepared", container)
         return (Report(local.id, ready),) if state < TaskState.READY else ()
@@ -310,7 +312,7 @@ def _plan_alive(now: int, local: LocalTask, container: Container) -> tuple[Actio
     updated = _next_status(
         local.status.at or now, local, state, local.status.message, container, local.status.err
     )
-    changed = updated != local.status and not actions  # by hand, or the Engine published its ports late
+    changed = updated != local.status and not actions  # a manual change, or ports published late
     return (Report(local.id, updated),) if changed else tuple(actions)
 
 
