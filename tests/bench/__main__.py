@@ -1,14 +1,14 @@
-"""All figures of docs/reference/performance.md, measured anew and written into it: one bench after the other.
+"""Benchmark runner: measures the figures in docs/reference/performance.md and updates that page.
 
-    tools/setup.sh bench                             what it needs, once
-    python -m tests.bench --list                     what it does, and how long that takes
-    python -m tests.bench [--budget MINUTES]         all of it, or what fits into so many minutes      needs root
-    python -m tests.bench --only raft --only dns     some of it
-    python -m tests.bench --trial                    each as short as it goes, to see that it works; writes nothing
+    tools/setup.sh bench                             install the prerequisites, once
+    python -m tests.bench --list                     list the benchmarks and their durations
+    python -m tests.bench [--budget MINUTES]         run all, or those that fit the budget (needs root)
+    python -m tests.bench --only raft --only dns     run a subset
+    python -m tests.bench --trial                    smoke test with minimal sizes; writes nothing
 
-A bench that fails, or takes three times as long as it should, is named in the end, and its section stays as it was; only
-beside_swarm writes what it has, and which cases failed. Ctrl-C lets the running one remove what it made.
-What belongs here: which benches there are. What does not: measuring.
+Benchmarks run sequentially. One that fails or exceeds three times its expected duration is listed at the end,
+and its section is left unchanged. Only beside_swarm writes partial results, with the failed cases. On Ctrl-C
+the running benchmark cleans up first.
 """
 
 from __future__ import annotations
@@ -27,84 +27,86 @@ ONCE = ("--rounds", "1")
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """A module of this folder that can --write."""
+    """A benchmark module in this package that supports --write."""
 
     name: str
     minutes: float
-    """What it takes on two cores."""
+    """Expected duration on two cores."""
     about: str
     words: tuple[str, ...] = ()
     trial: tuple[str, ...] = ONCE
-    """The words that make it short."""
+    """Arguments for a minimal run."""
 
 
 BENCHES = (
-    Bench("scheduler", 5, "how fast a leader decides, beside Docker Swarm's", trial=("--nodes", "50", *ONCE)),
-    Bench("large_service", 3, "what the leader's turns cost, by the size of a service", trial=("--sizes", "1000")),
+    Bench("scheduler", 5, "scheduler throughput, compared with SwarmKit", trial=("--nodes", "50", *ONCE)),
+    Bench("large_service", 3, "cost of a leader iteration by service size", trial=("--sizes", "1000")),
     Bench("large_cluster", 3, "100,000 tasks on 5,000 nodes, with three managers",
           trial=("--nodes", "100", "--replicas", "1000")),
-    Bench("raft", 6, "the managers' log beside etcd's", trial=(*ONCE, "--seconds", "0.5")),
-    Bench("raft_state", 3, "snapshots and restarts of a log with 100,000 tasks",
+    Bench("raft", 6, "Raft log, compared with etcd", trial=(*ONCE, "--seconds", "0.5")),
+    Bench("raft_state", 3, "Raft snapshots and restarts with 100,000 tasks",
           trial=("--tasks", "20000", "--nodes", "100")),
-    Bench("calls", 12, "what a call costs, beside Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
-    Bench("beside_swarm", 42, "starts, scaling, updates, lost leaders and workers, idle nodes, beside Docker Swarm"),
-    Bench("stacks", 10, "deploying 50 services, beside Docker Swarm", trial=("--services", "3", *ONCE)),
-    Bench("cluster", 8, "how soon a cluster starts, heals, and sends requests elsewhere"),
-    Bench("under_load", 15, "requests that fail while a cluster is changed", trial=("--requests", "500")),
-    Bench("balancer", 2, "programming services, and opening a connection", trial=(*ONCE, "--connections", "500")),
-    Bench("throughput", 2, "throughput and latency by virtual addresses and the mesh", trial=ONCE),
-    Bench("adoption", 5, "1,000 containers on one node: programmed, adopted, changed", trial=(*ONCE, "--endpoints", "50")),
-    Bench("idle_network", 2, "what a node's networks cost while nothing happens", trial=("--seconds", "2")),
-    Bench("forwarding", 1, "how fast forwarding entries reach the kernel"),
-    Bench("dns", 1, "answers of the name server beside others"),
+    Bench("calls", 12, "API latency, compared with Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
+    Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
+    Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
+    Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),
+    Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),
+    Bench("balancer", 2, "load balancer programming and connection setup", trial=(*ONCE, "--connections", "500")),
+    Bench("throughput", 2, "throughput and latency through VIPs and the routing mesh", trial=ONCE),
+    Bench("adoption", 5, "programming, adopting and updating 1,000 containers on one node", trial=(*ONCE, "--endpoints", "50")),
+    Bench("idle_network", 2, "idle CPU usage of a node's networks", trial=("--seconds", "2")),
+    Bench("forwarding", 1, "programming of VXLAN forwarding entries"),
+    Bench("dns", 1, "DNS throughput, compared with other servers"),
 )  # fmt: skip
 
 
 def run(bench: Bench, *, trial: bool) -> str:
-    """Run it to its end; what went wrong, or "". Raises KeyboardInterrupt when interrupted, once it has tidied up."""
+    """Run `bench` and return an error message, or "" on success. On KeyboardInterrupt, wait for its cleanup
+    and re-raise.
+    """
     words = bench.trial if trial else (*bench.words, "--write")
     process = subprocess.Popen(
         [sys.executable, "-m", f"tests.bench.{bench.name}", *words], start_new_session=True
-    )  # in a session of its own, so that an interrupt reaches it once, from here
+    )  # separate session, so that it receives an interrupt only once, from this process
     try:
         status = process.wait(60 * 3 * bench.minutes)
     except subprocess.TimeoutExpired:
         process.terminate()
         process.wait()
-        return f"not done after {3 * bench.minutes:g} minutes"
+        return f"timed out after {3 * bench.minutes:g} minutes"
     except KeyboardInterrupt:
         process.terminate()
         process.wait()
         raise
-    return f"ended with status {status}; what it said is above" if status else ""
+    return f"exited with status {status}; see its output above" if status else ""
 
 
 def chosen(only: list[str], budget: float) -> Iterator[Bench]:
-    """Those that are asked for, as long as they fit."""
+    """Yield the selected benchmarks that fit the remaining `budget`, in minutes."""
     end = time.monotonic() + 60 * budget
     for bench in BENCHES:
         if only and bench.name not in only:
             continue
         if time.monotonic() + 60 * bench.minutes > end:
-            print(f"==== {bench.name}: left out, it would not fit into the budget", flush=True)
+            print(f"==== {bench.name}: skipped, exceeds the time budget", flush=True)
             continue
         yield bench
 
 
 def main() -> int:
-    """See the file's charter."""
+    """Run the selected benchmarks and return the exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )  # fmt: skip
-    parser.add_argument("--list", action="store_true", help="say what there is, and measure nothing")
+    parser.add_argument("--list", action="store_true", help="List the benchmarks and exit")
     parser.add_argument("--only", action="append", choices=[bench.name for bench in BENCHES], default=[])
     parser.add_argument("--budget", type=float, default=float("inf"), metavar="MINUTES")
-    parser.add_argument("--trial", action="store_true", help="each as short as it goes; writes nothing")
+    parser.add_argument("--trial", action="store_true", help="Run with minimal sizes and write nothing")
     options = parser.parse_args()
     if options.list:
         for bench in BENCHES:
             print(f"{bench.name:14} {bench.minutes:3g} min  {bench.about}")
-        print(f"{'':14} {sum(bench.minutes for bench in BENCHES):3g} min in all")
+        print(f"{'':14} {sum(bench.minutes for bench in BENCHES):3g} min total")
         return 0
     interrupts.install_handlers()
     ended = {}
@@ -116,7 +118,7 @@ def main() -> int:
         minutes = (time.monotonic() - started) / 60
         print(f"==== {bench.name}: {wrong or 'done'} ({minutes:.1f} minutes)", flush=True)
     failed = {name: wrong for name, wrong in ended.items() if wrong}
-    print(f"\n{len(ended) - len(failed)} of {len(ended)} benches did their work")
+    print(f"\n{len(ended) - len(failed)} of {len(ended)} benchmarks succeeded")
     for name, wrong in failed.items():
         print(f"FAILED: {name}: {wrong}")
     return 1 if failed else 0

@@ -1,13 +1,14 @@
-"""How long an agent that begins anew takes with the containers that are there. Needs root.
+"""Time for a restarted agent to adopt existing containers. Needs root.
 
     python -m tests.bench.adoption [--endpoints 1000] [--services 100] [--rounds 3] [--write]
 
-A network with that many endpoints of this node, each plugged into a namespace of its own, and that many services:
-the agent's network (the real one, with the real overlay, balancer and name servers, in namespaces of the bench)
-programs all of it from nothing. Then it begins anew, as after a restart of the daemon, with what it wrote down:
-how long until it knows that every container holds all that it needs, and how long one change of one service
-takes to be in all of them then. The mesh, the guard and encryption, of which none depends on how many endpoints
-there are, are left out, and so is the Engine: reading 1,000 containers from it costs its own time.
+One network has the given number of services and local endpoints, each endpoint in its own namespace. The
+network reconciler programs them from scratch, using the real overlay, load balancer and DNS servers in
+private namespaces. It then restarts from its journal, as after a daemon restart. Measured: the time to verify
+all containers, and the time for one service change to reach them all.
+
+The routing mesh, firewall and encryption are excluded because their cost does not depend on the number of
+endpoints. The Engine is excluded too; reading 1,000 containers from it takes additional time.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ NODE, LOCAL, NETWORK, MTU = "n1", "10.99.0.1", "net1", 1450
 
 
 class Still(Quiet):
-    """Mesh, guard and cipher, which have nothing to do."""
+    """No-op routing mesh, firewall and IPsec."""
 
     async def observe(self) -> str:
         return "applied"
@@ -77,7 +78,7 @@ def mac(number: int) -> str:
 
 
 class Machine:
-    """The node, whose kernel outlives its agents."""
+    """A node whose kernel state persists across agent restarts."""
 
     def __init__(self, lab: Lab, folder: Path) -> None:
         self.lab, self.directory = lab, folder
@@ -90,7 +91,7 @@ class Machine:
         return KernelOverlay(str(self.directory / "spaces"), self.home)
 
     def agent(self) -> NetworkReconciler:
-        """One that begins now."""
+        """Return a new network reconciler."""
         still = Still()
         ports = NetworkPorts(
             overlay=self.overlay, sandboxes=still, balancer=NftBalancer(), mesh=still, firewall=still, ipsec=still,
@@ -99,7 +100,7 @@ class Machine:
         return fabric_worker(NODE, LOCAL, ports, self.disk, StubState(lambda: self.sandboxes))
 
     async def contain(self, number: int) -> None:
-        """A container at the endpoint, without its process."""
+        """Create a container's network namespace and endpoint, without a process."""
         key = f"t{number:05}"
         end = await self.overlay.add_veth(VethPort(key, NETWORK, mac(number), MTU))
         space = self.lab.space(f"c{number}")
@@ -109,7 +110,7 @@ class Machine:
         self.sandboxes[key] = Sandbox(space, (key,))
 
     async def close(self) -> None:
-        """Give everything back."""
+        """Release all resources."""
         await self.overlay.clear()
         self.overlay.close()
         self.disk.close()
@@ -120,7 +121,7 @@ def told(table: NetworkTable, seq: int, before: NetworkTable | None = None) -> N
 
 
 async def done(agent: NetworkReconciler, count: int, vips: int) -> None:
-    """Every container's namespace holds what it needs, and names are answered."""
+    """Wait until every container namespace is programmed and DNS is being served."""
     while True:
         programmed = agent._rules.tables()
         whole = len(programmed) == count and all(len(item.services) == vips for item in programmed.values())
@@ -130,7 +131,7 @@ async def done(agent: NetworkReconciler, count: int, vips: int) -> None:
 
 
 async def life(agent: NetworkReconciler, work: Callable[[], asyncio.Future[None]]) -> float:
-    """Seconds until the work is done; the agent runs until then."""
+    """Run `agent` until `work` completes and return the elapsed seconds."""
     running = asyncio.create_task(agent.run())
     started = time.perf_counter()
     await work()
@@ -150,7 +151,7 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
     started = time.perf_counter()
     for number in range(count):
         await machine.contain(number)
-    print(f"{count} namespaces made in {time.perf_counter() - started:.1f} s", flush=True)
+    print(f"{count} namespaces created in {time.perf_counter() - started:.1f} s", flush=True)
     notes.add(
         "initial programming of all containers (s)",
         OURS,
@@ -212,14 +213,14 @@ def main() -> None:
 
 
 def in_a_lab(work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
-    """Have the work done with namespaces and a folder that are gone afterwards."""
+    """Run `work` with temporary namespaces and a temporary directory."""
     lab = Lab()
     with tempfile.TemporaryDirectory() as directory:
         try:
             return uvloop.run(work(lab, Path(directory)))
         finally:
             lab.close()
-            # The overlay binds its folder onto itself with its first namespace.
+            # The overlay bind-mounts its directory onto itself when it creates its first namespace.
             subprocess.run(["umount", f"{directory}/spaces"], capture_output=True, check=False)
 
 

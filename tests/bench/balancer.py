@@ -1,15 +1,13 @@
-"""What balancing costs: programming many services, one change among them, and opening a connection. Needs root.
+"""Load balancer cost: initial programming, incremental updates and connection setup. Needs root.
 
     python -m tests.bench.balancer [--services 1000] [--backends 10] [--rounds 5] [--connections 3000] [--write]
 
-Programming: both ways to speak to the kernel side by side, libnftables in this process, and the nft program
-started for each transaction.
+Programming compares in-process libnftables with one nft subprocess per transaction.
 
-Opening: a connection is opened, greeted and closed, by way of each of WAYS in turn, again and again in an order
-that is drawn anew. One thread is client and server at once, so that nothing is in it but the kernel's path and the
-same few calls: nobody has to wake up, and every µs shows. (With a server in a process of its own:
-`tests.bench.throughput`.) The floor is what the kernel's translation costs with a single rule; what the Engine's own
-rules cost (for its resolver, in each container on a network that users made) a container pays anyway.
+Connection setup opens a connection, sends a greeting and closes it, over each path in random order. One
+thread is both client and server, so the time covers only the kernel path and a few system calls, with no
+wakeups. (`tests.bench.throughput` uses a separate server process.) The baseline is a single DNAT rule. Every
+container on a user-defined network pays for the Engine's resolver rules in any case.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ from tests.report import Report, flag
 VIP, BACKENDS = "10.50.0.2", ("10.50.0.11", "10.50.0.12")
 PORT = 80
 BATCH = 100
-"""Connections between two looks at the clock, where one thread does all."""
+"""Connections per timing sample."""
 CUT = struct.pack("ii", 1, 0)
 TRACKED = "table ip one { chain a { type filter hook output priority 0; ct state invalid accept; }; }\n"
 ENGINE = """
@@ -61,7 +59,7 @@ WAYS = {
     "VIP, swarmpy rules": ("", True, VIP),
     "VIP, Engine and swarmpy rules": (ENGINE, True, VIP),
 }
-"""Rules of others, whether ours are there, and where to."""
+"""Per path: other nftables rules, whether swarmpy's rules are installed, and the destination."""
 TOOK = "time (ms)"
 
 
@@ -85,7 +83,9 @@ def timed(work: Callable[[], object]) -> float:
 
 
 def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
-    """The whole of `apply` (reading the seal, the transaction, flows cut, sealing), in both ways."""
+    """Time all of `apply` (fingerprint check, transaction, flow deletion, new fingerprint) with both
+    backends.
+    """
     first, second = (
         table_of(options.services, options.backends),
         table_of(options.services, options.backends, 7),
@@ -121,7 +121,9 @@ def listening(space: str) -> socket.socket:
 
 
 def batch(address: str, servers: list[socket.socket]) -> float:
-    """µs of one connection, opened, greeted and closed by the thread that serves it. `servers` take turns."""
+    """Return the mean µs to open, greet and close a connection in one thread. `servers` are polled
+    round-robin.
+    """
     turn, count = 0, len(servers)
     started = time.perf_counter()
     for _ in range(BATCH):
@@ -143,7 +145,7 @@ def batch(address: str, servers: list[socket.socket]) -> float:
 
 
 def in_turn(rounds: int, measure: Callable[[str], float]) -> dict[str, list[float]]:
-    """What `measure` finds for each of WAYS, in an order that is another one each time."""
+    """Call `measure` for each path, in a new random order each round."""
     found: dict[str, list[float]] = {name: [] for name in WAYS}
     for _ in range(rounds):
         for name in random.sample(list(WAYS), len(WAYS)):
@@ -152,7 +154,7 @@ def in_turn(rounds: int, measure: Callable[[str], float]) -> dict[str, list[floa
 
 
 def opening(spaces: dict[str, str], homes: list[str], options: argparse.Namespace) -> list[str]:
-    """A table of µs for a connection, medians."""
+    """Return a table of median connection setup times in µs."""
     servers = [listening(home) for home in homes]
 
     def measure(name: str) -> float:
@@ -173,7 +175,7 @@ def opening(spaces: dict[str, str], homes: list[str], options: argparse.Namespac
 
 
 def pin(core: int | None) -> None:
-    """This process and all that it begins, to one core."""
+    """Pin this process and its future children to one core."""
     cores = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {max(cores) if core is None else core})
 
@@ -186,7 +188,7 @@ def main() -> None:
     parser.add_argument("--backends", type=int, default=10)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--connections", type=int, default=3000)
-    parser.add_argument("--core", type=int, default=None, help="the core for all (the last)")
+    parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
     flag(parser)
     options = parser.parse_args()
     notes, lab = Notes(), Lab()
@@ -208,7 +210,7 @@ def main() -> None:
 
 
 def clients(lab: Lab, options: argparse.Namespace) -> dict[str, str]:
-    """A namespace for each of WAYS."""
+    """Create a client namespace for each path."""
     spaces = {}
     for number, (name, (others, ours, _)) in enumerate(WAYS.items(), 21):
         space = spaces[name] = lab.space(f"c{number}")

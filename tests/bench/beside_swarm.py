@@ -1,14 +1,13 @@
-"""swarmpy beside Docker Swarm, on the same Engines, one after the other, in one run.
+"""Comparison of swarmpy and Docker Swarm on the same Engines, in one run.
 
     python -m tests.bench.beside_swarm [--rounds N] [--only CASE] [--write]      needs root
-    python -m tests.qemu --bench     those of networks, where the kernel has IPVS
+    python -m tests.qemu --bench     network cases, on a kernel with IPVS
 
-Makes a lab of 3 managers and 2 workers without a cluster. Each round makes a Docker Swarm of its nodes, measures,
-takes it apart, and does the same with swarmpy; which is first changes with each round. Beside them stand plain
-starts, issued straight to the same Engines, two in flight on each: what nothing on this machine could beat. Both
-clusters are spoken to by the same calls of Docker's API, and what their containers did is read off the Engines'
-own events. A case that fails is named in the report, and its cluster is made anew. What belongs here: figures. What does
-not: verdicts, calls (calls.py).
+Creates a lab of 3 managers and 2 workers without a cluster. Each round forms, measures and dissolves a Docker
+Swarm and a swarmpy cluster, in alternating order. The baseline starts containers directly on the same
+Engines, two in flight on each, which is the limit for this host. Both clusters receive the same Docker API
+calls, and container times come from Engine events. A failed case is listed in the report and its cluster is
+recreated.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ from swarmpy.lab.processes import wait_until
 from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
     ENOUGH,
+    ApiCallError,
     Contender,
     DockerSwarm,
-    Refused,
     Swarmpy,
     Watched,
     containers,
@@ -51,24 +50,24 @@ LIMIT = "Engines alone"
 HEALED = "recovery time (s)"
 LOST = "worker machine killed"
 SILENCE = 4.5
-"""Seconds that a node may be silent with swarmpy, by default."""
+"""swarmpy's default heartbeat timeout, in seconds."""
 ON_SILENCE = (
     "By default, a worker is marked down after 15 s without a heartbeat in Docker Swarm and after "
     f"{SILENCE:g} s in swarmpy, which explains most of the difference. With equal timeouts, Docker Swarm still "
     "waits for the restart delay (5 s), which swarmpy applies only to tasks that failed on their own."
 )
 WRITE = 0.5
-"""Seconds that a write may take after the leader's death: one that waits for the dead is followed by another."""
+"""Timeout in seconds for a write after the leader is killed. A write stuck on the dead leader is retried."""
 IN_FLIGHT = 2
 EACH = 20
-"""Sleeping containers on each node that idles."""
+"""Sleeping containers per node in the idle case."""
 MANAGING = {b"daemon", b"swarmpy.standin"}
-"""A word of each command line by which swarmpy runs on a node."""
+"""Command-line arguments that identify swarmpy's processes on a node."""
 TICK = os.sysconf("SC_CLK_TCK")
 
 
 def create(one: Contender, notes: Notes, replicas: int) -> None:
-    """A service of so many tasks: when the first, the middle and the last container started."""
+    """Create a service and record when its first, median and last containers start."""
     name = f"create-{replicas}"
     with watching(one.lab) as watched:
         spent, started_at = _spent(one.lab), time.time()
@@ -79,18 +78,20 @@ def create(one: Contender, notes: Notes, replicas: int) -> None:
 
 
 def _await(watched: Watched, event: str, service: str, count: int) -> list[float]:
-    """When so many containers of the service did that."""
+    """Wait for `count` container events of `service` and return their times."""
     watched.wait(lambda: len(watched.times(event, service)) >= count)
     return watched.times(event, service)[:count]
 
 
 def _spent(lab: Lab) -> float:
-    """Processor seconds of all Engines and daemons so far."""
+    """Return the total CPU seconds used by all Engines and daemons."""
     return sum(_cost(lab, node)[0] for node in lab.members)
 
 
 def _share(lab: Lab, spent: float, since: float) -> float:
-    """Percent of the machine that they took since then. It does not change with the machine's speed, as seconds do."""
+    """Return their CPU usage since `since`, in percent of all cores. Unlike seconds, it is independent of
+    host speed.
+    """
     return 100 * (_spent(lab) - spent) / ((time.time() - since) * len(os.sched_getaffinity(0)))
 
 
@@ -103,7 +104,7 @@ def _starts(notes: Notes, who: str, started: list[float], share: float) -> None:
 
 
 def plain_starts(lab: Lab, notes: Notes, count: int) -> None:
-    """The same number of containers, straight from the Engines."""
+    """Baseline: start `count` containers directly on the Engines."""
     with watching(lab) as watched:
         spent, started_at = _spent(lab), time.time()
         with plain(lab, count):
@@ -112,7 +113,7 @@ def plain_starts(lab: Lab, notes: Notes, count: int) -> None:
 
 
 def plain_scale(lab: Lab, notes: Notes) -> None:
-    """90 of them beside 10 that run already, and their end."""
+    """Baseline: start and remove 90 containers while 10 others are running."""
     with plain(lab, 10), watching(lab) as watched:
         started_at = time.time()
         with plain(lab, 90):
@@ -134,7 +135,7 @@ def _scaled(notes: Notes, who: str, started: list[float]) -> None:
 
 @contextmanager
 def plain(lab: Lab, count: int) -> Iterator[None]:
-    """So many containers without a cluster, for the length of the block. Then all are stopped at once, and removed."""
+    """Run `count` standalone containers during the block, then stop and remove them concurrently."""
     image, label = image_of(lab), {"com.docker.swarm.service.name": "plain"}
 
     def start(node: Node) -> tuple[Path, str]:
@@ -154,7 +155,7 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
 
     with ExitStack() as stack:
         pools = [(node, ThreadPoolExecutor(IN_FLIGHT)) for node in lab.members]
-        for _, pool in pools:  # where somebody interrupts it, those that have not begun are left out
+        for _, pool in pools:  # on interrupt, cancel the jobs that have not started
             stack.callback(pool.shutdown, cancel_futures=True)
         jobs = [pool.submit(start, node) for _ in range(count // len(pools)) for node, pool in pools]
         made = [job.result() for job in jobs]
@@ -165,7 +166,7 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
 
 
 def rolling(one: Contender, notes: Notes) -> None:
-    """20 tasks replaced, two at a time, without a pause."""
+    """Time a rolling update of 20 tasks, two at a time, with no delay."""
     one.create("rolling", 20)
     _await_running(one, "rolling", 20)
     with watching(one.lab) as watched:
@@ -185,11 +186,11 @@ def _await_running(one: Contender, name: str, replicas: int) -> None:
         found = [each for node in one.lab.members for each in containers(one.lab, node, name)]
         return sum(each["State"] == "running" for each in found) == replicas
 
-    wait_until(run, ENOUGH, f"{replicas} of {name} run")
+    wait_until(run, ENOUGH, f"{replicas} replicas of {name} are running")
 
 
 def scale(one: Contender, notes: Notes) -> None:
-    """From 10 to 100 and back."""
+    """Time scaling from 10 to 100 replicas and back."""
     one.create("scaled", 10)
     _await_running(one, "scaled", 10)
     with watching(one.lab) as watched:
@@ -205,20 +206,20 @@ def scale(one: Contender, notes: Notes) -> None:
 
 
 def failover(one: Contender, notes: Notes, what: str, killed: str) -> None:
-    """The leader's program or machine ("node") is killed: until another manager takes a write."""
+    """Kill the leader's process or host ("node") and time until another manager accepts a write."""
     leader = one.leader()
     other = next(node for node in one.lab.members if node.role == "manager" and node != leader)
 
     def written() -> bool:
         try:
             one.create(f"after-{time.time_ns()}", 0, asked=other, timeout=WRITE)
-        except (Refused, OSError, http.client.HTTPException):
+        except (ApiCallError, OSError, http.client.HTTPException):
             return False
         return True
 
     started = time.monotonic()
     labs.kill(one.lab, leader, killed)
-    wait_until(written, ENOUGH, "a write is taken")
+    wait_until(written, ENOUGH, "a write succeeds")
     notes.add(f"{what}: {HEALED}", one.name, time.monotonic() - started)
     _start_again(one, leader)
     _await_whole(one)
@@ -227,30 +228,30 @@ def failover(one: Contender, notes: Notes, what: str, killed: str) -> None:
 
 
 def _start_again(one: Contender, node: Node) -> None:
-    """Whatever of it was killed."""
+    """Restart whichever parts of `node` were killed."""
     if nodes.init_process(one.lab, node) is None:
         labs.start(one.lab, node, "node")
     if (
         nodes.find_program(one.lab, node, one.program) is None
-    ):  # with its node, this lab starts the Engine only
+    ):  # in this lab, starting a node starts only its Engine
         one.revive(node)
 
 
 def _await_whole(one: Contender) -> None:
-    """Every manager knows that all nodes are ready."""
+    """Wait until every manager reports all nodes as ready."""
 
     def whole() -> bool:
         managers = [each for each in one.lab.members if each.role == "manager"]
         try:
             return all(set(one.states(each).values()) == {"ready"} for each in managers)
-        except Refused:
-            return False  # one that begins anew does not know yet who leads
+        except ApiCallError:
+            return False  # a restarted manager does not know the leader yet
 
-    wait_until(whole, ENOUGH, "all are ready again")
+    wait_until(whole, ENOUGH, "all nodes are ready again")
 
 
 def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
-    """A worker's machine loses its power: until its tasks run elsewhere."""
+    """Kill a worker's host and time until its tasks run elsewhere."""
     victim = one.lab.members[-1]
     rest = [node for node in one.lab.members if node != victim]
     one.create("moved", 10)
@@ -267,13 +268,13 @@ def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
 
 
 def equal_silence(one: Contender, notes: Notes) -> None:
-    """The same, where both contenders wait equally long for a silent node."""
+    """Measure node loss with the same heartbeat timeout for both orchestrators."""
     with one.losing_after(SILENCE):
         node_loss(one, notes, f"{LOST}, {SILENCE:g} s heartbeat timeout")
 
 
 def idle(one: Contender, notes: Notes) -> None:
-    """What 20 sleeping containers a node cost."""
+    """Measure the cost of 20 sleeping containers per node."""
     one.create("idle", EACH * len(one.lab.members))
     _await_running(one, "idle", EACH * len(one.lab.members))
     _rest(one.lab, notes, one.name)
@@ -281,16 +282,16 @@ def idle(one: Contender, notes: Notes) -> None:
 
 
 def plain_rest(lab: Lab, notes: Notes) -> None:
-    """The same without a cluster."""
+    """Baseline: measure the idle cost without a cluster."""
     with plain(lab, EACH * len(lab.members)):
         _rest(lab, notes, LIMIT)
 
 
 def _rest(lab: Lab, notes: Notes, who: str, seconds: float = 30.0) -> None:
-    """Processor time and memory of what manages, and of the Engines, while nothing happens."""
-    time.sleep(5.0)  # what follows a start is not idleness: health, statuses, the log's last entries
+    """Record the idle CPU and memory usage of the daemons and Engines."""
+    time.sleep(5.0)  # let startup activity settle: health checks, status updates, Raft entries
     before = {node.name: _cost(lab, node) for node in lab.members}
-    time.sleep(seconds)  # the measured stretch of time itself
+    time.sleep(seconds)  # measurement window
     for node in lab.members:
         spent, memory = _cost(lab, node)
         notes.add(f"idle {node.role}: CPU (% of a core)", who, 100 * (spent - before[node.name][0]) / seconds)
@@ -298,7 +299,7 @@ def _rest(lab: Lab, notes: Notes, who: str, seconds: float = 30.0) -> None:
 
 
 def _cost(lab: Lab, node: Node) -> tuple[float, float]:
-    """(processor seconds so far, MiB held now) of the node's Engine, containerd and daemon."""
+    """Return (CPU seconds, resident MiB) of the node's Engine, containerd and daemon."""
     init = nodes.require_running(lab, node)
     space, spent, held = os.readlink(f"/proc/{init.pid}/ns/pid"), 0.0, 0.0
     for entry in Path("/proc").iterdir():
@@ -312,7 +313,7 @@ def _cost(lab: Lab, node: Node) -> tuple[float, float]:
             spent += (int(fields[11]) + int(fields[12])) / TICK
             held += int(fields[21]) * os.sysconf("SC_PAGE_SIZE") / 2**20
         except OSError:
-            continue  # it has ended, or is somebody's whom we may not ask
+            continue  # the process exited or is not accessible
     return spent, held
 
 
@@ -344,13 +345,13 @@ LIMITS: dict[str, Callable[[Lab, Notes], None]] = {
 
 
 def measure(lab: Lab, notes: Notes, rounds: int, cases: list[str]) -> list[str]:
-    """All cases, so many times; what went wrong."""
+    """Run `cases` for `rounds` rounds and return the failures."""
     contenders: list[Contender] = [DockerSwarm(lab), Swarmpy(lab)]
     failed = []
     for number in range(rounds):
         first, second = contenders if number % 2 == 0 else contenders[::-1]
         failed += _round(first, notes, number + 1, cases)
-        for case in cases:  # between the two, so as near to either as can be: machines change their speed
+        for case in cases:  # baselines run between the two, close to both, because host speed varies
             if case in LIMITS:
                 LIMITS[case](lab, notes)
         failed += _round(second, notes, number + 1, cases)
@@ -364,10 +365,10 @@ def _round(one: Contender, notes: Notes, number: int, cases: list[str]) -> list[
     for case in cases:
         try:
             CASES[case](one, notes)
-        except (Refused, LabError, OSError, http.client.HTTPException) as error:
+        except (ApiCallError, LabError, OSError, http.client.HTTPException) as error:
             failed.append(f"{case} of {one.name} in round {number}: {error}")
             print(f"FAILED: {failed[-1]}", flush=True)
-            for node in one.lab.members:  # it may have failed between killing and starting again
+            for node in one.lab.members:  # the case may have failed between a kill and the restart
                 _start_again(one, node)
             one.dissolve()
             one.form()
@@ -376,7 +377,7 @@ def _round(one: Contender, notes: Notes, number: int, cases: list[str]) -> list[
 
 
 def main() -> int:
-    """See the file's charter."""
+    """Run the benchmark and return the exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.beside_swarm", description=(__doc__ or "").splitlines()[0]
     )

@@ -1,14 +1,14 @@
-"""What a call costs on a real cluster, and where its time goes.
+"""API call latency and CPU cost on a real cluster.
 
     python -m tests.bench.calls [--rounds N] [--calls N] [--only CASE] [--profile] [--docker] [--write]      needs root
 
-Makes a lab of 3 managers and 2 workers and asks its leader: half and 99 of 100 calls in milliseconds, and beside them
-what the processors did meanwhile for each call (the leader's daemon, the other managers', the workers'), from the
-kernel's own account. Floors stand beside them: a call that our server answers without asking anybody, and a write and
-fdatasync of 4 KiB on the disk of the journals. With `--docker` a Docker Swarm in a lab of its own is asked the same, in
-turn with ours every few calls, so that what else the machine does happens to both. With `--profile` the daemons run
-under a profiler, and the functions that a call spent most in are printed; its times are inflated, its order is what
-matters. Figures only: nothing is asserted.
+Creates a lab of 3 managers and 2 workers. Reports p50 and p99 latency in milliseconds, and the CPU time per
+call of the leader, followers and workers from kernel accounting. There are two baselines: a request that the
+API server answers locally, and a 4 KiB write with fdatasync on the journal disk. Nothing is asserted.
+
+With `--docker`, a Docker Swarm in a separate lab receives the same calls, interleaved so that background load
+affects both. With `--profile`, the daemons run under a profiler and the most expensive functions are printed;
+the times are inflated, so only the ranking is meaningful.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import wait_until
-from tests.bench.contenders import ENOUGH, Contender, DockerSwarm, Refused, Swarmpy, without_live_restore
+from tests.bench.contenders import ENOUGH, ApiCallError, Contender, DockerSwarm, Swarmpy, without_live_restore
 from tests.bench.profiled import DUMPED, PROFILE
 from tests.bench.results import Figures, Notes, spread, table
 from tests.bench_lab import own_lab
@@ -39,34 +39,34 @@ from tests.report import Report, flag
 HALF, MOST = "p50 (ms)", "p99 (ms)"
 SPENT = "CPU, leader (ms)", "CPU, followers (ms)"
 LOOK = 0.01
-"""Seconds between two looks whether a node is ready; `until` makes them longer where an answer takes long."""
+"""Polling interval for node readiness, in seconds. `wait_until` would back off when responses are slow."""
 SHOWN = 45
-"""Functions of a profile that are printed."""
+"""Number of functions printed per profile."""
 
 
 class Bench:
-    """One kind of cluster that is asked."""
+    """API measurements for one orchestrator."""
 
     def __init__(self, one: Contender, notes: Notes, calls: int, profiles: Path | None) -> None:
         self.one, self.notes, self.calls, self.profiles = one, notes, calls, profiles
         self.taken: dict[str, list[float]] = {}
-        """Milliseconds of each call, by what was called."""
+        """Latencies in milliseconds, by call."""
         self.spent: dict[str, float] = {}
-        """Seconds of processor, by what was called and whose."""
+        """CPU seconds, by call and node role."""
         self.look()
 
     def look(self) -> None:
-        """Who leads now: on a busy machine that may change."""
+        """Find the current leader, which can change on a busy host."""
         self.leader = self.one.leader()
         self.follower = next(n for n in self.one.lab.members if n.role == "manager" and n != self.leader)
 
     def run(self, case: str) -> str:
-        """One case; what was refused, or "". Services that it left behind are removed then."""
+        """Run `case` and return the API error, or "". After an error, remove leftover services."""
         try:
             self.look()
             CASES[case](self)
-        except Refused as error:
-            wait_until(self._tidied, ENOUGH, "services can be removed again")
+        except ApiCallError as error:
+            wait_until(self._tidied, ENOUGH, "leftover services are removed")
             return f"{case} of {self.one.name}: {error}"
         return ""
 
@@ -74,19 +74,19 @@ class Bench:
         try:
             for service in self.one.ask(self.one.first, "GET", "/services"):
                 self.one.ask(self.one.first, "DELETE", f"/services/{service['ID']}")
-        except Refused:
+        except ApiCallError:
             return False
         return True
 
     # ------------------------------------------------------------ cases
 
     def floor(self) -> None:
-        """Our server alone: an address that it does not know."""
+        """Baseline: request an unknown route, which involves only the API server."""
         path = self.one.socket(self.leader)
         self.measure("unknown route", lambda _: engine_client.request(path, "GET", "/swarm/nothing"))
 
     def disk(self) -> None:
-        """What a write has to wait for at least."""
+        """Baseline: the minimum disk latency of a write."""
         path = self.one.lab.node_dir(self.leader) / "swarmpy" / "bench"
         file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 
@@ -101,7 +101,7 @@ class Bench:
             path.unlink()
 
     def reads(self) -> None:
-        """Of the leader, and of another manager."""
+        """Measure reads on the leader and on a follower."""
         self.one.create("asked", 0)
         for where, node in (("leader", self.leader), ("follower", self.follower)):
             self.measure(
@@ -111,7 +111,7 @@ class Bench:
         self.one.remove("asked")
 
     def writes(self) -> None:
-        """Services without tasks: made, and removed again."""
+        """Measure creating and removing services with no tasks."""
         made: list[str] = []
         for where, node in (("leader", self.leader), ("follower", self.follower)):
             self.measure(
@@ -127,7 +127,7 @@ class Bench:
             self.one.ask(self.leader, "DELETE", f"/services/{service}")
 
     def joins(self) -> None:
-        """A worker leaves and joins anew, once as a manager: until its call is answered, and until it is ready."""
+        """Rejoin a node as a manager, then as a worker. Time the join call and node readiness."""
         for role in ("manager", "worker"):
             self._join(self.one.lab.members[-1], role)
 
@@ -151,7 +151,7 @@ class Bench:
         wait_until(
             lambda: any(each["Status"]["State"] == "down" for each in self._nodes()),
             ENOUGH,
-            "the old one is down",
+            "the old node is down",
         )
         for each in self._nodes():
             if each["Status"]["State"] == "down":
@@ -166,7 +166,9 @@ class Bench:
             {**node["Spec"], "Role": "worker"},
         )
         wait_until(
-            lambda: "ManagerStatus" not in self.one.ask(self.leader, "GET", path), ENOUGH, "it is a worker"
+            lambda: "ManagerStatus" not in self.one.ask(self.leader, "GET", path),
+            ENOUGH,
+            "the node is demoted",
         )
 
     def _nodes(self) -> list[dict]:
@@ -174,7 +176,7 @@ class Bench:
         return found
 
     def _newcomer(self, known: set[str]) -> str:
-        """What the new node is, once it is ready."""
+        """Return the new node's role once it is ready, else ""."""
         for each in self._nodes():
             if each["ID"] not in known and each["Status"]["State"] == "ready":
                 reachable = each.get("ManagerStatus", {}).get("Reachability") == "reachable"
@@ -184,7 +186,7 @@ class Bench:
     # ------------------------------------------------------------ measuring
 
     def measure(self, what: str, call: Callable[[int], object]) -> None:
-        """So many calls, one after the other, each on a connection of its own; none counts if one is refused."""
+        """Time sequential calls, each on a new connection. Record nothing if one fails."""
         taken = []
         with self._profiled(what):
             before = self._spent()
@@ -198,7 +200,7 @@ class Bench:
                 self.spent[key] = self.spent.get(key, 0.0) + seconds - before[who]
 
     def sum_up(self) -> None:
-        """Note what was measured in all rounds."""
+        """Record the results of all rounds."""
         for what, taken in self.taken.items():
             taken.sort()
             self.notes.add(f"{what}: {HALF}", self.one.name, statistics.median(taken))
@@ -207,7 +209,7 @@ class Bench:
                 self.notes.add(key, self.one.name, 1000 * self.spent[key] / len(taken))
 
     def _spent(self) -> dict[str, float]:
-        """Seconds of processor that the daemons took so far."""
+        """Return the daemons' total CPU seconds by role."""
         sums = dict.fromkeys(("leader", "followers", "workers"), 0.0)
         for node in self.one.lab.members:
             who = "leader" if node == self.leader else "workers" if node.role == "worker" else "followers"
@@ -222,7 +224,7 @@ class Bench:
         watched = [self.leader, self.follower, self.one.lab.members[-1]]
         for node in watched:
             nodes.signal_program(self.one.lab, node, self.one.program, signal.SIGUSR1)
-        time.sleep(0.2)  # the daemons take the signal in their own time, and say so to nobody
+        time.sleep(0.2)  # the daemons handle the signal asynchronously and do not acknowledge it
         try:
             yield
         finally:
@@ -240,7 +242,7 @@ class Bench:
 
 
 def processor(lab: Lab, node: Node, program: str) -> float:
-    """Seconds of processor that the program of the node took so far, threads that ended included."""
+    """Return the CPU seconds used by `program` on `node`, including threads that have exited."""
     process = nodes.find_program(lab, node, program)
     assert process is not None
     return time.clock_gettime((~process.pid << 3) | 2)  # what clock_getcpuclockid(3) returns
@@ -256,19 +258,21 @@ CASES: dict[str, Callable[[Bench], None]] = {
 
 
 def under_profiler(one: Swarmpy, directory: Path) -> None:
-    """Start all daemons anew, one after the other, under the profiler."""
+    """Restart the daemons one at a time under the profiler."""
     for node in one.lab.members:
         one.crash(node)
         labs.start(
             one.lab, node, "daemon", wrapper=[sys.executable, "-m", "tests.bench.profiled", str(directory)]
         )
         wait_until(
-            lambda: list(one.states().values()) == ["ready"] * len(one.lab.members), ENOUGH, "all are ready"
+            lambda: list(one.states().values()) == ["ready"] * len(one.lab.members),
+            ENOUGH,
+            "all nodes are ready",
         )
 
 
 def by_call(figures: Figures) -> list[str]:
-    """Lines of Markdown: a row for each call, milliseconds; then whatever else was measured."""
+    """Return Markdown lines: one row per call, in milliseconds, then the other figures."""
     everyone = [
         item.name for item in (DockerSwarm, Swarmpy) if any(item.name in by for by in figures.values())
     ]
@@ -278,7 +282,7 @@ def by_call(figures: Figures) -> list[str]:
     lines.append("|---" * (1 + len(kinds) * len(everyone)) + "|")
     for call in calls:
         halves, most, leader, others = (figures[f"{call}: {of_it}"] for of_it in (HALF, MOST, *SPENT))
-        # Who refused a case has no figures of it.
+        # An orchestrator that failed a case has no figures for it.
         cells = [spread(by.get(who, ())) for by in (halves, most) for who in everyone]
         cells += [" + ".join(spread(by[who]) for by in (leader, others) if who in by) for who in everyone]
         lines.append(f"| {' | '.join([call, *cells])} |")
@@ -289,16 +293,16 @@ def by_call(figures: Figures) -> list[str]:
 
 
 def main() -> None:
-    """See the file's charter."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.calls", description=(__doc__ or "").splitlines()[0]
     )
     parser.add_argument("--rounds", type=int, default=10)
-    parser.add_argument("--calls", type=int, default=30, help="in each round (%(default)s)")
+    parser.add_argument("--calls", type=int, default=30, help="Calls per round (%(default)s)")
     parser.add_argument("--only", action="append", choices=sorted(CASES), default=[])
     parser.add_argument("--profile", action="store_true")
     parser.add_argument("--docker", action="store_true")
-    parser.add_argument("--name", default=f"calls-{os.getpid()}", help="of the lab (%(default)s)")
+    parser.add_argument("--name", default=f"calls-{os.getpid()}", help="Lab name (%(default)s)")
     flag(parser)
     options = parser.parse_args()
     notes = Notes()
@@ -306,13 +310,13 @@ def main() -> None:
         failed = measure(notes, options)
         if failed:
             print(*by_call(notes.figures), *(f"FAILED: {item}" for item in failed), sep="\n", flush=True)
-            sys.exit(1)  # past the report: the page stays as it was
+            sys.exit(1)  # skips the report, so the page is left unchanged
         report.chart("calls", "API latency", notes.figures, HALF, MOST)
         report.add(*by_call(notes.figures))
 
 
 def measure(notes: Notes, options: argparse.Namespace) -> list[str]:
-    """All cases, in turn; what was refused."""
+    """Run all cases, alternating between orchestrators, and return the failures."""
     kinds: list[type[Contender]] = [Swarmpy, DockerSwarm] if options.docker else [Swarmpy]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory())) if options.profile else None

@@ -1,9 +1,8 @@
-"""How fast a real cluster is: starting, healing, failing over, and what its users notice of it.
+"""Startup, recovery and failover times of a real cluster, and their effect on clients.
 
     python -m tests.bench.cluster [--rounds N] [--only PART] [--write]      needs root
 
-Makes a lab of 3 managers and 2 workers, measures, and removes the lab. What belongs here: how soon. What does not:
-requests while a cluster is changed (under_load.py), anybody else's clusters (beside_swarm.py).
+Uses a temporary lab of 3 managers and 2 workers.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from tests.report import Report, flag
 
 
 def whole_process(cluster: Cluster, *words: str) -> float:
-    """Seconds of a command as a whole process."""
+    """Return the wall time of a CLI command in seconds, including process startup."""
     env = os.environ | {"SWARMPY_HOST": cluster.socket("m1", "SWARMPY_HOST")}
     started = time.perf_counter()
     subprocess.run([sys.executable, "-m", "swarmpy", *words], env=env, check=True, capture_output=True)
@@ -34,7 +33,7 @@ def whole_process(cluster: Cluster, *words: str) -> float:
 
 
 def commands(cluster: Cluster, notes: Notes) -> None:
-    """`node ls` as users call it; creating with a cached image; scaling."""
+    """Time `node ls` and service creation with a cached image."""
     for _ in range(5):
         notes.add("node ls, including CLI startup (s)", OURS, whole_process(cluster, "node", "ls"))
     started = time.monotonic()
@@ -45,7 +44,7 @@ def commands(cluster: Cluster, notes: Notes) -> None:
 
 
 def failover(cluster: Cluster, notes: Notes) -> None:
-    """The leader's daemon is killed: until a write succeeds elsewhere."""
+    """Kill the leader's daemon and time until a write succeeds on another manager."""
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
     started = time.monotonic()
@@ -59,7 +58,7 @@ def failover(cluster: Cluster, notes: Notes) -> None:
 
 
 def worker_lost(cluster: Cluster, notes: Notes) -> None:
-    """A worker's machine is killed: until it is down, and until its replicas run elsewhere."""
+    """Kill a worker's host and time until it is down and until its replicas run elsewhere."""
     cluster.create("exodus", "--replicas", "5")
     cluster.wait_running("exodus", 5)
     started = time.monotonic()
@@ -71,13 +70,16 @@ def worker_lost(cluster: Cluster, notes: Notes) -> None:
         running = cluster.tasks("exodus")
         return len(running) == 5 and "w2" not in {task["Node"] for task in running}
 
-    wait_until(moved, 45, "all replicas run elsewhere")
+    wait_until(moved, 45, "all replicas are rescheduled")
     notes.add("worker killed to tasks rescheduled (s)", OURS, time.monotonic() - started)
 
 
 def mesh(cluster: Cluster, notes: Notes) -> None:
-    """From when a task is healthy to the first request that it answers through another node. Its only task is
-    on m1, its health is looked at twice a second; requests come in at w2, 50 a second, before there is any."""
+    """Time from a task becoming healthy to its first response through another node.
+
+    The only task runs on m1, with a health check every 500 ms. Requests arrive at w2 at 50 per second,
+    starting before the task exists.
+    """
     health = ["--health-cmd", "true", "--health-interval", "500ms"]
     words = ["--constraint", "node.hostname==m1", "-p", f"{node_loss.PORT}:80", *health]
     with node_loss.asking(cluster.lab.name, cluster.lab.node("w2").address, 50, 10) as told:
@@ -94,7 +96,7 @@ def mesh(cluster: Cluster, notes: Notes) -> None:
 
 
 def last_failure(cluster: Cluster, notes: Notes) -> None:
-    """A worker's machine is killed while requests come in at m1, 200 a second; a task is on every node."""
+    """Kill a worker's host while m1 receives 200 requests per second. Every node runs a task."""
     requests, started, _ = node_loss.killed(cluster.lab.name, 200, 12, "w2", "m1")
     failed = [at - started for at, reason in requests if reason]
     notes.add("machine killed to last failed request (s)", OURS, max(failed, default=0.0))
@@ -112,7 +114,7 @@ PARTS: dict[str, Callable[[Cluster, Notes], None]] = {
 
 @contextmanager
 def fresh_cluster(notes: Notes) -> Iterator[Cluster]:
-    """A lab of our own."""
+    """Create a temporary lab and record its startup time."""
     started = time.monotonic()
     with own_lab(f"bench-{os.getpid()}") as lab:
         notes.add("lab up, 5 nodes Ready (s)", OURS, time.monotonic() - started)
@@ -120,10 +122,10 @@ def fresh_cluster(notes: Notes) -> Iterator[Cluster]:
 
 
 def main() -> None:
-    """See the file's charter."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(prog="python -m tests.bench.cluster")
-    parser.add_argument("--rounds", type=int, default=3, help="repetitions of each part (%(default)s)")
-    parser.add_argument("--only", choices=[*PARTS], action="append", help="measure only this")
+    parser.add_argument("--rounds", type=int, default=3, help="Repetitions of each part (%(default)s)")
+    parser.add_argument("--only", choices=[*PARTS], action="append", help="Measure only this part")
     flag(parser)
     options = parser.parse_args()
     notes = Notes()

@@ -1,8 +1,4 @@
-"""Docker Swarm and swarmpy on the same machines of a lab, spoken to in the same way: both serve Docker's API.
-
-What belongs here: making a cluster of either kind of the lab's nodes, taking it apart, and what is asked of it.
-What does not: what is measured (beside_swarm.py).
-"""
+"""Common Docker API interface to Docker Swarm and swarmpy clusters on the nodes of a lab."""
 
 from __future__ import annotations
 
@@ -29,18 +25,18 @@ NANO = 1_000_000_000
 ENOUGH = 180.0
 
 
-class Refused(Exception):
-    """The API's answer was no success."""
+class ApiCallError(Exception):
+    """The API returned an error status."""
 
 
 class Contender(ABC):
-    """One kind of cluster on the lab's nodes."""
+    """An orchestrator running on the lab's nodes."""
 
     name = ""
     program = ""
-    """What manages on a node, as the lab calls it."""
+    """The lab's name for the orchestrator process on a node."""
     timeout = 0.0
-    """Heartbeat periods of silence after which a node is taken for lost."""
+    """Heartbeat timeout, in heartbeat periods."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -48,31 +44,31 @@ class Contender(ABC):
 
     @abstractmethod
     def form(self) -> None:
-        """Make the cluster; returns when every node is ready."""
+        """Form the cluster and wait until every node is ready."""
 
     @abstractmethod
     def dissolve(self) -> None:
-        """Take it apart, with all that it runs."""
+        """Dissolve the cluster and remove its workloads."""
 
     @abstractmethod
     def socket(self, node: Node) -> Path:
-        """Where the node serves the API."""
+        """Return the path of the node's API socket."""
 
     def crash(self, node: Node) -> None:
-        """kill -9 what manages on that node."""
+        """Send SIGKILL to the orchestrator process on `node`."""
         labs.kill(self.lab, node, self.program)
 
     def revive(self, node: Node) -> None:
-        """Start that again."""
+        """Restart the orchestrator process on `node`."""
         labs.start(self.lab, node, self.program)
 
     def token(self, role: str) -> str:
-        """The join token of a role."""
+        """Return the join token for `role`."""
         tokens: dict[str, str] = self.ask(self.first, "GET", "/swarm")["JoinTokens"]
         return tokens[role.capitalize()]
 
     def join(self, node: Node, token: str = "") -> None:
-        """Let a node join with its role."""
+        """Join `node` to the cluster, by default with the token for its role."""
         self.ask(node, "POST", "/swarm/join", {
             "ListenAddr": f"{node.address}:2377", "AdvertiseAddr": node.address,
             "RemoteAddrs": [f"{self.first.address}:2377"], "JoinToken": token or self.token(node.role),
@@ -80,41 +76,41 @@ class Contender(ABC):
 
     @contextmanager
     def losing_after(self, seconds: float) -> Iterator[None]:
-        """In the block, a node is taken for lost after so much silence."""
+        """Set the heartbeat timeout to `seconds` during the block."""
         usual = self._beat(round(seconds / self.timeout * NANO))
         yield
         self._beat(usual)
 
     def _beat(self, period: int) -> int:
-        """Set the heartbeat period, in ns; returns what it was, once every node has heard of it."""
+        """Set the heartbeat period in ns, wait for it to reach all nodes, and return the previous value."""
         known = self.ask(self.first, "GET", "/swarm")
         usual = int(known["Spec"]["Dispatcher"]["HeartbeatPeriod"])
         known["Spec"]["Dispatcher"]["HeartbeatPeriod"] = period
         self.ask(self.first, "POST", f"/swarm/update?version={known['Version']['Index']}", known["Spec"])
-        # A node hears of it in answer to its next heartbeat, and nobody says when it has.
+        # Nodes receive the period in the next heartbeat response, which cannot be observed.
         time.sleep(usual / NANO + 1)
         return usual
 
     # ------------------------------------------------------------ the API
 
     def ask(self, node: Node, method: str, target: str, body: object = None, timeout: float = 60.0) -> Any:
-        """One call on a connection of its own. Raises Refused, OSError or http.client.HTTPException."""
+        """Make one API call on a new connection. Raises ApiCallError, OSError or http.client.HTTPException."""
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
         status, said = engine_client.request(
             self.socket(node), method, target, data, headers=headers, timeout=timeout
         )
         if status >= 300:
-            raise Refused(f"{method} {target}: {status} {said.decode(errors='replace').strip()}")
+            raise ApiCallError(f"{method} {target}: {status} {said.decode(errors='replace').strip()}")
         return json.loads(said) if said.strip() else None
 
     @property
     def first(self) -> Node:
-        """The manager that is asked where it does not matter which."""
+        """The default manager for API calls."""
         return self.lab.members[0]
 
     def leader(self, asked: Node | None = None) -> Node:
-        """The node that leads; waits until there is one."""
+        """Wait for a leader and return it."""
         found: list[str] = []
 
         def look() -> bool:
@@ -125,30 +121,30 @@ class Contender(ABC):
             ]
             return bool(found)
 
-        wait_until(look, ENOUGH, "somebody leads")
+        wait_until(look, ENOUGH, "a leader is elected")
         return self.lab.node(found[0])
 
     def states(self, asked: Node | None = None) -> dict[str, str]:
-        """The nodes' states by host name."""
+        """Return node states by hostname."""
         return {item["Description"].get("Hostname", ""): item["Status"]["State"]
                 for item in self.ask(asked or self.first, "GET", "/nodes")}  # fmt: skip
 
     def create(self, name: str, replicas: int, *, asked: Node | None = None, timeout: float = 60.0,
                **spec: object) -> str:  # fmt: skip
-        """A service that sleeps; its id."""
+        """Create a service of sleeping containers and return its ID."""
         body = spec_of(name, replicas, self.image) | spec
         made = self.ask(asked or self.first, "POST", "/services/create", body, timeout)
         return str(made["ID"])
 
     def update(self, name: str, change: Callable[[dict[str, Any]], None]) -> None:
-        """Change the service's spec."""
+        """Apply `change` to the service's spec."""
         known = self.ask(self.first, "GET", f"/services/{name}")
         change(known["Spec"])
         version = known["Version"]["Index"]
         self.ask(self.first, "POST", f"/services/{name}/update?version={version}", known["Spec"])
 
     def remove(self, name: str) -> None:
-        """Remove the service; returns when no Engine has a container of it."""
+        """Remove the service and wait until its containers are gone from all Engines."""
         self.ask(self.first, "DELETE", f"/services/{name}")
         wait_until(
             lambda: not any(containers(self.lab, member, name) for member in self.lab.members), ENOUGH, name
@@ -156,7 +152,9 @@ class Contender(ABC):
 
 
 def image_of(lab: Lab) -> str:
-    """The sleeper by its digest: what each Engine has of it is good, and nothing is asked of a registry."""
+    """Return the sleeper image by digest, so that Engines use their local copy without contacting a
+    registry.
+    """
     status, said = engine_client.request(
         nodes.engine_socket(lab, lab.members[0]), "GET", "/images/sleeper:latest/json"
     )
@@ -165,7 +163,7 @@ def image_of(lab: Lab) -> str:
 
 
 def spec_of(name: str, replicas: int, image: str) -> dict[str, Any]:
-    """A service that does nothing and dies at once when told."""
+    """Return the spec of an idle service that stops immediately."""
     return {
         "Name": name,
         "TaskTemplate": {"ContainerSpec": {"Image": image, "StopSignal": "SIGKILL"}},
@@ -175,7 +173,7 @@ def spec_of(name: str, replicas: int, image: str) -> dict[str, Any]:
 
 
 def containers(lab: Lab, node: Node, service: str) -> list[dict[str, Any]]:
-    """The service's containers on a node, dead ones too."""
+    """Return the service's containers on `node`, including stopped ones."""
     if nodes.init_process(lab, node) is None:
         return []
     wanted = quote(json.dumps({"label": [f"com.docker.swarm.service.name={service}"]}))
@@ -187,7 +185,7 @@ def containers(lab: Lab, node: Node, service: str) -> list[dict[str, Any]]:
 
 
 class DockerSwarm(Contender):
-    """The Engines' own swarm mode."""
+    """Docker Engine's built-in swarm mode."""
 
     name, program, timeout = "Docker Swarm", "engine", 3.0
 
@@ -198,7 +196,9 @@ class DockerSwarm(Contender):
         for node in self.lab.members[1:]:
             self.join(node)
         wait_until(
-            lambda: list(self.states().values()) == ["ready"] * len(self.lab.members), ENOUGH, "all are ready"
+            lambda: list(self.states().values()) == ["ready"] * len(self.lab.members),
+            ENOUGH,
+            "all nodes are ready",
         )
 
     def dissolve(self) -> None:
@@ -210,7 +210,7 @@ class DockerSwarm(Contender):
 
 
 class Swarmpy(Contender):
-    """Ours."""
+    """A swarmpy cluster."""
 
     name, program, timeout = "swarmpy", "daemon", 0.9
 
@@ -227,14 +227,16 @@ class Swarmpy(Contender):
 
 
 def without_live_restore(lab: Lab) -> None:
-    """Docker Swarm does not go with it. An Engine reads the setting again on SIGHUP."""
+    """Disable live-restore, which is incompatible with swarm mode. The Engine reloads it on SIGHUP."""
     for node in lab.members:
         path = lab.node_dir(node) / "etc/docker/daemon.json"
         path.write_text(json.dumps(json.loads(path.read_text()) | {"live-restore": False}))
         engine = nodes.find_program(lab, node, "engine")
         assert engine is not None
         os.kill(engine.pid, signal.SIGHUP)
-        wait_until(lambda node=node: not _live_restore(lab, node), 10, f"{node.name} takes the setting")
+        wait_until(
+            lambda node=node: not _live_restore(lab, node), 10, f"live-restore is disabled on {node.name}"
+        )
 
 
 def _live_restore(lab: Lab, node: Node) -> bool:
@@ -243,38 +245,38 @@ def _live_restore(lab: Lab, node: Node) -> bool:
 
 
 class Watched:
-    """What the Engines say of containers meanwhile: (seconds since the epoch, event, labels)."""
+    """Container events from the Engines, as (Unix time, event, labels)."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[float, str, dict[str, str]]] = []
         self._moved = threading.Condition()
 
     def add(self, at: float, event: str, labels: dict[str, str]) -> None:
-        """One more."""
+        """Record an event and wake any waiters."""
         with self._moved:
             self.seen.append((at, event, labels))
             self._moved.notify_all()
 
     def times(self, event: str, service: str) -> list[float]:
-        """When containers of the service did that, in order."""
+        """Return the sorted times of `event` for the containers of `service`."""
         label = "com.docker.swarm.service.name"
         return sorted(
             at for at, what, labels in self.seen if what == event and labels.get(label) == service
         )  # fmt: skip
 
     def wait(self, enough: Callable[[], bool], seconds: float = ENOUGH) -> None:
-        """Until it is so. Raises TimeoutError."""
+        """Wait until `enough` returns true. Raises TimeoutError."""
         end = time.monotonic() + seconds
         with self._moved:
             while not enough():
                 left = end - time.monotonic()
                 if left <= 0 or not self._moved.wait(left):
-                    raise TimeoutError(f"{len(self.seen)} events, and still not what was waited for")
+                    raise TimeoutError(f"timed out waiting for container events: {len(self.seen)} received")
 
 
 @contextmanager
 def watching(lab: Lab, asked: list[Node] | None = None) -> Iterator[Watched]:
-    """The Engines' events meanwhile."""
+    """Collect the Engines' container events during the block."""
     watched, streams = Watched(), []
     for node in asked or lab.members:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -301,4 +303,4 @@ def _listen(connection: socket.socket, watched: Watched) -> None:
             said = json.loads(line)
             watched.add(said["timeNano"] / NANO, said["Action"], said["Actor"]["Attributes"])
     except (OSError, ValueError, http.client.HTTPException):
-        return  # the stream was ended on our side, or the machine with it
+        return  # the stream was closed locally, or the node was killed

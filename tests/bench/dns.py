@@ -1,13 +1,14 @@
-"""How many questions a second our name server answers on one core, beside others.
+"""Single-core throughput of swarmpy's DNS server, compared with other servers.
 
     python -m tests.bench.dns [--seconds 3] [--names 50] [--clients 20] [--write]
 
-The servers: ours with answers remembered, ours when nothing is (each question decoded, resolved and rendered),
-a server of a few lines on dnspython alone, and dnsmasq with the same names in a hosts file (if it is installed:
-Debian's dnsmasq-base). Each runs as a process of its own. The load is dnsperf (Debian's package of that name),
-or where that is missing a loop in this process, which is slower than the servers and so understates them.
-Reported: answers per second of wall time, and per second of the server's CPU time: what one core gives when the
-machine is shared with the load.
+Each server runs in its own process: swarmpy with its cache, swarmpy without it (every query is decoded,
+resolved and encoded), a minimal dnspython server, and, if installed, dnsmasq (Debian: dnsmasq-base) with the
+same names in a hosts file. The load generator is dnsperf (Debian: dnsperf). The fallback is a Python loop,
+which is slower than the servers and understates them.
+
+Reports responses per second of wall time and per second of server CPU time. The latter is the capacity of one
+core when the load generator shares the host.
 """
 
 from __future__ import annotations
@@ -39,13 +40,13 @@ UNBOUNDED = DnsLimits(rate=1e9, burst=1e9)
 
 
 def addresses(names: int) -> dict[str, DnsAnswer]:
-    """Services with four tasks each."""
+    """Return DNS answers for services with four tasks each."""
     tasks = {n: tuple(f"10.{n >> 8}.{n & 255}.{task}" for task in range(1, 5)) for n in range(names)}
     return {f"service{n}": DnsAnswer(addresses=tasks[n]) for n in range(names)}
 
 
 def ours(names: int, remember: bool) -> None:
-    """Our server, until it is killed."""
+    """Run swarmpy's DNS server until killed."""
     known = addresses(names)
 
     def resolve(query: DnsQuery) -> DnsAnswer:
@@ -70,7 +71,7 @@ def unremembered(names: int) -> None:
 
 
 def plain(names: int) -> None:
-    """What a server on dnspython alone does."""
+    """Run a minimal dnspython server."""
     known = addresses(names)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind((ADDRESS, PORT))
@@ -85,7 +86,7 @@ def plain(names: int) -> None:
 
 
 def dnsmasq(directory: str, names: int) -> None:
-    """dnsmasq in the foreground, with a hosts file."""
+    """Run dnsmasq in the foreground with a hosts file."""
     hosts = Path(directory) / "hosts"
     lines = [f"{text} {name}\n" for name, found in addresses(names).items() for text in found.addresses]
     hosts.write_text("".join(lines))
@@ -98,13 +99,13 @@ def dnsmasq(directory: str, names: int) -> None:
 
 
 def spent(pid: int) -> float:
-    """Seconds of CPU time."""
+    """Return the CPU seconds used by process `pid`."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def dnsperf(names: int, seconds: float, clients: int) -> float:
-    """Answers per second."""
+    """Run dnsperf and return responses per second."""
     with tempfile.NamedTemporaryFile("w") as file:
         file.writelines(f"service{number} A\n" for number in range(names))
         file.flush()
@@ -117,7 +118,7 @@ def dnsperf(names: int, seconds: float, clients: int) -> float:
 
 
 def loop(names: int, seconds: float, clients: int) -> float:
-    """Answers per second; `clients` questions are under way at a time."""
+    """Keep `clients` queries in flight and return responses per second."""
     queries = [dns.message.make_query(f"service{n}", "A").to_wire() for n in range(names)]
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.connect((ADDRESS, PORT))
@@ -133,7 +134,7 @@ def loop(names: int, seconds: float, clients: int) -> float:
 
 
 def ready() -> None:
-    """Wait until the server answers."""
+    """Wait until the server responds."""
     query = dns.message.make_query("service0", "A").to_wire()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(0.1)
@@ -145,11 +146,11 @@ def ready() -> None:
             except TimeoutError:
                 continue
             return
-    raise RuntimeError("the server does not answer")
+    raise RuntimeError("the DNS server is not responding")
 
 
 def measure(server: Callable[[int], None], names: int, seconds: float, clients: int) -> tuple[float, float]:
-    """(answers per second, answers per second of the server's CPU time)."""
+    """Return (responses per second, responses per second of server CPU time)."""
     process = multiprocessing.get_context("fork").Process(target=server, args=(names,))
     process.start()
     assert process.pid is not None

@@ -1,6 +1,5 @@
-"""Three members of etcd on loopback: real processes, their files on the disk, mutual TLS between them.
-
-What belongs here: making, asking and ending them. What does not: the load (puts.py).
+"""Three-member etcd cluster on loopback, with real processes, on-disk storage and mutual TLS between
+peers.
 """
 
 from __future__ import annotations
@@ -26,17 +25,15 @@ MEMBERS = 3
 
 
 def require() -> str:
-    """Where etcd is. Raises SystemExit with what to install."""
+    """Return the path of etcd. Raises SystemExit with an install hint if it is missing."""
     found = shutil.which("etcd")
     if found is None:
-        raise SystemExit(
-            "etcd is what we are compared with, and it is missing here: apt-get install etcd-server"
-        )
+        raise SystemExit("etcd is required for the comparison: apt-get install etcd-server")
     return found
 
 
 class Etcd:
-    """A cluster in `folder`, with etcd's own settings. Use as a context."""
+    """Context manager for an etcd cluster in `folder`, with default settings."""
 
     name, client = "etcd", EtcdClient
 
@@ -68,7 +65,7 @@ class Etcd:
         stop(self._running)
 
     def leader(self) -> int:
-        """The port at which the leader takes writes. Raises TimeoutError."""
+        """Return the leader's client port. Raises TimeoutError."""
         end = time.monotonic() + ENOUGH
         while time.monotonic() < end:
             for port in self._ports:
@@ -81,11 +78,11 @@ class Etcd:
                 if said.get("leader") == said["header"]["member_id"]:
                     return port
             time.sleep(0.1)
-        raise TimeoutError(f"no leader of etcd; its members' logs are in {self._directory}")
+        raise TimeoutError(f"etcd did not elect a leader; see the logs in {self._directory}")
 
 
 def certificates(directory: Path) -> None:
-    """A CA, and one certificate for all members: they share an address."""
+    """Write a CA and one certificate for all members, which share an address."""
     now = datetime.datetime.now(datetime.UTC)
     root_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
 

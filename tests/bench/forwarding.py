@@ -1,10 +1,10 @@
-"""How fast forwarding entries reach the kernel: our raw netlink, pyroute2's objects, and `bridge` with a batch.
+"""Forwarding entry programming time: raw netlink, pyroute2 and `bridge -batch`.
 
     python -m tests.bench.forwarding [--peers 1000] [--rounds 3] [--without-objects] [--write]        (as root)
 
-Each peer is one forwarding and one neighbour entry of a VXLAN device in a namespace made for this. Wall time, in
-milliseconds; the batch's includes making its text and starting the two programs. Plugging is timed too: the
-median of 20 pairs of links made and removed.
+Each peer is one FDB entry and one neighbor entry on a VXLAN device in a temporary namespace. Results are wall
+time in milliseconds; the batch time includes generating the commands and starting both programs. Also reports
+the median time to create and remove a veth pair, over 20 pairs.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PERMANENT = 0x80
 
 @contextlib.contextmanager
 def place() -> Iterator[KernelOverlay]:
-    """An overlay in a namespace and a folder of its own; nothing is left."""
+    """Yield an overlay in a temporary namespace and directory."""
     name = f"swb{os.getpid()}"
     subprocess.run(["ip", "netns", "add", name], check=True)
     with tempfile.TemporaryDirectory() as directory:
@@ -64,7 +64,7 @@ def raw(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, fl
 
 
 def objects(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, float]:
-    """In the namespace, one object and one acknowledgement at a time."""
+    """Time pyroute2 inside the namespace, with one request and acknowledgement at a time."""
 
     def job() -> tuple[float, float, float]:
         with IPRoute() as netlink:

@@ -1,11 +1,11 @@
-"""What a node's networks cost while nothing happens, part by part. Needs root.
+"""Idle CPU usage of a node's networks, by component. Needs root.
 
     python -m tests.bench.idle_network [--endpoints 13] [--peers 4] [--seconds 20] [--write]
 
-A node with so many containers on one network and on the ingress network, which publishes a port, in namespaces of
-the bench: the agent's network and its questions to other nodes, with the real kernel and without the Engine. The
-other nodes ask and answer in a process of their own. Processor time of this process and of the programs that it
-starts, as a share of a core: all of it, and with the questions alone.
+The node's containers are attached to one overlay network and to the ingress network, with one published port.
+The network reconciler and the peer probes run in private namespaces on the real kernel, without the Engine.
+The peers run in a separate process. Reports the CPU time of this process and its subprocesses as a percentage
+of one core.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ INGRESS = "ingress"
 
 
 def second(one: str) -> str:
-    """The address in the ingress network of who has this one."""
+    """Return the ingress address that corresponds to overlay address `one`."""
     return one.replace("10.60.", "10.61.")
 
 
@@ -60,7 +60,7 @@ def underlay(number: int) -> str:
 
 
 def ingress_of(endpoints: int, peers: int) -> NetworkTable:
-    """The ingress network, on which all containers are."""
+    """Return the table of the ingress network, with all containers attached."""
     base = table_of(endpoints, 1)
     moved = (
         msgspec.structs.replace(endpoint, addresses=(second(endpoint.addresses[0]),))
@@ -76,7 +76,7 @@ def ingress_of(endpoints: int, peers: int) -> NetworkTable:
 
 
 async def contain(machine: Machine, number: int) -> None:
-    """A container on both networks, without its process."""
+    """Create a container's network namespace on both networks, without a process."""
     space, ends = machine.lab.space(f"c{number}"), []
     name = Lab.name(space)
     for link, network, own in (
@@ -92,7 +92,7 @@ async def contain(machine: Machine, number: int) -> None:
 
 
 def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMonitor:
-    """A node's questions to the others, from its namespace."""
+    """Return a peer monitor that probes from namespace `home`."""
     probing = PeerMonitor(
         UdpProber(home), SystemEntropy(), lambda: underlay(number), lambda: tables, lambda _lost: None
     )
@@ -101,7 +101,7 @@ def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMo
 
 
 def others(homes: list[str], tables: dict[str, NetworkTable]) -> None:
-    """The other nodes: they ask and answer until the process is ended."""
+    """Run the peers' monitors until the process is terminated."""
 
     async def work() -> None:
         await asyncio.gather(*(questions(home, one, tables).run() for one, home in enumerate(homes, 1)))
@@ -110,7 +110,7 @@ def others(homes: list[str], tables: dict[str, NetworkTable]) -> None:
 
 
 async def cost(seconds: float, *work: Coroutine[Any, Any, None]) -> float:
-    """Share of a core, in per cent, once the work has come to rest."""
+    """Return the steady-state CPU usage of `work`, in percent of one core."""
     running = [asyncio.create_task(item) for item in work]
     await asyncio.sleep(5.0)
     before = sum(os.times()[:4])
@@ -144,7 +144,7 @@ async def measured(machine: Machine, homes: list[str], options: argparse.Namespa
             "network reconciler": await cost(options.seconds, agent.run()),
         }
         if len(agent._ready_sandboxes) != options.endpoints or agent.problems:
-            raise SystemExit(f"the network did not come to be as it should: {agent.problems}")
+            raise SystemExit(f"the network did not converge: {agent.problems}")
     finally:
         peers.terminate()
         peers.join()

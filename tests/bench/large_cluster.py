@@ -1,11 +1,11 @@
-"""A service of 100,000 replicas on 5,000 nodes: from accepted to committed by three managers and sent to its nodes.
+"""Time to commit and dispatch a service of 100,000 replicas on 5,000 nodes.
 
     python -m tests.bench.large_cluster [--nodes 5000] [--replicas 100000] [--rounds 1] [--report] [--write]
 
-Three managers as processes on loopback (large_manager.py), with mutual TLS between them and every entry of the log
-synced to the disk of a majority before it counts; `--folder` must not be in memory. Agents are but ends of their
-sessions, in the leader's memory; with `--report` they also say that their tasks run. A stall is a time for which the
-leader's event loop did not turn, the agents' ends included.
+Three manager processes (large_manager.py) run on loopback with mutual TLS. Each Raft entry is synced to disk
+on a majority before it commits, so `--folder` must not be a tmpfs. Agents are session stubs in the leader's
+process; with `--report` they also report their tasks as running. A stall is a period in which the leader's
+event loop is blocked, including time spent in the stubs.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ DRAINED = '{"Role":"manager","Availability":"drain"}'
 
 
 def measure(directory: Path, options: argparse.Namespace) -> dict[str, float]:
-    """One cluster, from nothing."""
+    """Measure one new cluster."""
     base = world_of(options.nodes, 0, 0, plain=True)
     managers = [Put(Node(id=name, role=Role.MANAGER, spec=DRAINED)) for name in NAMES]
     write_world(directory / "world", base.with_changes(managers, base.version + 1, START))
     with Ours(directory / "ours", "tests.bench.raft_store") as ours:
         ours.ask(ours.leading(), "fill", path=str(directory / "world"))
-        print(f"  {options.nodes:,} nodes are in the log; its members start anew, as managers", flush=True)
+        print(f"  {options.nodes:,} nodes committed; restarting the Raft members as managers", flush=True)
         for name in NAMES:
             ours.end(name)
         ours.module = "tests.bench.large_manager"
@@ -42,7 +42,7 @@ def measure(directory: Path, options: argparse.Namespace) -> dict[str, float]:
             ours.start(name)
         leader = ours.leading()
         found = ours.ask(leader, "greet", report=options.report)
-        print(f"  all agents have their sessions; {options.replicas:,} replicas are created", flush=True)
+        print(f"  all agent sessions established; creating {options.replicas:,} replicas", flush=True)
         found |= ours.ask(leader, "create", replicas=options.replicas)
         return found | (ours.ask(leader, "running") if options.report else {})
 
@@ -55,7 +55,7 @@ def main() -> None:
     parser.add_argument("--replicas", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--report", action="store_true")
-    parser.add_argument("--folder", default="/var/tmp", help="on the disk to measure with (%(default)s)")
+    parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
     flag(parser)
     options = parser.parse_args()
     notes = Notes()

@@ -1,9 +1,9 @@
-"""A manager of a large cluster, as a process, with the agents' ends of its sessions: see large_cluster.py.
+"""Manager process with stub agent sessions, used by large_cluster.py.
 
     python -m tests.bench.large_manager FOLDER NAME
 
-The manager is the daemon's own, with its log, its wire and its disk. Agents are in memory: they take what they are told,
-and can say that it runs. What belongs here: what such a member is asked. What does not: being a member (raft_members.py).
+The manager uses the real Raft log, RPC transport and disk. The in-memory agents accept assignments and can
+report them as running.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from tests.bench.scheduler import service
 
 BEAT = m.to_body(m.Heartbeat(seq=0))
 BEATS = 50
-"""Portions in which the agents are heard, each second."""
+"""Heartbeat batches per second."""
 
 
 class ManagerChild(Child):
-    """One manager; methods named do_X answer X. Times are seconds."""
+    """A manager process. Method do_X handles command X. Times are in seconds."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.store, self.stalls = Store(), Stalls()
@@ -45,7 +45,7 @@ class ManagerChild(Child):
         )
         self.manager.register()
         self.told: set[str] = set()
-        """Tasks that their nodes know of."""
+        """IDs of the tasks sent to their nodes."""
         self.greeted: set[str] = set()
         self.ends: list[End] = []
         self._beside: list[asyncio.Task[None]] = []
@@ -60,14 +60,15 @@ class ManagerChild(Child):
         await asyncio.gather(*self._beside, return_exceptions=True)
 
     async def do_greet(self, report: bool) -> dict[str, float]:
-        """Every node's agent has its session. The leader knows all managers before they come."""
+        """Open a session for every node, once the leader knows all managers' addresses."""
         self._beside.append(asyncio.create_task(self._beat()))
         await self.manager._writer.ready.wait()
         await self._when(0, lambda: all(self.store.state.nodes[name].manager_address for name in NAMES))
         started, nodes = time.monotonic(), list(self.store.state.nodes)
         for node in nodes:
             self._beside.append(asyncio.create_task(self._agent(node, report)))
-            await asyncio.sleep(0)  # one after the other: all in one turn would cost the leader its term
+            # yield: opening all sessions in one iteration would cost the leader its term
+            await asyncio.sleep(0)
         return {
             "all agent sessions established (s)": await self._when(
                 started, lambda: len(self.greeted) == len(nodes)
@@ -75,7 +76,7 @@ class ManagerChild(Child):
         }
 
     async def do_create(self, replicas: int) -> dict[str, float]:
-        """One service, until the last of its tasks was sent to its node."""
+        """Create a service and time until its last task is dispatched."""
         self.stalls.take()
         started, state = time.monotonic(), lambda: self.store.state
         await self.manager.control.submit(
@@ -93,42 +94,46 @@ class ManagerChild(Child):
                         "of which on CPU (ms)": 1000 * longest["busy"]}  # fmt: skip
 
     async def do_running(self) -> dict[str, float]:
-        """All agents said that theirs run, and that is committed."""
+        """Time until the running status of every task is committed."""
         started, tasks = time.monotonic(), self.store.state.tasks
         return {"from then until all tasks are reported running (s)": await self._when(started, lambda: all(
             task.status.state == TaskState.RUNNING for task in self.store.state.tasks.rows.values()
         ) and bool(tasks))}  # fmt: skip
 
     async def _when(self, started: float, done: Callable[[], bool]) -> float:
-        """Seconds from then until it is so."""
+        """Wait until `done` returns true and return the seconds since `started`."""
         while not done():
-            assert self.manager._writer.ready.is_set(), "another manager leads by now: measure again"
+            assert self.manager._writer.ready.is_set(), "leadership changed: rerun the benchmark"
             await asyncio.sleep(0.05)
         return time.monotonic() - started
 
     async def _agent(self, node: Node, report: bool) -> None:
-        """Have a session, and another one when that ends: the leader turns some away when all come at once."""
+        """Keep a session open, reconnecting when it ends. The leader rejects some sessions during a burst."""
         hello = m.to_body(m.Hello(node_id=node.id, description=node.description))
         while True:
             await self.manager._dispatcher.serve(End(node.id, self, report), hello)
             await asyncio.sleep(1)
 
     async def _beat(self) -> None:
-        """Every agent is heard once a second, a few of them at a time. Agents have clocks of their own: what was due
-        while the leader had no time for it has arrived when it looks."""
+        """Send each agent's heartbeat once a second, in batches.
+
+        Real agents run independently of the leader, so heartbeats that fell due during a stall are delivered
+        right after it.
+        """
         begun, said = time.monotonic(), 0
         while True:
             await asyncio.sleep(1 / BEATS)
             due = int((time.monotonic() - begun) * BEATS)
-            for part in range(max(said, due - BEATS), due):  # one beat of each is enough
+            for part in range(max(said, due - BEATS), due):  # at most one heartbeat per agent
                 for end in self.ends[part % BEATS :: BEATS]:
                     end.say(BEAT)
             said = due
 
 
 class End:
-    """The leader's end of an agent's channel, and all there is of that agent: it costs the leader's processor as
-    little as it can, so that what is measured is the leader."""
+    """Stub agent channel in the leader's process. It uses minimal CPU so that the results reflect the
+    leader.
+    """
 
     def __init__(self, node_id: str, child: ManagerChild, report: bool) -> None:
         self.peer = Peer(node_id, "worker", "c", "2", "10.0.0.2")
@@ -139,7 +144,7 @@ class End:
         child.ends.append(self)
 
     def say(self, body: Body) -> None:
-        """The agent sends this."""
+        """Queue a message from the agent."""
         self._said.append(body)
         if self._heard is not None and not self._heard.done():
             self._heard.set_result(None)

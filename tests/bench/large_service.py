@@ -1,11 +1,12 @@
-"""What the leader's turns cost by the size of a service: the planner, the log entry and the store, in one process.
+"""Cost of a leader iteration by service size: planner, Raft entry and store in one process.
 
     python -m tests.bench.large_service [--nodes 5000] [--sizes 1000 10000 100000] [--write]
 
-For each size one service is made on so many nodes, brought to rest (all tasks run), and then something happens.
-A turn is: plan, the changes that fit one entry encoded, the entry decoded and applied, as the leader does it.
-Reported: milliseconds of CPU of the longest turn, and how many turns it took to come to rest again; whatever
-agents would report meanwhile is put in between, and not timed. What others on the machine do makes it slower.
+For each size, one service is created and converges (all tasks running), then a series of events is applied.
+As on the leader, an iteration plans, encodes the changes that fit one entry, then decodes and applies the
+entry. Reports the CPU milliseconds of the longest iteration and the number of iterations to converge again.
+Agent status updates are applied between iterations and are not timed. Other load on the host inflates the
+results.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from tests.report import Report, flag
 
 
 class Leader:
-    """A planner with its memory, and the world that it leads."""
+    """A planner and its cluster state."""
 
     def __init__(self, nodes: int, replicas: int) -> None:
         self.state, self.now = world_of(nodes, 0, 0, plain=True), START
@@ -38,11 +39,11 @@ class Leader:
         self.size = replicas
 
     def happen(self, *changes: Change) -> None:
-        """Something that is not the leader's doing."""
+        """Apply changes that originate outside the planner."""
         self.state = self.state.with_changes(changes, self.state.version + 1, self.now)
 
     def turn(self) -> tuple[float, bool]:
-        """One turn: its CPU in milliseconds, and whether there is more to do at once."""
+        """Run one iteration. Return its CPU milliseconds and whether more work is due immediately."""
         start = time.process_time()
         decided = self.planner.plan(self.now, self.state)
         changes = take_fitting(decided.changes, MAX_ENTRY_BYTES, min_count=1)
@@ -53,7 +54,7 @@ class Leader:
         return (time.process_time() - start) * 1000, bool(changes) or decided.wake_at == self.now
 
     def rest(self, between: Callable[[], None] = lambda: None) -> tuple[float, int]:
-        """Turns until there is nothing to do: the longest of them in milliseconds, and how many they were."""
+        """Iterate until converged. Return the longest iteration in milliseconds and the iteration count."""
         longest, turns, more = 0.0, 0, True
         while more:
             spent, more = self.turn()
@@ -62,7 +63,7 @@ class Leader:
         return longest, turns
 
     def agents(self) -> None:
-        """All tasks become what is wanted of them."""
+        """Move all assigned tasks to their desired state."""
         moved = []
         for task in self.state.tasks.rows.values():
             state = TaskState.RUNNING if task.desired == TaskState.RUNNING else TaskState.SHUTDOWN
@@ -75,13 +76,13 @@ class Leader:
 
     @property
     def service(self) -> Service:
-        """The service that is large."""
+        """The service under test."""
         found = self.state.service_named("s1")
         assert found is not None
         return found
 
     def change(self, **mode: object) -> None:
-        """A user changes fields of the spec."""
+        """Update top-level fields of the service spec."""
         old = self.service
         self.happen(Put(replace(old, spec=json.dumps(json.loads(old.spec) | mode))))
 
@@ -113,7 +114,7 @@ class Leader:
         return self.rest()
 
     def updated(self) -> tuple[float, int]:
-        """The first turns of a rolling update; the rest goes at the pace of containers."""
+        """Run the first rounds of a rolling update. The remainder is paced by the containers."""
         old = self.service
         raw = json.loads(old.spec)
         raw["TaskTemplate"]["ContainerSpec"]["Image"] = "app:2"
@@ -143,7 +144,7 @@ class Leader:
         return self.rest()
 
     def grown_beyond(self) -> tuple[float, int]:
-        """Half as many again are wanted, and none of them fits anywhere."""
+        """Add an unschedulable service of half the size."""
         raw = json.loads(self.service.spec)
         template = raw["TaskTemplate"] | {"Resources": {"Reservations": {"MemoryBytes": 1 << 50}}}
         self.happen(Put(replace(service(2, self.size // 2, plain=True), spec=json.dumps(
@@ -190,8 +191,8 @@ def main() -> None:
 
 
 def measure(nodes: int, size: int) -> list[tuple[float, int]]:
-    """All that happens, for one size."""
-    print(f"  a service of {size:,} tasks", flush=True)
+    """Run all events for one service size."""
+    print(f"  service with {size:,} tasks", flush=True)
     leader, column = Leader(nodes, size), []
     for _, happens in STORY:
         column.append(happens(leader))

@@ -1,8 +1,7 @@
-"""Overlay networks of swarmpy beside those of Docker Swarm: the cases of beside_swarm.py that need them.
+"""Overlay network cases for beside_swarm.py.
 
-Docker Swarm balances with IPVS and cannot without it, so these run where the kernel has it:
-`python -m tests.qemu --bench` does it in an emulated machine. Ratios mean something there, seconds do not.
-What belongs here: what networks are asked for. What does not: clusters (contenders.py), the rounds (beside_swarm.py).
+Docker Swarm's load balancer requires IPVS, so `python -m tests.qemu --bench` runs these cases in an emulated
+machine whose kernel has it. Under emulation only ratios are meaningful, not absolute times.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ REQUESTS = 400
 SERVICES = 20
 NETWORK = "bench"
 SERVE = "mkdir -p /w && echo version=$V host=$(hostname) >/w/index.html && exec httpd -f -p 80 -h /w"
-"""Files, not programs: a request costs the server one fork."""
+"""Serves a static file, so a request costs the server one fork."""
 ASK = """
 import sys, time, urllib.request
 url, seconds = sys.argv[1], float(sys.argv[2])
@@ -55,7 +54,7 @@ def _spec(name: str, replicas: int, version: int, *, published: bool) -> dict[st
 
 @contextmanager
 def network(one: Contender) -> Iterator[None]:
-    """An overlay network for the length of the block."""
+    """Create an overlay network for the duration of the block."""
     one.ask(
         one.first, "POST", "/networks/create", {"Name": NETWORK, "Driver": "overlay", "CheckDuplicate": True}
     )
@@ -66,7 +65,9 @@ def network(one: Contender) -> Iterator[None]:
 
 
 def mesh(one: Contender, notes: Notes) -> None:
-    """A published service: from the call to the first answer of the farthest node, and how fast it goes then."""
+    """Time a published service from creation to the first response from the last node, then measure it under
+    load.
+    """
     far = one.lab.members[-1]
     with network(one):
         started = time.monotonic()
@@ -88,7 +89,7 @@ def mesh(one: Contender, notes: Notes) -> None:
             one.name,
             time.monotonic() - started,
         )
-        wait_until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks run")
+        wait_until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks are running")
         told = _load(one, CLIENT, [], f"{far.address}:{PORT}")
         notes.add("routing mesh: new connections/s", one.name, told["sent"] / told["seconds"])
         notes.add("routing mesh: failed requests", one.name, told["failed"])
@@ -116,14 +117,14 @@ def _update_under_load(one: Contender, far: Node) -> float:
         one.update("web", lambda spec: spec["TaskTemplate"]["ContainerSpec"].update(Env=["V=2"]))
         watched.wait(lambda: len(watched.times("start", "web")) >= 3)
         watched.wait(lambda: len(watched.times("die", "web")) >= 3)
-        time.sleep(2.0)  # failures that come after the last change are its own, too
+        time.sleep(2.0)  # failures just after the last change count toward the update
         load.stdin.close()
         told = json.loads(load.stdout.read().splitlines()[-1])
     return 100.0 * float(told["failed"]) / float(told["sent"])
 
 
 def many(one: Contender, notes: Notes) -> None:
-    """Services of two tasks each on one network: until the last task runs."""
+    """Create two-task services on one network and time until the last task starts."""
     with network(one):
         with watching(one.lab) as watched:
             started = time.time()
@@ -135,7 +136,9 @@ def many(one: Contender, notes: Notes) -> None:
         for number in range(SERVICES):
             one.ask(one.first, "DELETE", f"/services/many-{number}")
         for number in range(SERVICES):
-            wait_until(lambda number=number: not _any(one, f"many-{number}"), ENOUGH, "they are gone")
+            wait_until(
+                lambda number=number: not _any(one, f"many-{number}"), ENOUGH, "the containers are removed"
+            )
 
 
 def _any(one: Contender, service: str) -> bool:
@@ -155,7 +158,7 @@ def _vip(one: Contender, service: str) -> str:
 
 
 def _namespace(one: Contender, node: Node, service: str) -> list[str]:
-    """The words that enter the network of the service's container on the node."""
+    """Return the command prefix that enters the network namespace of the service's container on `node`."""
     found = next(each for each in containers(one.lab, node, service) if each["State"] == "running")
     target = f"/containers/{found['Id']}/json"
     shown = json.loads(engine_client.request(nodes.engine_socket(one.lab, node), "GET", target)[1])

@@ -1,7 +1,7 @@
-"""nginx as a lab's image: a server that keeps connections, as real ones do.
+"""nginx image for the lab, as a realistic server with keep-alive connections.
 
-Built from this machine's own nginx and the libraries it is linked with (Debian: nginx-light), imported by one
-Engine and pushed to the lab's registry. What belongs here: the image. What does not: load, figures.
+The image is built from the host's nginx (Debian: nginx-light) and its shared libraries, imported by one
+Engine and pushed to the lab's registry.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.e2e.cluster import Cluster
 NGINX_1, NGINX_2 = "registry:5000/nginx:1", "registry:5000/nginx:2"
 
 STOP_SIGNAL = "SIGQUIT"
-"""Asks nginx to answer what it has accepted, then to close."""
+"""Graceful shutdown: nginx finishes accepted requests before it exits."""
 
 _CONFIG = """daemon off;
 user root;
@@ -41,15 +41,15 @@ http {{
 
 
 def program() -> Path:
-    """This machine's nginx. Raises SystemExit where there is none."""
+    """Return the path of the host's nginx. Raises SystemExit if it is missing."""
     found = shutil.which("nginx", path="/usr/sbin:/usr/bin:/sbin:/bin")
     if found is None:
-        raise SystemExit("load is answered by nginx, which is missing here: apt-get install nginx-light")
+        raise SystemExit("nginx is required for this benchmark: apt-get install nginx-light")
     return Path(found)
 
 
 def bring(cluster: Cluster) -> None:
-    """Put NGINX_1 and NGINX_2 into the lab's registry and every Engine. Raises SystemExit without nginx."""
+    """Load NGINX_1 and NGINX_2 into the lab's registry and every Engine. Raises SystemExit without nginx."""
     server = program()
     first, *others = [*cluster.managers, *cluster.workers]
     for version, image in ((1, NGINX_1), (2, NGINX_2)):

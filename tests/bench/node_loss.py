@@ -1,11 +1,10 @@
-"""What clients notice when a machine dies: requests through the routing mesh of a living node, meanwhile.
+"""Failed requests through a surviving node's routing mesh when another node is killed.
 
-python tests/bench/node_loss.py NAME [--rate 200] [--seconds 12] [--node w2] [--through m1]
+    python tests/bench/node_loss.py NAME [--rate 200] [--seconds 12] [--node w2] [--through m1]
 
-needs a running lab with at least three nodes (`swarmpy lab up --name NAME --managers 1 --workers 3`; with two
-workers there is just one witness besides the killed one). It makes a service with tasks on every node, asks it
-at the rate from the client c1, kills the machine, and prints how many requests failed, and for how long. The
-machine is started again and the service removed.
+Needs a running lab with at least three nodes (`swarmpy lab up --name NAME --managers 1 --workers 3`; with two
+workers, only one witness remains). Creates a global service, sends requests from client c1, kills the node,
+and prints how many requests failed and when. Then restarts the node and removes the service.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from swarmpy.lab import layout
 
 SERVICE, PORT, PATIENCE = "node-loss", 18080, 1.0
 Requests = list[tuple[float, str]]
-"""When each began, and what went wrong with it ("": nothing)."""
+"""Start time and error ("" on success) of each request."""
 
 
 def swarmpy(*words: str) -> str:
@@ -39,14 +38,14 @@ def swarmpy(*words: str) -> str:
 
 
 async def request(address: str) -> str:
-    """One request on a connection of its own; "" for one that was answered in time, else why not."""
+    """Send one request on a new connection. Return "" on a timely response, else the failure reason."""
     try:
         async with asyncio.timeout(PATIENCE):
             reader, writer = await asyncio.open_connection(address, PORT)
             writer.write(b"GET / HTTP/1.0\r\n\r\n")
             answered = (await reader.readline()).startswith(b"HTTP/1.")
             writer.close()
-            return "" if answered else "no answer"
+            return "" if answered else "no response"
     except TimeoutError:
         return "timeout"
     except OSError as error:
@@ -54,7 +53,7 @@ async def request(address: str) -> str:
 
 
 async def ask(address: str, rate: float, seconds: float) -> list[tuple[float, str]]:
-    """(when it began, what went wrong) of each request. The killer waits for the first line."""
+    """Return (start time, error) for each request. The parent process waits for the first output line."""
     begun: list[tuple[float, asyncio.Task[str]]] = []
     start = time.monotonic()
     print("asking", flush=True)
@@ -66,13 +65,13 @@ async def ask(address: str, rate: float, seconds: float) -> list[tuple[float, st
 
 
 def client(address: str, rate: float, seconds: float) -> None:
-    """What runs inside c1."""
+    """Run the load generator inside c1."""
     print(json.dumps(asyncio.run(ask(address, rate, seconds))))
 
 
 @contextmanager
 def asking(name: str, address: str, rate: float, seconds: float) -> Iterator[Callable[[], Requests]]:
-    """Requests from the client c1, from now on; what is given waits for their end and tells of them."""
+    """Start sending requests from client c1. Yield a function that waits for them and returns the results."""
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", name, "c1", "--", sys.executable, __file__,
                "--client", address, "--rate", str(rate), "--seconds", str(seconds), name]  # fmt: skip
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -90,7 +89,7 @@ def address_of(name: str, node: str) -> str:
 def killed(
     name: str, rate: float, seconds: float, victim: str, through: str
 ) -> tuple[Requests, float, float]:
-    """(requests, when the kill began, when it was over). The machine is started again."""
+    """Kill and later restart `victim` under load. Return (requests, kill start time, kill end time)."""
     manager = ("lab", "exec", "--name", name, "m1", "--", "swarmpy", "service")
     swarmpy(
         *manager, "create", "--name", SERVICE, "--mode", "global", "-p", f"{PORT}:80", "registry:5000/web:1"
@@ -113,7 +112,7 @@ def measure(name: str, rate: float, seconds: float, victim: str, through: str, p
     print(f"{len(found)} requests at {rate:g}/s through {through}; {victim} killed at "
           f"{time.strftime('%H:%M:%S', time.localtime(started))}{f'{started % 1:.2f}'[1:]} (the command took {over - started:.2f} s)")  # fmt: skip
     failed = Counter((int(4 * (at - started)), cause) for at, cause in found if cause)
-    print(f"{failed.total()} failed; by the quarter of a second in which they began, after the kill did:")
+    print(f"{failed.total()} failed; by start time relative to the kill, in 0.25 s buckets:")
     for (quarter, reason), count in sorted(failed.items()):
         print(f"  {quarter / 4:+.2f} s  {count:3}  {reason}")
     if path:
@@ -125,13 +124,13 @@ def measure(name: str, rate: float, seconds: float, victim: str, through: str, p
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="requests while a machine dies")
+    parser = argparse.ArgumentParser(description="Measure failed requests during a node failure")
     parser.add_argument("name")
     parser.add_argument("--rate", type=float, default=200)
     parser.add_argument("--seconds", type=float, default=12)
     parser.add_argument("--node", default="w2")
     parser.add_argument("--through", default="m1")
-    parser.add_argument("--json", help="write the figures to this file")
+    parser.add_argument("--json", help="Write the results to this file")
     parser.add_argument("--client", default="", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.client:

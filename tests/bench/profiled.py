@@ -1,9 +1,8 @@
-"""Runs a Python program so that it can be profiled from outside while it runs.
+"""Wrapper that runs a Python module under a signal-controlled profiler.
 
     python -m tests.bench.profiled FOLDER python -m MODULE ARGUMENTS...
 
-SIGUSR1 begins a profile of the main thread, SIGUSR2 ends it and writes it to FOLDER. What belongs here: that. What does
-not: what is profiled, and what is read off it.
+SIGUSR1 starts profiling the main thread. SIGUSR2 stops it and writes the profile to FOLDER.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from types import FrameType
 
 PROFILE = "{}.prof"
 DUMPED = "{}.done"
-"""Names of files in the folder, by the host name: a node of a lab knows no other name that is known outside."""
+"""File name templates. They take the hostname, the only name known both inside and outside a lab node."""
 
 
 def main() -> None:
-    """See the file's charter."""
+    """Install the signal handlers and run the module."""
     directory, host = Path(sys.argv[1]), socket.gethostname()
     profile = cProfile.Profile()
 

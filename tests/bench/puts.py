@@ -1,10 +1,8 @@
-"""Writes to a key-value store from one connection, as many outstanding as asked: one load for two protocols.
+"""Pipelined key-value write load over one connection, for etcd and swarmpy's Raft log.
 
-What belongs here: the clients of both contenders (etcd's gRPC by hand, since a general library costs more than what
-is measured; the door of our members) and the load that drives either. What does not: the stores themselves.
-
-Both clients cost about the same for each write (`Load.client`, µs of processor time): one small frame out and a few
-bytes in, many in one system call where many are outstanding.
+The gRPC client for etcd is implemented here because a general library would cost more than the operation
+being measured. Both clients use about the same CPU per write (`Load.client`, in µs): one small frame out and
+a few bytes in, batched into one system call when many writes are in flight.
 """
 
 from __future__ import annotations
@@ -18,16 +16,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 KEYS = 1000
-"""Different keys that are written."""
+"""Number of distinct keys."""
 
 
 class CallError(Exception):
-    """A write failed, or the connection ended."""
+    """A write failed or the connection closed."""
 
 
 class Client(asyncio.Protocol):
-    """One connection. `answered` is called with the write's number; what is said while data is read leaves in one
-    piece, what is said otherwise leaves with `flush`."""
+    """A pipelined connection that calls `answered` with the ID of each completed write.
+
+    Writes queued while handling received data are sent as one batch. Other writes require `flush`.
+    """
 
     def __init__(self) -> None:
         self.answered: Callable[[int], None] = lambda _: None
@@ -40,7 +40,7 @@ class Client(asyncio.Protocol):
         self._transport = transport
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.fail(f"the connection ended: {exc}")
+        self.fail(f"connection closed: {exc}")
 
     def fail(self, reason: str) -> None:
         if not self.broken.done():
@@ -52,7 +52,7 @@ class Client(asyncio.Protocol):
         self.flush()
 
     def flush(self) -> None:
-        """Send what was said."""
+        """Send the queued data."""
         if self._out:
             self._transport.write(b"".join(self._out))
             self._out.clear()
@@ -62,17 +62,19 @@ class Client(asyncio.Protocol):
         self._transport.close()
 
     def put(self, key: bytes, value: bytes) -> int:
-        """Say a write; its number."""
+        """Queue a write and return its ID."""
         raise NotImplementedError
 
     def take(self, data: bytes) -> int:
-        """Read whole answers; how many bytes they are."""
+        """Process the complete responses in `data` and return the number of bytes consumed."""
         raise NotImplementedError
 
 
 class DoorClient(Client):
-    """To the door of a member of ours (raft_members.py): length, number, key and value; answered by number and 0
-    where it was committed and applied."""
+    """Client for the write endpoint in raft_members.py.
+
+    A request is a length, ID, key and value. A response is the ID and a status, 0 if committed and applied.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,7 +89,7 @@ class DoorClient(Client):
         whole = len(data) - len(data) % 5
         for number, status in struct.iter_unpack(">IB", data[:whole]):
             if status:
-                self.fail("it does not lead, or stopped")
+                self.fail("the member is not the leader or has stopped")
                 break
             self.answered(number)
         return whole
@@ -104,21 +106,21 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def _literal(name: bytes, value: bytes) -> bytes:
-    """A header field that no table remembers (RFC 7541, 6.2.2): `name` is its encoded name."""
+    """Encode a literal header field without indexing (RFC 7541, 6.2.2). `name` is already encoded."""
     return name + bytes([len(value)]) + value
 
 
 class EtcdClient(Client):
-    """etcd's KV.Put by gRPC: HTTP/2 in clear, one stream for each write."""
+    """gRPC client for etcd's KV.Put: cleartext HTTP/2, one stream per write."""
 
     def __init__(self) -> None:
         super().__init__()
         self._stream = -1
         self._window = 65535
-        """Bytes of data that the server takes at the moment."""
+        """Remaining flow control window for sending, in bytes."""
         self._unsent: deque[bytes] = deque()
         self._said: set[int] = set()
-        """Streams on which an answer came: only then is the end of one a success."""
+        """Streams that received a response. A stream that ends without one has failed."""
         self._taken = 0
         self._head = b"".join(
             (b"\x83\x86", _literal(b"\x04", b"/etcdserverpb.KV/Put"), _literal(b"\x01", b"etcd"),
@@ -127,7 +129,7 @@ class EtcdClient(Client):
 
     def connection_made(self, transport) -> None:
         super().connection_made(transport)
-        settings = struct.pack(">HI", 4, _ROOM)  # how much of an answer may come at once
+        settings = struct.pack(">HI", 4, _ROOM)  # SETTINGS_INITIAL_WINDOW_SIZE
         room = struct.pack(">I", _ROOM)
         self._out += (_PREFACE, _frame(_SETTINGS, 0, 0, settings), _frame(_WINDOW, 0, 0, room))
         self.flush()
@@ -171,10 +173,10 @@ class EtcdClient(Client):
         elif kind in (_SETTINGS, _PING) and not flags & _ACK:
             self._out.append(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
         elif kind in (_RESET, _AWAY):
-            self.fail("etcd ended the call")
+            self.fail("etcd reset the stream or closed the connection")
         if kind in (_DATA, _HEADERS) and flags & _END_STREAM:
             if stream not in self._said:
-                self.fail("etcd refused a write")
+                self.fail("etcd rejected a write")
                 return
             self._said.discard(stream)
             self.answered(stream)
@@ -182,21 +184,21 @@ class EtcdClient(Client):
 
 @dataclass
 class Load:
-    """What came of a load."""
+    """Results of a load run."""
 
     rate: float
-    """Writes a second."""
+    """Writes per second."""
     p50: float
     p99: float
-    """Seconds from when a write was said until its answer was read."""
+    """Latency from queuing a write to reading its response, in seconds."""
     client: float
-    """Microseconds of the client's processor time for each."""
+    """Client CPU time per write, in microseconds."""
 
 
 async def drive(kind: type[Client], port: int, size: int, outstanding: int, seconds: float) -> Load:
-    """Keep so many writes of `size` bytes outstanding for so long, after a fifth of that to warm up.
+    """Keep `outstanding` writes of `size` bytes in flight for `seconds`, after a 20% warm-up.
 
-    Raises CallError where one fails, OSError where nobody listens.
+    Raises CallError if a write fails and OSError if the connection is refused.
     """
     loop = asyncio.get_running_loop()
     _, client = await loop.create_connection(kind, "127.0.0.1", port)
@@ -238,7 +240,7 @@ async def drive(kind: type[Client], port: int, size: int, outstanding: int, seco
         if client.broken.done():
             client.broken.result()
         if begun:
-            raise CallError(f"{len(begun)} writes were not answered within 30 s")
+            raise CallError(f"{len(begun)} writes timed out after 30 s")
     finally:
         client.close()
     ordered = sorted(took)

@@ -1,12 +1,13 @@
-"""Our replicated log beside etcd's, on the same machine and in turn: commits a second, and how long one takes.
+"""Raft commit throughput and latency, compared with etcd on the same host.
 
     python -m tests.bench.raft [--rounds 3] [--seconds 5] [--folder /var/tmp] [--write]
 
-Needs Debian's etcd-server. Three members each, on loopback, their own settings, files on one real disk (`--folder`
-must not be in memory), every write on the disk of a majority before it is answered, mutual TLS between the members.
-One client process with one connection to the leader keeps 1, 64 or 512 writes of 256 B or 4 KB to 1,000 keys
-outstanding: etcd's by gRPC, ours by a door beside `Log.propose` that takes the same and does no more than that.
-Both clusters run all the time; the loads alternate, and who begins changes with each round.
+Needs Debian's etcd-server. Each cluster has three members on loopback, with default settings and mutual TLS.
+Both use the same disk (`--folder` must not be a tmpfs) and sync each write on a majority before responding.
+
+One client connection to the leader keeps 1, 64 or 512 writes of 256 B or 4 KB in flight, over 1,000 keys. It
+uses gRPC for etcd and a minimal endpoint in front of `RaftLog.propose` for swarmpy. Both clusters run
+throughout. The load alternates between them, in reverse order each round.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ CELLS = [(size, outstanding) for size in (256, 4096) for outstanding in (1, 64, 
 
 
 def disk_of(directory: Path) -> tuple[float, float]:
-    """Seconds (p50, p99) that the disk takes for an append of 4 KB and its fdatasync, alone."""
+    """Return the (p50, p99) seconds for a 4 KB append and fdatasync."""
     took = []
     with (directory / "probe").open("wb", buffering=0) as file:
         for _ in range(200):
@@ -43,11 +44,11 @@ def disk_of(directory: Path) -> tuple[float, float]:
 
 
 def measure(notes: Notes, directory: Path, rounds: int, seconds: float) -> None:
-    """All cells, so many times."""
+    """Measure every write size and concurrency for `rounds` rounds."""
     with Ours(directory / "ours") as ours, etcd.Etcd(directory / "etcd") as theirs:
         for number in range(rounds):
             p50, p99 = disk_of(directory)
-            print(f"round {number + 1}; the disk alone: {p50 * 1000:.2f} ms, p99 {p99 * 1000:.2f} ms")
+            print(f"round {number + 1}; disk baseline: p50 {p50 * 1000:.2f} ms, p99 {p99 * 1000:.2f} ms")
             for size, outstanding in CELLS:
                 what = f"{'256 B' if size == 256 else '4 KB'}, {outstanding} in flight"
                 for contender in (ours, theirs) if number % 2 else (theirs, ours):
@@ -65,8 +66,8 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each load (%(default)s)")
-    parser.add_argument("--folder", default="/var/tmp", help="on the disk to measure with (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=5.0, help="Duration of each load run (%(default)s)")
+    parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
     flag(parser)
     options = parser.parse_args()
     etcd.require()

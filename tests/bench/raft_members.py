@@ -1,12 +1,9 @@
-"""Three members of our log on loopback: real processes, files, fdatasync and mutual TLS, as the daemon has them.
+"""Three-member Raft cluster on loopback, with real processes, files, fdatasync and mutual TLS.
 
-    python -m tests.bench.raft_members FOLDER NAME     (one member; made by `Ours`)
+    python -m tests.bench.raft_members FOLDER NAME     (one member; started by the benchmark)
 
-What belongs here: making members and asking them, and what a member is. What does not: the load (puts.py), what is
-measured (raft.py, raft_state.py).
-
-A member has a door for writes beside its log: the least that lets another process propose, so that our client costs
-what etcd's does. It takes lines of JSON on its standard input, answers each with one, and ends with the input.
+Each member has a minimal TCP endpoint for proposals, so that its client costs the same as etcd's. It also
+reads JSON commands from stdin, one per line, writes a response line for each, and exits on EOF.
 """
 
 from __future__ import annotations
@@ -43,7 +40,7 @@ ENOUGH = 60.0
 
 
 def free_ports(count: int) -> list[int]:
-    """TCP ports of loopback that nobody has at the moment."""
+    """Return `count` currently unused TCP ports on loopback."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     found = [entry.getsockname()[1] for entry in sockets]
     for item in sockets:
@@ -52,7 +49,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def stop(running: list[subprocess.Popen[bytes]]) -> None:
-    """End these processes and see them gone."""
+    """Terminate the processes and wait for them to exit."""
     for process in running:
         process.send_signal(signal.SIGTERM)
     for process in running:
@@ -63,11 +60,11 @@ def stop(running: list[subprocess.Popen[bytes]]) -> None:
             process.wait()
 
 
-# ------------------------------------------------------------ from outside
+# ------------------------------------------------------------ parent process
 
 
 class Ours:
-    """A cluster in `folder`, each member a process of `module`. Use as a context."""
+    """Context manager for a cluster in `folder`. Each member is a process running `module`."""
 
     name, client = "swarmpy", DoorClient
 
@@ -95,18 +92,18 @@ class Ours:
         stop(list(self._members.values()))
 
     def start(self, name: str) -> None:
-        """Start a member; it begins at once."""
+        """Start a member process."""
         command = [sys.executable, "-m", self.module, str(self._directory), name]
         self._members[name] = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-        )  # in a session of its own: Ctrl-C is for who began it, and it ends with that one
+        )  # separate session: Ctrl-C goes to the parent, and the member exits with it
 
     def end(self, name: str) -> None:
         """Stop a member."""
         stop([self._members.pop(name)])
 
     def ask(self, name: str, do: str, **about: Any) -> Any:
-        """One line said, and the answer."""
+        """Send command `do` to a member and return its response."""
         process = self._members[name]
         assert process.stdin is not None
         assert process.stdout is not None
@@ -114,29 +111,29 @@ class Ours:
         process.stdin.flush()
         said = process.stdout.readline()
         if not said:
-            raise SystemExit(f"the member {name} of our log ended; what it said is above")
+            raise SystemExit(f"Raft member {name} exited; see its output above")
         return json.loads(said)
 
     def leading(self) -> str:
-        """Who leads. Raises TimeoutError."""
+        """Return the leader's name. Raises TimeoutError."""
         end = time.monotonic() + ENOUGH
         while time.monotonic() < end:
             for name in self._members:
                 if self.ask(name, "status")["role"] == "leader":
                     return name
             time.sleep(0.1)
-        raise TimeoutError("no leader of our log")
+        raise TimeoutError("no Raft leader was elected")
 
     def leader(self) -> int:
-        """The port of the door of the one that leads."""
+        """Return the port of the leader's write endpoint."""
         return self._doors[self.leading()]
 
 
-# ------------------------------------------------------------ inside
+# ------------------------------------------------------------ member process
 
 
 class Keys:
-    """The machine of the plain log: values by key, as etcd keeps them, but without their past."""
+    """Key-value state machine, like etcd's but without revision history."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -160,7 +157,7 @@ class Keys:
 
 
 class Door(asyncio.Protocol):
-    """Proposes what arrives, each write in a task of its own, as the manager's callers are."""
+    """Write endpoint. Proposes each write in its own task, as the manager's callers do."""
 
     def __init__(self, log: RaftLog) -> None:
         self._log = log
@@ -199,7 +196,7 @@ class Door(asyncio.Protocol):
 
 
 class Child:
-    """One member; see the file's charter. Methods named do_X answer X."""
+    """A Raft member process. Method do_X handles command X."""
 
     def __init__(self, folder: Path, name: str, machine: StateMachine) -> None:
         about = json.loads((folder / f"{name}.json").read_text())
@@ -217,7 +214,7 @@ class Child:
             bootstrap_members=members, snapshot_disk=FileDisk(home),
         )  # fmt: skip
         self.part: RaftLog | Manager = self.log
-        """What takes part in the cluster."""
+        """The component that `run` starts and stops."""
         self.begun = time.monotonic()
 
     async def run(self) -> None:

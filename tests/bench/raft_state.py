@@ -1,12 +1,13 @@
-"""A large state and the log: how long snapshots, restarts and installations take, and what stands still meanwhile.
+"""Raft snapshot, restart and catch-up times with a large cluster state.
 
     python -m tests.bench.raft_state [--tasks 100000] [--nodes 5000] [--rounds 1] [--folder /var/tmp] [--write]
 
-Three managers' logs (raft_members.py) with the manager's own store, filled by the planners with that many tasks.
-"Stall" is the longest time for which the member's event loop did not turn, "its own" how long its process had a
-processor then, "longest write" that of the small ones that are made every 50 ms meanwhile. Measured are: a snapshot
-that is taken and stored; a member that restarts, once with nothing but a log to read, and once from a snapshot; a
-member that missed everything and is sent the log, and one that is sent the snapshot.
+Three Raft members (raft_members.py) use the manager's store, filled with tasks by the planner. The cases are:
+taking and storing a snapshot, restarting from the log or from a snapshot, and catching up from the leader's
+log or snapshot.
+
+"Stall" is the longest time that the member's event loop was blocked, and "stall on CPU" is the process's CPU
+time during a stall. "Max write latency" covers small writes issued every 50 ms in the background.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ Row = tuple[str, float]
 
 
 def write_world(path: Path, base: ClusterState) -> None:
-    """The batches by which the world comes about, as a leader writes them, and the tasks that it asks for."""
+    """Write the batches that a leader would commit to build `base` and create its tasks."""
     objects = [base.cluster, *base.nodes, *base.services]
     state, planner = ClusterState(), reconcile.Planner()
     with path.open("wb") as file:
@@ -55,7 +56,7 @@ def write_world(path: Path, base: ClusterState) -> None:
 
 
 def snapshot(ours: Ours, leader: str) -> list[Row]:
-    """The leader takes one, by itself, while it commits."""
+    """Measure an automatic snapshot on the leader under write load."""
     ours.ask(leader, "begin_writing")
     found = ours.ask(leader, "snapshot")
     took = ours.ask(leader, "end_writing")
@@ -64,14 +65,14 @@ def snapshot(ours: Ours, leader: str) -> list[Row]:
 
 
 def begins(ours: Ours, what: str, leader: str, name: str) -> list[Row]:
-    """A member starts and has everything, while the leader commits."""
+    """Start member `name` and measure its catch-up under write load."""
     ours.ask(leader, "stall")
     ours.ask(leader, "begin_writing")
     ours.start(name)
     index = ours.ask(leader, "status")["commit"]
     found = ours.ask(name, "caught_up", index=index)
     took = ours.ask(leader, "end_writing")
-    print(f"  {name} has {found['tasks']:,.0f} tasks, its snapshot is that of entry {found['snapshot']}")
+    print(f"  {name} has {found['tasks']:,.0f} tasks, snapshot index {found['snapshot']}")
     return [(what, found["seconds"]), *stalls(what, found), (f"{what}: max write latency", max(took)),
             *stalls(f"{what}: leader", ours.ask(leader, "stall"))]  # fmt: skip
 
@@ -81,7 +82,7 @@ def stalls(what: str, found: dict[str, float]) -> list[Row]:
 
 
 def measure(directory: Path, nodes: int, tasks: int) -> list[Row]:
-    """All the cases, one after the other."""
+    """Run all cases in sequence."""
     write_world(directory / "world", world_of(nodes, tasks // GROUP, GROUP, plain=False))
     with Ours(directory / "ours", "tests.bench.raft_store") as ours:
         leader = ours.leading()
@@ -97,7 +98,7 @@ def measure(directory: Path, nodes: int, tasks: int) -> list[Row]:
         rows += begins(ours, "restart from the log", leader, other)
         ours.end(away)
         rows += snapshot(ours, leader)
-        rows += snapshot(ours, leader)  # by now the log begins after what the absent member has
+        rows += snapshot(ours, leader)  # compacts the log beyond the stopped member's last entry
         rows += begins(ours, "lagging follower installs a snapshot", leader, away)
         ours.end(other)
         rows += begins(ours, "restart from a snapshot", leader, other)
@@ -111,7 +112,7 @@ def main() -> None:
     parser.add_argument("--tasks", type=int, default=100_000)
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--folder", default="/var/tmp", help="on the disk to measure with (%(default)s)")
+    parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
     flag(parser)
     options = parser.parse_args()
     notes = Notes()

@@ -1,8 +1,6 @@
-"""A member whose machine is the manager's own store, for the cases with a large state: see raft_state.py.
+"""Raft member process with the manager's store as its state machine, used by raft_state.py.
 
-    python -m tests.bench.raft_store FOLDER NAME
-
-What belongs here: what such a member is asked. What does not: being a member (raft_members.py).
+python -m tests.bench.raft_store FOLDER NAME
 """
 
 from __future__ import annotations
@@ -26,15 +24,15 @@ from swarmpy.state.changes import Batch, Put
 from tests.bench.raft_members import Child
 
 PULSE = 0.005
-"""Seconds between two looks at whether the loop turns."""
+"""Sampling interval for event loop stalls, in seconds."""
 SOON = 0.05
-"""Seconds between two writes of the small ones."""
+"""Interval between small writes, in seconds."""
 LARGE = 1000
-"""Tasks that a large write changes, as a manager's largest does."""
+"""Tasks changed by a large write, matching a manager's largest batch."""
 
 
 def entries(path: Path) -> Iterator[bytes]:
-    """What raft_state.py wrote down for `do_fill`."""
+    """Yield the entries that raft_state.py wrote for `do_fill`."""
     data, at = path.read_bytes(), 0
     while at < len(data):
         (size,) = struct.unpack_from(">I", data, at)
@@ -43,8 +41,10 @@ def entries(path: Path) -> Iterator[bytes]:
 
 
 class Stalls:
-    """How long the loop did not turn, at most, and how long this process had a processor while it did not: on a
-    machine that others use as well, only that is ours."""
+    """Tracks the longest event loop stall and the most CPU time used during a stall.
+
+    On a shared host, only the CPU time is attributable to this process.
+    """
 
     def __init__(self) -> None:
         self.longest = self.busiest = 0.0
@@ -58,14 +58,14 @@ class Stalls:
             self.busiest = max(self.busiest, min(stall, time.process_time() - used))
 
     def take(self) -> dict[str, float]:
-        """The longest since the last call, seconds."""
+        """Return and reset the maxima, in seconds."""
         found = {"stall": self.longest, "busy": self.busiest}
         self.longest = self.busiest = 0.0
         return found
 
 
 class WorldChild(Child):
-    """One member; methods named do_X answer X. Times are seconds."""
+    """A Raft member with a cluster store. Method do_X handles command X. Times are in seconds."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.store = Store()
@@ -87,7 +87,9 @@ class WorldChild(Child):
         return self.log._driver
 
     async def _change(self, count: int) -> float:
-        """Commit a batch that changes so many tasks; how long that took. One at a time, as the manager does."""
+        """Commit a batch that changes `count` tasks and return its latency. Batches are serialized, as in the
+        manager.
+        """
         async with self._one:
             return await self._changed(count)
 
@@ -106,7 +108,7 @@ class WorldChild(Child):
         return time.monotonic() - start
 
     async def do_fill(self, path: str) -> dict[str, Any]:
-        """Commit the world that was written down."""
+        """Commit the batches stored in `path`."""
         start, size = time.monotonic(), 0
         for entry in entries(Path(path)):
             size += len(entry)
@@ -116,11 +118,11 @@ class WorldChild(Child):
         return {"seconds": time.monotonic() - start, "bytes": size, "tasks": len(self.store.state.tasks)}
 
     async def do_stall(self) -> dict[str, float]:
-        """The longest stall of the loop since this was asked the last time."""
+        """Return the longest event loop stall since the last call."""
         return self.stalls.take()
 
     async def do_begin_writing(self) -> None:
-        """Commit a small change every now and then."""
+        """Start committing small changes periodically."""
         self._enough.clear()
         self._writing = asyncio.create_task(self._write())
 
@@ -132,13 +134,13 @@ class WorldChild(Child):
         return took
 
     async def do_end_writing(self) -> list[float]:
-        """How long each of them took."""
+        """Stop the periodic writes and return their latencies."""
         self._enough.set()
         assert self._writing is not None
         return await self._writing
 
     async def do_snapshot(self) -> dict[str, float]:
-        """Commit large changes until a snapshot is due, then see it taken and stored."""
+        """Commit large changes until a snapshot starts, then time it until it is stored."""
         log, before = self.driver.core.log, self.driver.core.log.snapshot_index
         while not self.driver._snapshotting and log.snapshot_index == before:
             await self._change(LARGE)
@@ -150,7 +152,7 @@ class WorldChild(Child):
         return {"seconds": took, **self.stalls.take()}
 
     async def do_caught_up(self, index: int) -> dict[str, float]:
-        """When this member had applied that, counted from its start."""
+        """Wait until `index` is applied and report the time since this member started."""
         await self.log.wait_applied(index, timeout=120)
         return {"seconds": time.monotonic() - self.begun, **self.stalls.take(),
                 "tasks": len(self.store.state.tasks), "snapshot": self.driver.core.log.snapshot_index}  # fmt: skip

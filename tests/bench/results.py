@@ -1,7 +1,4 @@
-"""What a bench measured, and the table of it.
-
-What belongs here: samples and their medians. What does not: measuring, charts (tests/charts.py).
-"""
+"""Benchmark samples and their Markdown tables."""
 
 from __future__ import annotations
 
@@ -9,24 +6,26 @@ import statistics
 
 OURS = "swarmpy"
 Figures = dict[str, dict[str, list[float]]]
-"""By what was measured, "WHAT: OF IT (UNIT)", then by who."""
+"""Samples by label, in the form "CASE: METRIC (UNIT)", then by implementation."""
 
 
 class Notes:
-    """What was measured so far."""
+    """Collects benchmark samples."""
 
     def __init__(self) -> None:
         self.figures: Figures = {}
 
     def add(self, what: str, who: str, value: float) -> None:
-        """One more sample."""
+        """Record and print a sample."""
         self.figures.setdefault(what, {}).setdefault(who, []).append(value)
         print(f"  {who:14} {what}: {number(value)}", flush=True)
 
 
 def table(figures: Figures, beside: str = "") -> list[str]:
-    """Lines of Markdown: medians, with the least and the most where there are several, and a column for each who.
-    With `beside`, ours stands next to that one, and as a part of it."""
+    """Return a Markdown table of medians and ranges, with one column per implementation.
+
+    With `beside`, that implementation comes first, followed by swarmpy and their ratio.
+    """
     everyone = dict.fromkeys(who for by in figures.values() for who in by)
     columns = (
         [beside, OURS, *(who for who in everyone if who not in (beside, OURS))] if beside else [*everyone]
@@ -44,7 +43,7 @@ def table(figures: Figures, beside: str = "") -> list[str]:
 
 
 def turned(figures: Figures) -> Figures:
-    """What only we did, for a table with a row for each WHAT and a column for each OF IT."""
+    """Pivot swarmpy's figures into one row per case and one column per metric."""
     found: Figures = {}
     for name, by in figures.items():
         what, _, of_it = name.rpartition(": ")
@@ -53,7 +52,7 @@ def turned(figures: Figures) -> Figures:
 
 
 def spread(values: list[float] | tuple[float, ...]) -> str:
-    """The median, and between what the values lie."""
+    """Format the median and range of `values`."""
     if not values:
         return ""
     middle = number(statistics.median(values))
@@ -61,5 +60,5 @@ def spread(values: list[float] | tuple[float, ...]) -> str:
 
 
 def number(value: float) -> str:
-    """Three digits that say something, or all before the point."""
+    """Format `value` with three significant digits, or as an integer from 100 up."""
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

@@ -1,18 +1,20 @@
-"""How fast the planners decide, beside Docker Swarm's: SwarmKit's scheduler workload on either side, one after the other.
+"""Scheduler throughput, compared with SwarmKit on its own benchmark workload.
 
     python -m tests.bench.scheduler [--nodes 50 500 5000] [--each 20] [--group 1000] [--rounds 3] [--plain] [--write]
 
-For each size, `--each` tasks a node, of which `--group` make one service; every third node has the plugin that the tasks
-need (`--plain`: no need). Then the same tasks as a backlog, made while all nodes were paused. Then as many services of
-one task, 10,000 at most. Timed, in one process: the whole plan (tasks
-made, placed, coalesced), the batch encoded for the log, its application to the world, and a watcher that finds out which
-tasks have a node now. Not timed: building the world, admission, and the planner's getting to know the nodes, which a
-leader does in portions before it takes commands. What SwarmKit does meanwhile: tests/bench/swarmkit.go; where
-`tools/setup.sh bench` has not built it, ours is measured alone.
+Each cluster size gets `--each` tasks per node, in services of `--group` tasks. The tasks need a plugin that
+every third node has, unless `--plain` is given. The same tasks are then placed as a backlog created while all
+nodes were paused, and then as single-task services (at most 10,000).
 
-Rates are told by the clock, and by processor time, in which a busy machine counts less; all else is processor time. What
-one more small service costs in the full cluster is what a leader pays per batch. Then every second node is lost: what
-becomes of its tasks is planned in portions, between which the leader hears the others.
+Timed, in one process: planning (task creation, placement, coalescing), encoding the batch, applying it to the
+cluster state, and a watcher that detects newly assigned tasks. Not timed: building the state, admission, and
+indexing the nodes, which a leader does incrementally before it accepts commands. The SwarmKit side is
+tests/bench/swarmkit.go; it is skipped unless `tools/setup.sh bench` has built it.
+
+Rates are reported per wall-clock second and per CPU second, which is less sensitive to other load. All other
+figures are CPU time. Adding a small service to the full cluster shows the leader's cost per batch. Finally,
+half of the nodes go down and their tasks are rescheduled in steps, between which a leader would handle
+messages.
 """
 
 from __future__ import annotations
@@ -41,14 +43,16 @@ PROGRAM = Path(__file__).resolve().parents[2] / "build/swarmkit"
 RATE, WORK = "tasks placed/s", "tasks placed per CPU second"
 ONE, LOST = "adding a service of 3 tasks (ms)", "half of the nodes down"
 ALONE = 10_000
-"""Services of one task at most: each is a decision of its own, which in a large cluster takes both sides long."""
+"""Maximum number of single-task services. Each is a separate decision, slow for both schedulers on a large
+cluster.
+"""
 THEIR_NODES, THEIR_TASKS = 1000, 100_000
-"""The size at which SwarmKit's own benchmark has each task alone."""
+"""Size of SwarmKit's own benchmark with ungrouped tasks."""
 START = 1_700_000_000 * 10**9
 
 
 def world_of(nodes: int, services: int, group: int, *, plain: bool) -> ClusterState:
-    """Ready nodes and services without tasks."""
+    """Return a cluster state with ready nodes and services that have no tasks yet."""
     made = [Put(Cluster(id="c", spec='{"Name":"default"}'))]
     for number in range(nodes):
         plugins = (("Log", "json-file"),) + ((("Log", "special"),) if number % 3 == 0 else ())
@@ -71,7 +75,9 @@ def service(number: int, replicas: int, *, plain: bool) -> Service:
 
 
 def turn(planner, state: ClusterState, now: int) -> tuple[ClusterState, dict[str, float], int | None]:
-    """One turn of the leader: plan, encode, apply; the world after it, seconds, and when to plan again."""
+    """Run one leader iteration: plan, encode, apply. Return the new state, timings in seconds and the next
+    wake time.
+    """
     spent = {}
     start = time.process_time()
     decided = planner(now, state)
@@ -92,7 +98,7 @@ def turn(planner, state: ClusterState, now: int) -> tuple[ClusterState, dict[str
 
 
 def heard(before: ClusterState, after: ClusterState) -> int:
-    """What a watcher of the store finds out: how many tasks have a node that had none."""
+    """Count the newly assigned tasks, as a store watcher would."""
     old, new = before.tasks.rows, after.tasks.rows
     changed = [(old.get(key), new.get(key)) for key in changed_ids(before.tasks, after.tasks)]
     return sum(
@@ -101,7 +107,7 @@ def heard(before: ClusterState, after: ClusterState) -> int:
 
 
 def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
-    """One cluster, filled from nothing; what it costs when it is full; and one with many small services."""
+    """Measure initial placement, changes to a full cluster, a backlog and single-task services."""
     tasks = nodes * options.each
     size = f"{nodes:,} nodes with {options.each} tasks each"
     state, planner = fill(notes, size, nodes, tasks, options.group, plain=options.plain)
@@ -121,8 +127,10 @@ def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
 def fill(
     notes: Notes, size: str, nodes: int, tasks: int, group: int, *, plain: bool, pending: bool = False
 ) -> tuple[ClusterState, reconcile.Planner]:
-    """Place all tasks in an empty cluster, and have SwarmKit do the same. The world then, and who planned it.
-    `pending`: ours finds them made, as SwarmKit always does."""
+    """Place all tasks in an empty cluster with both schedulers. Return the resulting state and the planner.
+
+    With `pending`, the tasks exist before timing starts, as they always do for SwarmKit.
+    """
     tasks -= tasks % group
     if PROGRAM.exists():
         words = f"-nodes {nodes} -tasks {tasks} -group {group} -plain={plain}".split()
@@ -138,14 +146,14 @@ def fill(
         state = held_up(state, planner)
     spent, longest, turns, wake = {}, 0.0, 0, START
     clock, processor = time.perf_counter(), time.process_time()
-    while wake == START:  # a plan comes in parts, as the leader commits it
+    while wake == START:  # plan in batches, as the leader does
         state, part, wake = turn(planner.plan, state, START)
         spent = {what: spent.get(what, 0.0) + value for what, value in part.items()}
         longest, turns = max(longest, part["plan"] + part["encode"] + part["apply"]), turns + 1
     clock, processor = time.perf_counter() - clock, time.process_time() - processor
     placed = spent.pop("heard")
     assert placed == tasks, f"only {placed} tasks were placed"
-    print(f"  {turns} turns: " + ", ".join(f"{what} {value:.2f}" for what, value in spent.items()))
+    print(f"  {turns} iterations: " + ", ".join(f"{what} {value:.2f}" for what, value in spent.items()))
     notes.add(f"{size}: {RATE}", OURS, tasks / clock)
     notes.add(f"{size}: {WORK}", OURS, tasks / processor)
     notes.add(f"{size}: longest iteration (ms)", OURS, longest * 1000)
@@ -153,7 +161,7 @@ def fill(
 
 
 def held_up(state: ClusterState, planner: reconcile.Planner) -> ClusterState:
-    """The world in which all tasks were made while all nodes were paused, and these are active again."""
+    """Return a state with a task backlog: pause all nodes, create the tasks, then reactivate the nodes."""
     nodes = list(state.nodes)
     paused = [Put(replace(node, spec='{"Availability":"pause"}')) for node in nodes]
     state, wake = state.with_changes(paused, state.version + 1, START), START
@@ -163,7 +171,7 @@ def held_up(state: ClusterState, planner: reconcile.Planner) -> ClusterState:
 
 
 def lose_half(notes: Notes, size: str, state: ClusterState, planner: reconcile.Planner) -> None:
-    """Every second node is down, and its tasks get others."""
+    """Mark every second node down and measure rescheduling."""
     down = NodeStatus(state=NodeState.DOWN, since=START)
     lost = [Put(replace(node, status=down)) for node in list(state.nodes)[::2]]
     there = {put.item.id for put in lost}
@@ -175,13 +183,13 @@ def lose_half(notes: Notes, size: str, state: ClusterState, planner: reconcile.P
         state, _, wake = turn(portions.plan, state, now)
     spent = time.process_time() - start
     wanted = [task for task in state.tasks.rows.values() if task.desired == TaskState.RUNNING]
-    assert not any(task.node_id in there for task in wanted), "tasks are left on nodes that are down"
+    assert not any(task.node_id in there for task in wanted), "tasks remain on down nodes"
     notes.add(f"{size}, {LOST}: tasks rescheduled per CPU second", OURS, count / spent)
     notes.add(f"{size}, {LOST}: longest planning step (ms)", OURS, 1000 * portions.longest)
 
 
 class Portions:
-    """A planner whose portions are timed."""
+    """Planner wrapper that records the longest planning step."""
 
     def __init__(self, planner: reconcile.Planner) -> None:
         self._planner, self.longest = planner, 0.0

@@ -1,4 +1,4 @@
-"""Deploying and redeploying a stack of 50 services, beside `docker stack deploy` on Docker Swarm.
+"""Time to deploy and redeploy a 50-service stack, compared with Docker Swarm.
 
 python -m tests.bench.stacks [--services 50] [--rounds 3] [--write]        (as root)
 """
@@ -45,13 +45,15 @@ def measure(contender: Contender, services: int, notes: Notes) -> None:
         notes.add(f"{what}: command returns (s)", contender.name, time.monotonic() - started)
         if what != "unchanged file":
             while not running(mark):
-                assert time.monotonic() - started < 300, "the stack does not converge"
+                assert time.monotonic() - started < 300, "the stack did not converge"
                 time.sleep(0.25)
             notes.add(f"{what}: all tasks running (s)", contender.name, time.monotonic() - started)
     subprocess.run([*cli, "rm", "--detach=false", "bench"], check=True, capture_output=True)
-    wait_until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are gone")
+    wait_until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are removed")
     wait_until(
-        lambda: "bench_default" not in str(contender.ask(node, "GET", "/networks")), 60, "the network is gone"
+        lambda: "bench_default" not in str(contender.ask(node, "GET", "/networks")),
+        60,
+        "the network is removed",
     )
 
 

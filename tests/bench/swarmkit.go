@@ -1,9 +1,9 @@
 // SwarmKit's scheduler on the workload of tests/bench/scheduler.py, which runs this program for each size.
 //
-// An in-memory store without a log, ready nodes of which every third has the plugin that the tasks need, and all tasks
-// pending in one transaction. The clock runs from its commit until a watcher has heard of each task.
+// Uses an in-memory store without Raft. All nodes are ready, and every third has the plugin that the tasks need. All
+// tasks are created in one transaction, and timing runs from its commit until a watcher has seen each one assigned.
 //
-// What belongs here: the workload and its clock. What does not: how this is built (tools/swarmkit.sh).
+// Built by tools/swarmkit.sh.
 package main
 
 import (
@@ -34,7 +34,7 @@ func node(number int) *api.Node {
 	return made
 }
 
-// task makes a pending one. Those with the same service and version are placed together, those without one alone.
+// task returns a pending task. Tasks with the same service and spec version are placed as a group, others singly.
 func task(number, group int, plain bool) *api.Task {
 	made := &api.Task{
 		ID:           fmt.Sprintf("task%d", number),
@@ -51,7 +51,7 @@ func task(number, group int, plain bool) *api.Task {
 	return made
 }
 
-// processor is the time that all threads had one, the collector's included.
+// processor returns the CPU time of all threads, including the garbage collector.
 func processor() time.Duration {
 	var used syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {
@@ -61,9 +61,9 @@ func processor() time.Duration {
 }
 
 func main() {
-	nodes := flag.Int("nodes", 5000, "how many there are")
-	tasks := flag.Int("tasks", 100000, "how many are placed")
-	group := flag.Int("group", 1000, "tasks of a service; with 1 they are of none")
+	nodes := flag.Int("nodes", 5000, "number of nodes")
+	tasks := flag.Int("tasks", 100000, "number of tasks")
+	group := flag.Int("group", 1000, "tasks per service; 1 creates tasks without a service")
 	plain := flag.Bool("plain", false, "tasks need no plugin")
 	flag.Parse()
 

@@ -1,19 +1,23 @@
-"""What passes by a virtual address and by the routing mesh, beside the same without them. Needs root.
+"""Throughput and latency through a VIP and the routing mesh, compared with direct traffic. Needs root.
 
     python -m tests.bench.throughput [--rounds 30] [--seconds 0.3] [--requests 1000] [--services 1000] [--write]
 
-Two nodes and an outside client in namespaces, the real overlay between them, a backend on the second node, and
-that many services in the containers of client and backend. The ways, in an order that is drawn anew each round:
-by the nodes' own link (veth) to the second node; over VXLAN from a container without any rules on the first node
-to the backend, from one with our rules, and from that to the virtual address; from outside to the port published
-on the second node, where the backend is; and on the first, where it is not.
+Two nodes and an external client run in namespaces, with the real overlay between the nodes and a backend on
+the second. The client and backend containers have rules for `--services` services. Each round measures these
+paths in random order:
 
-For each: bytes a second of one stream (a sender of our own, 256 KiB at a time, counted by who received them),
-round trips on a kept connection (100 bytes there, 1,000 back; the median of a batch), and connections opened,
-used for one such request and closed. The server is a process of its own, on the same core as the client: what
-differs is work, then, and not on which cores the two happened to be. It does nothing with what it gets, so every
-microsecond shows. Printed: medians over the rounds, and of the ratio to the way named, formed within each round:
-what else the machine does then hits both alike.
+- the veth link between the nodes
+- VXLAN from a container on the first node to the backend, without and with swarmpy's rules
+- VXLAN from the container with rules to the VIP
+- the published port from outside, on the backend's node and on the other node
+
+The metrics are single-stream throughput (256 KiB writes, counted by the receiver), keep-alive round-trip time
+(100-byte request, 1,000-byte response, median of a batch), and the time for one such request on a new
+connection. The server does no processing and runs in a separate process on the client's core, so that CPU
+placement does not affect the results.
+
+Reports medians over the rounds. Ratios to the baseline path are computed within each round, so that
+background load affects both alike.
 """
 
 from __future__ import annotations
@@ -65,7 +69,7 @@ CUT = struct.pack("ii", 1, 0)
 
 
 def serve(port: int) -> None:
-    """Until the one who began us goes. The first byte of a connection says what it is for."""
+    """Serve until the parent process exits. The first byte of a connection selects its mode."""
     with socket.create_server(("", port), backlog=1024) as server:
         print("ready", flush=True)
         threading.Thread(target=lambda: (sys.stdin.read(), os._exit(0)), daemon=True).start()
@@ -108,7 +112,7 @@ def ask(connection: socket.socket) -> None:
 
 
 def stream(address: str, port: int, options: argparse.Namespace) -> float:
-    """GB a second."""
+    """Return single-stream throughput in GB/s."""
     with begun(address, port, STREAM) as connection:
         started = time.perf_counter()
         while time.perf_counter() - started < options.seconds:
@@ -118,7 +122,7 @@ def stream(address: str, port: int, options: argparse.Namespace) -> float:
 
 
 def kept(address: str, port: int, options: argparse.Namespace) -> float:
-    """µs of a round trip, the median of a batch."""
+    """Return the median keep-alive round-trip time in µs."""
     found = []
     with begun(address, port, REQUESTS) as connection:
         for _ in range(options.requests):
@@ -129,7 +133,7 @@ def kept(address: str, port: int, options: argparse.Namespace) -> float:
 
 
 def opened(address: str, port: int, options: argparse.Namespace) -> float:
-    """µs of a request with a connection of its own, the median of a batch."""
+    """Return the median time in µs for a request on a new connection."""
     found = []
     for _ in range(options.requests // 4):
         started = time.perf_counter()
@@ -147,12 +151,12 @@ MEASURES: dict[str, Callable[[str, int, argparse.Namespace], float]] = {
 }
 
 
-# ------------------------------------------------------------------ what is measured
+# ------------------------------------------------------------------ network paths
 
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """From a namespace to an address; `beside` is the way that it is compared with."""
+    """A path from a namespace to an address. `beside` names its baseline path."""
 
     space: str
     address: str
@@ -169,7 +173,7 @@ async def build(lab: Lab, directory: Path, services: int) -> dict[str, Way]:
     backend = await begin(lab)
     client, plain = [await container(lab, first, name, *about) for name, about in CLIENTS.items()]
     stations = [Neighbor(mac, first.address, (address,)) for address, mac in CLIENTS.values()]
-    await second.overlay.forward(NETWORK, stations, [])
+    await second.overlay.update_neighbors(NETWORK, stations, [])
     many = replace(table_of(services, 10), services=(replace(table_of(0, 1).services[0], vip=VIP, backends=(BACKEND,)),
                                                   *table_of(services, 10).services[1:]))  # fmt: skip
     balancer = NftBalancer()
@@ -191,7 +195,7 @@ async def build(lab: Lab, directory: Path, services: int) -> dict[str, Way]:
 
 
 async def container(lab: Lab, node: Node, name: str, address: str, mac: str) -> str:
-    """A namespace that is plugged into the node's overlay."""
+    """Create a namespace attached to the node's overlay."""
     end = await node.overlay.add_veth(VethPort(name, NETWORK, mac, MTU))
     space = lab.space(name)
     ip(f"-n {lab.name(node.space)} link set {end} netns {lab.name(space)} name eth0")
@@ -205,7 +209,7 @@ async def unbuild(lab: Lab) -> None:
         await node.mesh.clear()
         await node.overlay.clear()
         node.overlay.close()
-        subprocess.run(["umount", str(node.folder)], capture_output=True, check=False)
+        subprocess.run(["umount", str(node.directory)], capture_output=True, check=False)
 
 
 @contextlib.contextmanager
@@ -230,7 +234,7 @@ def server(space: str):
 
 
 def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
-    """By way and measure, a value for each round."""
+    """Return one sample per round for each path and metric."""
     found: Figures = {f"{name}: {what}": {OURS: []} for name in ways for what in MEASURES}
     for turn in range(options.rounds + 1):
         print(f"  round {turn} of {options.rounds}", flush=True)
@@ -238,13 +242,13 @@ def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
             for name in random.sample(list(ways), len(ways)):
                 way = ways[name]
                 value = run_in_netns(way.space, measure, way.address, way.port, options)
-                if turn:  # the first round is to get warm
+                if turn:  # round 0 is a warm-up
                     found[f"{name}: {what}"][OURS].append(value)
     return found
 
 
 def table(ways: dict[str, Way], figures: Figures) -> list[str]:
-    """Medians, and those of the ratio to the way named, formed within each round."""
+    """Return a table of medians and of median per-round ratios to the baseline path."""
     lines = ["| | " + " | ratio | ".join(MEASURES) + " | ratio |", "|---" * (1 + 2 * len(MEASURES)) + "|"]
     for name, way in ways.items():
         cells = [name]
@@ -261,10 +265,10 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--rounds", type=int, default=30)
-    parser.add_argument("--seconds", type=float, default=0.3, help="of each stream")
-    parser.add_argument("--requests", type=int, default=1000, help="of each batch")
+    parser.add_argument("--seconds", type=float, default=0.3, help="Duration of each stream")
+    parser.add_argument("--requests", type=int, default=1000, help="Requests per batch")
     parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--core", type=int, default=None, help="the core for all (the last)")
+    parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
     parser.add_argument("--serve", type=int, default=0, help=argparse.SUPPRESS)
     flag(parser)
     options = parser.parse_args()

@@ -1,10 +1,9 @@
-"""No request fails: clients ask published ports of a real cluster while it is changed again and again.
+"""Failed requests to published ports during repeated cluster changes.
 
     python -m tests.bench.under_load [--requests N] [--only CASE] [--write]      needs root and nginx
 
-A lab of 3 managers and 2 workers, four tasks of nginx, and requests from outside to several nodes in turn, as fast as
-they are answered, on a new connection each or on kept ones. What belongs here: such cases. What does not: what clients
-notice of a machine's death (cluster.py).
+Uses a lab of 3 managers and 2 workers with four nginx tasks. An external client sends requests round-robin to
+several nodes, with no rate limit, on new or keep-alive connections.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ PORT = 8080
 def load_case(
     name: str, act: Callable[[Cluster], None], nodes: tuple[str, ...], *, keep: bool = False
 ) -> Callable[[Cluster, Notes, int], None]:
-    """Requests to published ports while something happens again and again, until enough were sent."""
+    """Return a case that repeats `act` under load until enough requests have been sent."""
 
     def run(cluster: Cluster, notes: Notes, requests: int) -> None:
         words = ["-p", f"{PORT}:80", "--replicas", "4", "--update-parallelism", "2"]
@@ -77,7 +76,7 @@ def _scale(cluster: Cluster) -> None:
 
 
 def _drain(cluster: Cluster) -> None:
-    full = cluster.tasks("web")[0]["Node"]  # who was drained before has nothing to lose
+    full = cluster.tasks("web")[0]["Node"]  # a previously drained node has no tasks, so pick one that does
     cluster.swarmpy("node", "update", "--availability", "drain", full)
     wait_until(lambda: full not in {task["Node"] for task in cluster.wait_running("web", 4)}, 60, "drained")
     cluster.swarmpy("node", "update", "--availability", "active", full)
@@ -88,7 +87,9 @@ def _daemons(cluster: Cluster) -> None:
         cluster.kill(node, "daemon")
         cluster.start(node, "daemon")
     wait_until(
-        lambda: all(row["Status"] == "Ready" for row in cluster.nodes("m2").values()), 60, "all are Ready"
+        lambda: all(row["Status"] == "Ready" for row in cluster.nodes("m2").values()),
+        60,
+        "all nodes are Ready",
     )
 
 
@@ -107,10 +108,10 @@ LOADS = {name: load_case(name, *case) for name, case in CASES.items()} | {
 
 
 def main() -> None:
-    """See the file's charter."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(prog="python -m tests.bench.under_load")
-    parser.add_argument("--requests", type=int, default=20_000, help="of each case (%(default)s)")
-    parser.add_argument("--only", choices=[*LOADS], action="append", help="measure only this")
+    parser.add_argument("--requests", type=int, default=20_000, help="Requests per case (%(default)s)")
+    parser.add_argument("--only", choices=[*LOADS], action="append", help="Measure only this case")
     flag(parser)
     options = parser.parse_args()
     program()
